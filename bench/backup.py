@@ -65,7 +65,8 @@ def fill(first: int, last: int) -> None:
 
 def probe() -> None:
     """Write and read a ConfigMap until killed, and log the start and duration of each pair. Runs on the laptop."""
-    connection, metadata = HTTPConnection("127.0.0.1", 8001), {"name": "probe"}
+    connection = HTTPConnection("127.0.0.1", 8001)
+    metadata = {"name": "probe"}
     request(connection, "POST", CONFIG_MAPS, {"metadata": metadata})
     with open(LATENCIES, "w", buffering=1) as log:
         while True:
@@ -126,9 +127,12 @@ def latencies(laptop: Machine, spans: list[Span]) -> tuple[float, float]:
 
 async def measure(master: Machine, worker: Machine, laptop: Machine) -> list[str]:
     """Take several backups, and return their measurements as one row of the result table."""
-    ours, theirs = Meter(master), Meter(worker)
+    ours = Meter(master)
+    theirs = Meter(worker)
     sampling = [asyncio.create_task(meter.run()) for meter in (ours, theirs)]
-    backups, pauses, busy = BackupClient(ApiClient(ours.api)), [], []
+    backups = BackupClient(ApiClient(ours.api))
+    pauses = []
+    busy = []
     for _ in range(ROUNDS):
         began = time.monotonic()
         await asyncio.sleep(PAUSE)
@@ -154,7 +158,9 @@ async def run(lab: Lab, result: DemoResult, sizes: tuple[int, ...]) -> None:
     """Fill the datastore to each size in turn, and print the table."""
     machines = {machine.name: machine for machine in lab.machines}
     master, worker, _ = (machines[node.name] for node in sorted(result.nodes, key=lambda node: node.role == "worker"))
-    laptop, script, filled = machines[LAPTOP], (sys.executable, SCRIPT), 0
+    laptop = machines[LAPTOP]
+    script = (sys.executable, SCRIPT)
+    filled = 0
     await laptop.start("kubectl", "proxy", env={"KUBECONFIG": KUBECONFIG})
     await eventually(lambda: laptop.run("bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/8001"), TIMEOUT)
     await laptop.start(*script, "probe", log="probe")
@@ -163,7 +169,8 @@ async def run(lab: Lab, result: DemoResult, sizes: tuple[int, ...]) -> None:
         while not any(len(each.copies) == 3 for each in await asyncio.to_thread(backups.listing)):  # noqa: ASYNC110
             await asyncio.sleep(1)  # the first scheduled backup must not disturb the measurement
     for size in sorted(sizes):
-        first, filled = filled, size * 1_000_000 // OBJECT_SIZE
+        first = filled
+        filled = size * 1_000_000 // OBJECT_SIZE
         await laptop.run(*script, "fill", str(first), str(filled), timeout=TIMEOUT)
         row = [f"{size} MB", *await measure(master, worker, laptop)]
         click.echo(f"{format_columns(HEADINGS, [row])}\n")  # filling is slow, so each result is shown immediately

@@ -42,7 +42,8 @@ def fill(database: Path, size: int) -> None:
 
 async def back_up_and_restore(work: Path) -> dict[str, float]:
     """Return the measurements for the datastore in a directory."""
-    began, file = time.monotonic(), work / "backup.age"
+    began = time.monotonic()
+    file = work / "backup.age"
     async with SnapshotFiles.create(work / "taken", "sqlite") as files:
         await files.add_database(work / "state.db")
         snapshot = await files.finish("k3s", "v1.34.1+k3s1", "bench")

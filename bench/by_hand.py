@@ -104,7 +104,8 @@ async def by_hand(machines: Sequence[Machine], nodes: Nodes, kubernetes: Distrib
 
 def init_config(master: Machine, kubernetes: Distribution) -> str:
     """Return a kubeadm configuration with the same settings that the Kairos run uses."""
-    settings, version = kubernetes.settings(), {"apiVersion": "kubeadm.k8s.io/v1beta4"}
+    settings = kubernetes.settings()
+    version = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
     init = {
         "kind": "InitConfiguration",
         "bootstrapTokens": [{"token": TOKEN}],
@@ -158,7 +159,8 @@ async def measure(count: int, rounds: int, kubernetes: Distribution | None) -> N
     for number in range(rounds):
         starts = (by_kairos, by_hand) if number % 2 else (by_hand, by_kairos)
         took = {start: await timed(count, start, kubernetes) for start in starts}
-        hand, kairos = took[by_hand], took[by_kairos]
+        hand = took[by_hand]
+        kairos = took[by_kairos]
         pairs.append((hand, kairos, kairos / hand))
         click.echo(
             f"round {number + 1}: manual setup took {hand:.1f} s, Kairos took {kairos:.1f} s, ratio "

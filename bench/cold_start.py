@@ -33,9 +33,11 @@ async def timed(laptop: Laptop, options: str) -> float:
 
 async def measure(rounds: int) -> list[list[float]]:
     """Return the seconds of each case, for each round."""
-    distribution, network = await asyncio.to_thread(fetch_kubernetes), Network.new(1, operator=True)
+    distribution = await asyncio.to_thread(fetch_kubernetes)
+    network = Network.new(1, operator=True)
     async with Lab(containers=True) as lab:
-        node, laptop = await lab.add("node"), await Laptop.set_up(await lab.add("laptop"))
+        node = await lab.add("node")
+        laptop = await Laptop.set_up(await lab.add("laptop"))
         await distribution.install(node)
         settings = {"sections": {"kubeadm": distribution.settings()}, "plugins": {"engine": "kubeadm"}}
         agents = await launch([node], network, **settings)

@@ -110,13 +110,15 @@ class Watch:
 
         `before` is the session's age at `began`.
         """
-        age, seconds = await self._siege.age(), time.monotonic() - began
+        age = await self._siege.age()
+        seconds = time.monotonic() - began
         if age < seconds:
             self.oldest = max(self.oldest or 0.0, before + seconds - age)
 
     async def until_renewed(self) -> None:
         """Send light traffic until a session is renewed or the timeout expires."""
-        before, began = await self._siege.age(), time.monotonic()
+        before = await self._siege.age()
+        began = time.monotonic()
         tell(f"the session is {before:.0f} s old: waiting until it is renewed under the flood")
         while self.oldest is None and before + time.monotonic() - began < REKEY + LATE:
             await ping(self._siege.bed.one, self._siege.ours.hosts[1])
@@ -130,7 +132,8 @@ async def one_round(siege: Siege, watch: Watch, plan: Options, number: int) -> f
     first = number % len(CONDITIONS)
     for condition in (*CONDITIONS[first:], *CONDITIONS[:first]):
         async with siege.attack(condition):
-            before, began = await siege.age(), time.monotonic()
+            before = await siege.age()
+            began = time.monotonic()
             for test in TESTS:
                 found[condition][test] = await siege.measure(test, plan.seconds)
             if condition == FLOOD:

@@ -58,7 +58,8 @@ async def set_up_kairos(program: str, machines: Sequence[Machine]) -> list[Comma
 
 
 async def set_up_edgevpn(program: str, machines: Sequence[Machine]) -> list[Command]:
-    config, text = "/run/edgevpn.yaml", (await machines[0].run(program, "-g")).stdout
+    config = "/run/edgevpn.yaml"
+    text = (await machines[0].run(program, "-g")).stdout
     for machine in machines:
         machine.path(config).write_text(text)
     command = (program, "--config", config, "--api", "--dht=false", "--natmap=false", "--autorelay=false")
@@ -67,7 +68,8 @@ async def set_up_edgevpn(program: str, machines: Sequence[Machine]) -> list[Comm
 
 async def ping_all(machine: Machine, node: Process, machines: Sequence[Machine]) -> None:
     """Wait until the machine has a VPN address and all other machines have answered its pings. Raises LabError."""
-    own, deadline = vpn_address(machine), time.monotonic() + MESH_TIMEOUT
+    own = vpn_address(machine)
+    deadline = time.monotonic() + MESH_TIMEOUT
     while own not in machine.path("/proc/1/net/fib_trie").read_text().split():
         if not node.is_running or time.monotonic() > deadline:
             raise LabError(f"{machine.name} did not get the address {own}:\n{node.last_lines()}")

@@ -24,7 +24,9 @@ AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).parents[1] / "tests/
 
 async def prepare(lab: Lab) -> tuple[Machine, str]:
     """Start two agents, an iperf3 server and `kairos forward`. Return the client and the server's VPN address."""
-    client, server, network = await lab.add("client"), await lab.add("server"), Network.new(2)
+    client = await lab.add("client")
+    server = await lab.add("server")
+    network = Network.new(2)
     agents = await launch([client, server], network, role="none")
     seen = await until(agents, lambda seen: all(each["me"]["address"] for each in seen), VPN_TIMEOUT, "a VPN")
     await until_path(client, seen[1]["me"]["address"], "direct")

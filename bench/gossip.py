@@ -31,7 +31,8 @@ def tell(line: str) -> None:
 async def one_round(nodes: int, plan: Plan, number: int) -> dict[str, Sample]:
     """Start a Kairos network and a serf network, measure both, and stop them."""
     wire = namespace.Wire(OURS, SERF)
-    token, key = fresh_token(), fresh_key()
+    token = fresh_token()
+    key = fresh_key()
     with tempfile.TemporaryDirectory(prefix="kairos-bench-") as directory:
         sides = [
             Side("ours", [Gossiper(each, token) for each in range(nodes)]),

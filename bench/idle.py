@@ -62,7 +62,9 @@ def cpu_seconds(process: Path) -> float:
 
 def install_commit(commit: str, directory: Path) -> str:
     """Install a commit of this repository with this environment's libraries, and return its `kairos` executable."""
-    source, wheels, home = directory / "source", directory / "wheels", directory / "venv"
+    source = directory / "source"
+    wheels = directory / "wheels"
+    home = directory / "venv"
     source.mkdir()
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
     subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
@@ -120,7 +122,8 @@ async def watch(agent: Agent, seconds: float) -> dict[str, float]:
 async def measure(nodes: int, seconds: float, with_engine: bool, program: str = "kairos") -> dict[str, object]:
     async with Lab(nodes) as lab:
         engine = install_engine(lab) if with_engine else "none"
-        network, agents = Network.new(nodes), [Agent(machine, program) for machine in lab.machines]
+        network = Network.new(nodes)
+        agents = [Agent(machine, program) for machine in lab.machines]
         for agent in agents:
             agent.configure(network.cloud_config(auto={"enable": with_engine}))
             await agent.start()

@@ -33,7 +33,8 @@ FORMATS = ("{:.1f} s", "{:.1f} s", "{:.1f} s", "{:.2f}", "{:.2f}", "{:.2f}", "{:
 
 
 async def start(lab: Lab) -> tuple[Sites, LabFleet]:
-    sites, network = await Sites.create(lab, PER_SITE), Network.new(2 * PER_SITE, operator=True)
+    sites = await Sites.create(lab, PER_SITE)
+    network = Network.new(2 * PER_SITE, operator=True)
     laptop, *nodes = sites.configure(network)
     fleet = LabFleet(lab, laptop, network)
     fleet.nodes = nodes
@@ -61,9 +62,12 @@ async def deliver(sites: Sites, fleet: LabFleet, name: str) -> tuple[float, floa
 
 async def measure(sites: Sites, fleet: LabFleet, sizes: Sequence[int]) -> tuple[float, ...]:
     """Return the figures of one round, with a new image."""
-    layers, counter = list(map(os.urandom, sizes)), sites.laptop.path("/sys/class/net/eth0/statistics/tx_bytes")
+    layers = list(map(os.urandom, sizes))
+    counter = sites.laptop.path("/sys/class/net/eth0/statistics/tx_bytes")
     build(sites, "shop:1", layers)
-    before, plain, between = await sites.crossed(), await sites.copy_with_tcp(), await sites.crossed()
+    before = await sites.crossed()
+    plain = await sites.copy_with_tcp()
+    between = await sites.crossed()
     ours, push = await deliver(sites, fleet, "shop:1")
     copies = await sites.crossed() - between
 

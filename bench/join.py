@@ -38,7 +38,8 @@ async def form(nodes: int) -> dict[str, float]:
     """Start the nodes and wait for the cluster. Raises TimeoutError."""
     async with Lab(nodes) as lab, asyncio.timeout(TIMEOUT):
         install_engine(lab)
-        began, ready = time.monotonic(), 0
+        began = time.monotonic()
+        ready = 0
         agents = await launch(lab.machines, Network.new(nodes))
         while ready < nodes:
             await asyncio.sleep(1.0)

@@ -46,7 +46,8 @@ class Memory:
 async def memory_of(agent: Agent) -> Memory:
     """Read the memory of an agent and of its data plane. Raises LabError."""
     assert agent.process is not None
-    pid, plane = await agent.process.pid(), await data_plane(agent.process)
+    pid = await agent.process.pid()
+    plane = await data_plane(agent.process)
     return Memory(resident_bytes(pid), resident_bytes(plane), private_bytes(pid), private_bytes(plane))
 
 
@@ -93,7 +94,8 @@ def _mb(read: Sequence[Memory], part: str) -> float:
 async def measure(nodes: int, seconds: float) -> dict[str, Any]:
     """Add machines to the VPN mesh, and measure its memory use and throughput. Raises LabError."""
     async with Lab(nodes) as lab:
-        network, agents = Network.new(nodes), list[Agent]()
+        network = Network.new(nodes)
+        agents = list[Agent]()
         await grow(agents, lab.machines[:FEW], network)
         await asyncio.sleep(SETTLE)
         few = [await memory_of(agent) for agent in agents]

@@ -48,7 +48,9 @@ def differ(swarm: Swarm, count: int, run: int) -> dict[str, float]:
     swarm.loss = 0.0
     swarm.sent.clear()
     swarm.streams.clear()
-    before, stream_bytes, began = swarm.now, swarm.stream_bytes, time.process_time()
+    before = swarm.now
+    stream_bytes = swarm.stream_bytes
+    began = time.process_time()
     if not swarm.run(60.0, swarm.agree, step=0.01):
         raise RuntimeError(f"two ledgers with {count} different entries did not synchronize within a minute")
     return {
@@ -61,7 +63,8 @@ def differ(swarm: Swarm, count: int, run: int) -> dict[str, float]:
 
 def upkeep() -> float:
     """Return the microseconds needed to add one entry to the summary (sketch) that nodes use to compare ledgers."""
-    draw, sketch = Random(1), Sketch(bytes(16))
+    draw = Random(1)
+    sketch = Sketch(bytes(16))
     ids = [draw.randbytes(8) for _ in range(20_000)]
     began = time.process_time()
     for short_id in ids:

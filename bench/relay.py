@@ -135,9 +135,11 @@ def measure_idle(pid: int, port: int, rooms: int, members: int, seconds: float) 
     while crowd.is_alive() and not sent.value:
         time.sleep(0.2)
     time.sleep(5.0)
-    used, count = cpu_seconds(pid), sent.value
+    used = cpu_seconds(pid)
+    count = sent.value
     time.sleep(seconds)
-    used, count = cpu_seconds(pid) - used, sent.value - count
+    used = cpu_seconds(pid) - used
+    count = sent.value - count
     # Per datagram, because members send fewer than planned on a busy machine.
     figures = {"datagrams_per_second": count / seconds, "cpu_us_per_datagram": 1e6 * used / count, **memory_mb(pid)}
     crowd.terminate()
@@ -177,7 +179,9 @@ def measure_pair(pid: int, port: int, purpose: Purpose, seconds: float) -> dict[
         receiver = open_blocking(port, key, Hello(Purpose.ANSWER, room, number(2)))
     buffer = bytearray(1 << 20)
     receiver.recv_into(buffer)
-    began, used, count = time.monotonic(), cpu_seconds(pid), 0
+    began = time.monotonic()
+    used = cpu_seconds(pid)
+    count = 0
     while (passed := time.monotonic() - began) < seconds:
         count += receiver.recv_into(buffer)
     used = cpu_seconds(pid) - used

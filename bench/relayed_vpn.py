@@ -65,7 +65,8 @@ async def round_trip(client: Machine, address: str, seconds: int) -> str:
 async def measure(one: Machine, address: str, seconds: int) -> tuple[float, float]:
     """Print the results for the current VPN path, and return the Mbit/s in both directions."""
     print(f"  round trip           {await round_trip(one, address, seconds)}")
-    there, back = await stream(one, address, seconds), await stream(one, address, seconds, "--reverse")
+    there = await stream(one, address, seconds)
+    back = await stream(one, address, seconds, "--reverse")
     print(f"  one stream forward   {there:.0f} Mbit/s\n  one stream reverse   {back:.0f} Mbit/s")
     beside, _ = await asyncio.gather(round_trip(one, address, seconds), stream(one, address, seconds + 1))
     print(f"  round trip, loaded   {beside}")

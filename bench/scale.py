@@ -59,7 +59,8 @@ async def started(agents: Sequence[Gossiper]) -> AsyncIterator[namespace.Wire]:
 
 async def grow(agents: Sequence[Agent]) -> float:
     """Join the agents to the network, `AT_ONCE` agents at a time. Return the total duration in seconds."""
-    took, joined = 0.0, 1
+    took = 0.0
+    joined = 1
     while joined < len(agents):
         until = min(len(agents), joined + AT_ONCE)
         took += await trials.join(agents[:until], joined)
@@ -92,8 +93,11 @@ class Meter:
     """Measures the agents' traffic, CPU time and elapsed time since this object was created."""
 
     def __init__(self, agents: Sequence[Gossiper], wire: namespace.Wire) -> None:
-        self._agents, self._wire = agents, wire
-        self._bytes, self._cpu, self._began = wire.sent()["ours"], self._used(), time.monotonic()
+        self._agents = agents
+        self._wire = wire
+        self._bytes = wire.sent()["ours"]
+        self._cpu = self._used()
+        self._began = time.monotonic()
 
     def read(self) -> Row:
         """Return the traffic, CPU time and elapsed time measured so far."""
@@ -106,7 +110,8 @@ class Meter:
 
 async def with_entries(entries: int, directory: Path) -> Row:
     """Measure the cost of gossip for a ledger with the given number of entries."""
-    token, file = fresh_token(), directory / "entries"
+    token = fresh_token()
+    file = directory / "entries"
     write_entries(file, token, entries)
     agents = [Gossiper(0, token, file), Gossiper(1, token, file), Gossiper(2, token)]
     async with started(agents) as wire:
@@ -130,7 +135,8 @@ async def with_entries(entries: int, directory: Path) -> Row:
 
 async def with_differences(entries: int, rounds: int, directory: Path) -> Row:
     """Measure the synchronization of two ledgers that differ in ten entries."""
-    token, file = fresh_token(), directory / "entries"
+    token = fresh_token()
+    file = directory / "entries"
     write_entries(file, token, entries)
     agents = [Gossiper(0, token, file), Gossiper(1, token, file)]
     rows = []

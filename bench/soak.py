@@ -37,14 +37,17 @@ class Soak:
     """One soak test on a testbed with a running VPN."""
 
     def __init__(self, bed: testbed.Testbed, ours: Ours) -> None:
-        self._bed, self._ours = bed, ours
+        self._bed = bed
+        self._ours = ours
         self._rss: dict[str, list[int]] = defaultdict(list)
         self._roamings = 0
 
     async def run(self, seconds: float, roam_every: float, mbits: float) -> endurance.Noted:
         """Apply the load and record the results. Raises LabError if a process exits meanwhile."""
-        bed, address = self._bed, self._ours.hosts[1]
-        words, limit = (sys.executable, "-I", PULSE), seconds + 60.0
+        bed = self._bed
+        address = self._ours.hosts[1]
+        words = (sys.executable, "-I", PULSE)
+        limit = seconds + 60.0
         beside = [asyncio.create_task(self._read_memory(seconds)), asyncio.create_task(self._roam(roam_every))]
         try:
             served, beaten = await asyncio.gather(
@@ -58,7 +61,8 @@ class Soak:
             for task in beside:
                 task.cancel()
             await asyncio.gather(*beside, return_exceptions=True)
-        heard, said = json.loads(served.stdout), json.loads(beaten.stdout)
+        heard = json.loads(served.stdout)
+        said = json.loads(beaten.stdout)
         return endurance.Noted(
             self._rss, said["udp"], heard["tcp"], await testbed.answers(bed), self._roamings, said["broken"]
         )

@@ -67,7 +67,8 @@ async def measure(delay: float, loss: int, megabytes: int, rounds: int, congesti
     messages = megabytes * 1_000_000 // MESSAGE
     taken: dict[str, list[float]] = {"tcp": [], "datagrams": []}
     async with Lab() as lab:
-        public, site = await lab.add("public"), await add_site(lab, "site", delay=delay)
+        public = await lab.add("public")
+        site = await add_site(lab, "site", delay=delay)
         await public.start(sys.executable, __file__, "serve")
         # Otherwise one loss would drop up to 64 kB of TCP, but only one datagram of UDP.
         await site.run("ip", "link", "set", "eth0", "gso_max_segs", "1")

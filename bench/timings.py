@@ -46,7 +46,9 @@ async def names(lab: Lab) -> float:
 
 
 async def pods(lab: Lab) -> float:
-    vpn, path, bed = OursWithPods(lab), Pods(), await testbed.lay(lab, "default", lossy=False)
+    vpn = OursWithPods(lab)
+    path = Pods()
+    bed = await testbed.lay(lab, "default", lossy=False)
     for tunnel in (vpn, path):
         await tunnel.start(bed)
         await tunnel.is_up(bed)
@@ -80,7 +82,8 @@ async def retransmits(lab: Lab) -> float:
     If the VPN does not resend the datagram, a whole GSO packet is lost, and the result is about 5.
     """
     need(iperf3="iperf3", ethtool="ethtool")
-    vpn, bed = Ours(), await testbed.lay(lab, "wire", lossy=True)
+    vpn = Ours()
+    bed = await testbed.lay(lab, "wire", lossy=True)
     await vpn.start(bed)
     await vpn.is_up(bed)
     await testbed.lose(bed, 1)

@@ -107,7 +107,8 @@ class Sites:
     async def create(cls, lab: Lab, per_site: int) -> Sites:
         """Add the machines. The office's nodes come first."""
         install_engine(lab)
-        laptop, office = await lab.add("laptop"), [await lab.add(f"office-{n}") for n in range(per_site)]
+        laptop = await lab.add("laptop")
+        office = [await lab.add(f"office-{n}") for n in range(per_site)]
         shop = [await add_site(lab, "shop")]
         router = lab.machines[-1]
         shop += [await add_neighbour(lab, "shop", f"shop-{n}", n + 2) for n in range(1, per_site)]
@@ -115,7 +116,8 @@ class Sites:
 
     def configure(self, network: Network) -> list[Agent]:
         """Return the agents, not yet started. The laptop's comes first."""
-        agents, peers = [Agent(each) for each in (self.laptop, *self.nodes)], [f"{self.nodes[0].ipv4}:7373"]
+        agents = [Agent(each) for each in (self.laptop, *self.nodes)]
+        peers = [f"{self.nodes[0].ipv4}:7373"]
         for agent in agents:
             site = "shop" if agent.name.startswith("shop") else "office"
             agent.configure(network.cloud_config(site=site, peers=peers, backup={"enable": False}))
@@ -149,7 +151,8 @@ class Sites:
 
     def roll_out(self, blob: Blob) -> tuple[float, float]:
         """Send the file with a rollout. Return the total seconds, and the seconds that the upload took."""
-        api, times = ApiClient(f"unix://{self.laptop.path(SOCKET)}"), []
+        api = ApiClient(f"unix://{self.laptop.path(SOCKET)}")
+        times = []
 
         def upload() -> PeerId:
             times.append(time.monotonic())
@@ -157,7 +160,8 @@ class Sites:
             times.append(time.monotonic())
             return source
 
-        client, target = RolloutClient(api), {"digest": blob.digest}
+        client = RolloutClient(api)
+        target = {"digest": blob.digest}
         proposal = Proposal(kind=KIND, title="Fetch a file", machines=client.machines(), target=target, upload=upload)
         client.start(proposal, Options(yes=True, wait=False, batch_size=2 * PER_SITE))
         while len(files := self._stored(blob)) < len(self.nodes):
@@ -177,8 +181,10 @@ class Sites:
 
 async def start(lab: Lab) -> Sites:
     """Start the machines and their agents, and wait until all agents are ready to take part in a rollout."""
-    sites, network = await Sites.create(lab, PER_SITE), Network.new(2 * PER_SITE, operator=True)
-    laptop, agents = sites.laptop, sites.configure(network)
+    sites = await Sites.create(lab, PER_SITE)
+    network = Network.new(2 * PER_SITE, operator=True)
+    laptop = sites.laptop
+    agents = sites.configure(network)
     for agent in agents:
         command = "bridge" if agent.machine is laptop else "start"
         agent.process = await agent.machine.start(*SCRIPT, "kairos", command, "--config", CONFIG, log="kairos")
@@ -198,7 +204,9 @@ async def measure(sites: Sites, link: str, rounds: int) -> list[str]:
     results = []
     for _ in range(rounds):
         sites.laptop.path(FILE).write_bytes(data := os.urandom(SIZE))
-        before, plain, between = await sites.crossed(), await sites.copy_with_tcp(), await sites.crossed()
+        before = await sites.crossed()
+        plain = await sites.copy_with_tcp()
+        between = await sites.crossed()
         ours, upload = await asyncio.to_thread(sites.roll_out, Blob(hashlib.sha256(data).hexdigest(), SIZE))
         results.append((plain, ours, upload, ours / plain, between - before, await sites.crossed() - between))
         click.echo(f"{link}: " + " ".join(f"{each:.2f}" for each in results[-1]), err=True)

@@ -71,7 +71,9 @@ async def timed(work: Awaitable[object]) -> float:
 
 async def measure(fleet: LabFleet, case: str, restic: Path) -> tuple[str, ...]:
     master, node, holder = fleet.nodes
-    (count, size), name, path = CASES[case], case.lower(), f"{HOME}/{case}"
+    (count, size) = CASES[case]
+    name = case.lower()
+    path = f"{HOME}/{case}"
     await asyncio.to_thread(write_files, node.machine.path(path), list(range(count)), size)
     await add_fake_volume(master.machine, name, node.name, path)
 
@@ -125,7 +127,8 @@ async def measure_holders(fleet: LabFleet) -> None:
     """Measure two workers that hold a volume. One fetches it from the node, and passes it on to the other."""
     master, node, *holders = fleet.nodes
     before = await at_rest(holders)
-    (count, size), path = CASES["200MB"], f"{HOME}/held"
+    (count, size) = CASES["200MB"]
+    path = f"{HOME}/held"
     await asyncio.to_thread(write_files, node.machine.path(path), list(range(count)), size)
     await add_fake_volume(master.machine, "held", node.name, path)
     for _ in range(3):

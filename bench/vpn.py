@@ -115,7 +115,8 @@ async def measured(
 
 def report(rounds: Sequence[figures.Round], plan: Options) -> dict[str, Any]:
     """Return the results as a JSON document."""
-    medians, found = figures.values(rounds), figures.ratios(rounds)
+    medians = figures.values(rounds)
+    found = figures.ratios(rounds)
     samples = [{name: {test: asdict(s) for test, s in row.items()} for name, row in each.items()} for each in rounds]
     return {
         "ours": medians.pop(figures.OURS),

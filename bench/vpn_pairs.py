@@ -34,7 +34,8 @@ class Version(Ours):
 
     def __init__(self, name: str, program: str) -> None:
         super().__init__()
-        self.name, self._program = name, program
+        self.name = name
+        self._program = program
 
     def agent(self, machine: Machine) -> Agent:
         return Agent(machine, self._program)

@@ -68,7 +68,8 @@ class PeerId:
 @lru_cache(maxsize=4096)
 def _format_peer_id(public_key: bytes) -> str:
     raw = _LIBP2P_PREFIX + public_key
-    number, digits = int.from_bytes(raw), ""
+    number = int.from_bytes(raw)
+    digits = ""
     while number:
         number, digit = divmod(number, 58)
         digits = _BASE58[digit] + digits

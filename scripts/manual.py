@@ -27,7 +27,8 @@ def resolve(page: str, target: str) -> str:
 
 def linked_files(root: Path) -> set[str]:
     """Return the README and every file in the repository that a reader can reach from it by links."""
-    found, unread = {HOME}, [HOME]
+    found = {HOME}
+    unread = [HOME]
     while unread:
         page = unread.pop()
         for target in re.findall(r"\]\(([^)\s#:]+)[)#]", (root / page).read_text()):

@@ -24,7 +24,9 @@ VALUE = 64
 
 def write_entries(file: Path, token: str, count: int) -> None:
     """Write the given number of newly signed ledger entries to a file. Each entry takes 100 microseconds."""
-    network, clock, chance = Keyring(parse_token(token)).network, HybridClock(), random.Random(count)
+    network = Keyring(parse_token(token)).network
+    clock = HybridClock()
+    chance = random.Random(count)
     raws = []
     for number in range(count):
         if number % PER_AUTHOR == 0:

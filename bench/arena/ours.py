@@ -44,7 +44,8 @@ class Gossiper(Agent):
         entries = str(self._entries) if self._entries else None
         self._say({**self._wish, "port": OURS.of(self.number), "entries": entries})
         ready = json.loads(await self._lines.readline())
-        self.name, self.restored = ready["ready"], ready["seconds"]
+        self.name = ready["ready"]
+        self.restored = ready["seconds"]
         self._reading = asyncio.create_task(self._read())
 
     async def join(self, seed: Agent) -> None:

@@ -37,7 +37,8 @@ class Serf(Agent):
         super().__init__(number)
         self.name = f"s{number}"
         self.bind = f"127.0.0.1:{SERF.of(number)}"
-        self._key, self._file = key, directory / f"{self.name}.json"
+        self._key = key
+        self._file = directory / f"{self.name}.json"
         self._sequence = 0
         self._with_body: dict[int, bool] = {}
         self._asked: dict[int, asyncio.Future[Any]] = {}

@@ -114,14 +114,16 @@ class Arrivals:
     def __init__(self, agents: Sequence[Agent]) -> None:
         self._agents = agents
         self.times: dict[int, float] = {}
-        self._update, self._origin = "", agents[0]
+        self._update = ""
+        self._origin = agents[0]
         self._complete = asyncio.Event()
         for agent in agents:
             agent.heard = self._heard
 
     async def spread(self, update: str, origin: Agent) -> list[float]:
         """Write an update on one agent, and return its delay in seconds to each agent that received it."""
-        self._update, self._origin = update, origin
+        self._update = update
+        self._origin = origin
         self.times.clear()
         self._complete.clear()
         began = time.monotonic()
@@ -140,8 +142,10 @@ class Arrivals:
 
 async def measure_updates(side: Side, wire: Wire, plan: Plan) -> tuple[int, float]:
     """Send the updates by gossip. Return the bytes that all agents sent meanwhile, and the duration."""
-    arrivals, others = Arrivals(side.agents), len(side.agents) - 1
-    before, began = wire.sent()[side.name], time.monotonic()
+    arrivals = Arrivals(side.agents)
+    others = len(side.agents) - 1
+    before = wire.sent()[side.name]
+    began = time.monotonic()
     for number in range(plan.updates):
         times = await arrivals.spread(f"u{number}", random.choice(side.agents))
         side.sample.deliveries += times
@@ -160,11 +164,15 @@ def note_bytes(side: Side, spent: tuple[int, float], updates: int) -> None:
 
 async def measure_rest(sides: Sequence[Side], wire: Wire, seconds: float) -> None:
     """Record the idle cost of Kairos and of serf, and how many live agents are wrongly declared dead."""
-    before, cpu, began = wire.sent(), [_cpu(side) for side in sides], time.monotonic()
+    before = wire.sent()
+    cpu = [_cpu(side) for side in sides]
+    began = time.monotonic()
     await asyncio.sleep(seconds)
-    after, took = wire.sent(), time.monotonic() - began
+    after = wire.sent()
+    took = time.monotonic() - began
     for side, used in zip(sides, cpu, strict=True):
-        count, sample = len(side.agents), side.sample
+        count = len(side.agents)
+        sample = side.sample
         sample.idle_bytes = (after[side.name] - before[side.name]) / took / count
         sample.idle_cpu = (_cpu(side) - used) / took / count
         sample.rss = sorted(resident_bytes(agent.pid) for agent in side.agents)[count // 2]

@@ -57,10 +57,18 @@ def open_udp(ours: str, theirs: str, port: int) -> socket.socket:
 def copy(tun: int, udp: socket.socket) -> None:
     """Copy packets forever. The loop is one function, because a Python call costs as much as the copying."""
     cipher = AESGCM(KEY)
-    seal, unseal, readv, write = cipher.encrypt_into, cipher.decrypt_into, os.readv, os.write
-    send, receive, pack, unpack = udp.sendmsg, udp.recv_into, HEADER.pack_into, HEADER.unpack_from
+    seal = cipher.encrypt_into
+    unseal = cipher.decrypt_into
+    readv = os.readv
+    write = os.write
+    send = udp.sendmsg
+    receive = udp.recv_into
+    pack = HEADER.pack_into
+    unpack = HEADER.unpack_from
     going, coming, plain = (memoryview(bytearray(ROOM)) for _ in range(3))
-    into, nonce, opening = [plain[: ROOM - 16 - TAG]], going[:12], coming[:12]
+    into = [plain[: ROOM - 16 - TAG]]
+    nonce = going[:12]
+    opening = coming[:12]
     number = gathered = 0
     poller = select.poll()
     for source in (tun, udp.fileno()):

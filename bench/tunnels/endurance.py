@@ -44,7 +44,8 @@ def growth(readings: Sequence[int]) -> float:
 
 def report(noted: Noted, seconds: float) -> dict[str, Any]:
     """Return the report of a soak test. The key `bounds` shows which limits were met."""
-    least, most = int(seconds / (REKEY + LATE)), 1 + int(SPARE * seconds / REKEY)
+    least = int(seconds / (REKEY + LATE))
+    most = 1 + int(SPARE * seconds / REKEY)
     grown = {name: growth(readings) for name, readings in noted.rss.items()}
     longest = {kind: max((seconds for _, seconds in found), default=0.0) for kind, found in _silences(noted).items()}
     bounds = {

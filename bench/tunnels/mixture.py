@@ -103,7 +103,8 @@ def fork_asker(address: str, seconds: float, tell: int) -> int:
     connection = connect(address)
     pid = os.fork()
     if not pid:
-        done, end = 0, time.monotonic() + seconds
+        done = 0
+        end = time.monotonic() + seconds
         connection.settimeout(seconds)
         try:
             while time.monotonic() < end:
@@ -140,7 +141,8 @@ def flood(address: str, seconds: float) -> int:
     for flow in flows:
         flow.connect((address, PORT))
     turns = cycle([(flow.send, bytes(size)) for flow, size in zip(flows, SIZES, strict=True)])
-    sent, end = 0, time.monotonic() + seconds
+    sent = 0
+    end = time.monotonic() + seconds
     while time.monotonic() < end:
         for _ in range(STRIDE):
             send, payload = next(turns)

@@ -38,7 +38,8 @@ class Nebula(Tunnel):
             self.daemons.append(await machine.start("nebula", "-config", file))
 
     def _config(self, machine: Machine, lighthouse: Machine) -> dict[str, Any]:
-        is_lighthouse, home = machine is lighthouse, "/run/bench/nebula"
+        is_lighthouse = machine is lighthouse
+        home = "/run/bench/nebula"
         anything = [{"port": "any", "proto": "any", "host": "any"}]
         return {
             "pki": {"ca": f"{home}/ca.crt", "cert": f"{home}/host.crt", "key": f"{home}/host.key"},

@@ -65,7 +65,8 @@ class Openvpn(Tunnel):
 def _certify(machine: Machine) -> str:
     """Give a machine a key and a certificate; return its fingerprint as openvpn writes it."""
     with tempfile.TemporaryDirectory(prefix="kairos-bench-") as directory:
-        key, cert = Path(directory, "key.pem"), Path(directory, "cert.pem")
+        key = Path(directory, "key.pem")
+        cert = Path(directory, "cert.pem")
         output_of(
             *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"),
             *("-days", "30", "-subj", f"/CN={machine.name}", "-keyout", str(key), "-out", str(cert)),

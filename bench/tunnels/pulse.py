@@ -48,7 +48,9 @@ def serve(address: str) -> None:
         udp.bind((address, PORT))
         listener.settimeout(CONNECT_TIMEOUT)
         stream, _ = listener.accept()
-        received, silences, buffer = 0, Silences(), bytearray(1 << 18)
+        received = 0
+        silences = Silences()
+        buffer = bytearray(1 << 18)
         while True:
             ready, _, _ = select.select((udp, stream), (), ())
             if udp in ready:
@@ -76,8 +78,10 @@ def beat(address: str, seconds: float, mbits: float) -> None:
     chunk = bytes(int(mbits * 1e6 / 8 * BEAT))
     udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     udp.setblocking(False)
-    stream, broken = connect(address), ""
-    silences, end = Silences(), time.monotonic() + seconds
+    stream = connect(address)
+    broken = ""
+    silences = Silences()
+    end = time.monotonic() + seconds
     due = time.monotonic()
     while due < end and not broken:
         send(udp, b"beat", (address, PORT))

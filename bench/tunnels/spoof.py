@@ -59,7 +59,9 @@ def flood(tap: socket.socket, frames: list[bytes], rate: int) -> None:
 
     SIGTERM is blocked and checked only between bursts, so that every sent frame is counted.
     """
-    endless, began, sent = cycle(frames), time.monotonic(), 0
+    endless = cycle(frames)
+    began = time.monotonic()
+    sent = 0
     print("begun", flush=True)
     while signal.sigtimedwait(ENDS, STEP) is None:
         due = int((time.monotonic() - began) * rate)
@@ -83,7 +85,8 @@ def main(words: list[str]) -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, ENDS)
     interface, mac, address, port, key, sources, rate = words
     knocks = (initiation(bytes.fromhex(key), number) for number in range(int(sources)))
-    hardware, target = bytes.fromhex(mac.replace(":", "")), (address, int(port))
+    hardware = bytes.fromhex(mac.replace(":", ""))
+    target = (address, int(port))
     frames = [frame(knock, number, hardware, target) for number, knock in enumerate(knocks)]
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as tap:
         tap.bind((interface, 0))

@@ -92,7 +92,8 @@ class AuthMiddleware:
     """ASGI middleware that checks the origin and header size of each request, and adds the common response headers."""
 
     def __init__(self, app: ASGIApp, guard: Authenticator) -> None:
-        self._app, self._guard = app, guard
+        self._app = app
+        self._guard = guard
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass the request on, or answer it with an error."""
@@ -164,7 +165,8 @@ def make_guard(token_file: Path, bound_to: str | None, names: tuple[str, ...]) -
         hosts |= {f"[{bound_to}]" if ":" in bound_to else bound_to}
         with suppress(ValueError):
             address = ip_address(bound_to)
-            loopback, everywhere = address.is_loopback, address.is_unspecified
+            loopback = address.is_loopback
+            everywhere = address.is_unspecified
     return Authenticator(
         secrets.token_urlsafe(32), token_file, frozenset(hosts), open_reads=loopback, any_address=everywhere
     )

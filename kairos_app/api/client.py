@@ -183,7 +183,8 @@ class ApiClient:
     def _request(
         self, method: str, segments: tuple[str, ...], body: bytes | None = None, query: str = ""
     ) -> tuple[bytes, Endpoint]:
-        path, timeout = _path(segments) + query, ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT
+        path = _path(segments) + query
+        timeout = ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT
         connection, endpoint = self._open(timeout)
         with closing(connection):
             try:
@@ -216,7 +217,8 @@ class ApiClient:
                 yield from self._endpoints
 
     def _open(self, timeout: float) -> tuple[HTTPConnection, Endpoint]:
-        failures, denied = [], None
+        failures = []
+        denied = None
         for endpoint in self._candidates():
             connection = endpoint.connection(CONNECT_TIMEOUT)
             try:

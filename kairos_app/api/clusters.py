@@ -47,7 +47,8 @@ class Cluster:
 
         The result is cached, because parsing the file takes longer than most commands.
         """
-        cache, digest = cache_directory() / f"{self.name}.network", file_digest(self.file)
+        cache = cache_directory() / f"{self.name}.network"
+        digest = file_digest(self.file)
         with suppress(OSError, ValueError, TypeError):
             cached, network, network_id = json.loads(cache.read_bytes())
             if digest and cached == digest:
@@ -107,7 +108,8 @@ def selected_cluster() -> Cluster | None:
 
     Raises ConfigError if the name is unknown, or if there are several clusters and no default.
     """
-    name, clusters = selected_name(), known_clusters()
+    name = selected_name()
+    clusters = known_clusters()
     if name and name not in clusters:
         known = f"this machine has: {', '.join(clusters)}" if clusters else "this machine has none"
         raise ConfigError(f"unknown cluster {name!r}; {known}. To add it, copy its file to {new_cluster_file()}")
@@ -130,7 +132,8 @@ def remember_cluster(file: Path, name: str) -> Cluster:
 
     It never gets the default name, so that it is not mistaken for kairos.yaml.
     """
-    file, clusters = file.resolve(), known_clusters()
+    file = file.resolve()
+    clusters = known_clusters()
     for cluster in clusters.values():
         if cluster.file.resolve() == file:
             return cluster

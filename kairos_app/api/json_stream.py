@@ -76,5 +76,6 @@ def _pieces(parts: Iterable[str]) -> Iterator[bytes]:
         size += len(part)
         if size >= CHUNK_SIZE:
             yield "".join(waiting).encode()
-            waiting, size = [], 0
+            waiting = []
+            size = 0
     yield "".join(waiting).encode()

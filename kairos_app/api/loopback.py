@@ -52,7 +52,8 @@ class LoopbackConnection(HTTPConnection):
 
     def __init__(self, path: str, timeout: float) -> None:
         super().__init__("localhost", timeout=timeout)
-        self._path, self._key = path, b""
+        self._path = path
+        self._key = b""
 
     def connect(self) -> None:
         port, self._key = read_address(self._path)

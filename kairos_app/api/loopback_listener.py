@@ -24,7 +24,8 @@ out, or use up the 512 sockets that an event loop can watch on Windows."""
 @asynccontextmanager
 async def serve_loopback(path: Path, make_protocol: Callable[[], asyncio.Protocol]) -> AsyncIterator[None]:
     """Give each authenticated connection to a new protocol, until the context exits. Raises ControlError."""
-    key, pending = os.urandom(SIZE), list[asyncio.Transport]()
+    key = os.urandom(SIZE)
+    pending = list[asyncio.Transport]()
     with ExitStack() as stack:
         try:
             listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -60,7 +61,9 @@ class _Handshake(asyncio.Protocol):
     def __init__(
         self, key: bytes, pending: list[asyncio.Transport], make_protocol: Callable[[], asyncio.Protocol]
     ) -> None:
-        self._key, self._pending, self._make_protocol = key, pending, make_protocol
+        self._key = key
+        self._pending = pending
+        self._make_protocol = make_protocol
         self._received = self._nonces = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

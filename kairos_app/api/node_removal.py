@@ -65,7 +65,8 @@ def _find(call: Call) -> PeerId:
     the others, one whose removal is finished comes last.
     """
     listed = {machine.peer: machine.name for machine in call.control.status().machines}
-    text, absent = call.parameters["node"], call.control.absent_machines()
+    text = call.parameters["node"]
+    absent = call.control.absent_machines()
     is_listed = any(text in (name, peer.short) for peer, name in listed.items())
     if len(namesakes := [peer for peer, name in absent.items() if name == text]) > 1:
         unfinished = [peer for peer in namesakes if call.control.removal(peer)["state"] != "removed"]

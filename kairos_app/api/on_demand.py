@@ -81,7 +81,8 @@ class ClusterBridge(OnDemandBridge):
     """Any bridge of a cluster on this machine. The constructor raises KairosError if the cluster's file is invalid."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self._network = cluster, cluster.network()
+        self.cluster = cluster
+        self._network = cluster.network()
         super().__init__(*self._network)
         self.has_started = False
         """Whether this object has started the bridge."""
@@ -130,7 +131,9 @@ class ClusterBridge(OnDemandBridge):
         return bool(_release(version) < _release(__version__) or digest != file_digest(Path(file)))
 
     def _start(self, *, stays: bool) -> None:
-        directory, file, log = self.directory, self.cluster.file.absolute(), self.directory / "bridge.log"
+        directory = self.directory
+        file = self.cluster.file.absolute()
+        log = self.directory / "bridge.log"
         _wait(lambda: not is_held(directory / "alive.lock"), STOP_TIMEOUT)  # the last one may still have the ports
         if (directory / "api.sock").exists():  # the last bridge was killed, and has left its ledger and files
             for state in directory.glob("bridge-*"):

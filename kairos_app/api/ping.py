@@ -31,7 +31,8 @@ class PingShape:
 
 
 async def _ping(call: Call) -> Response:
-    status, text = call.control.status(), call.parameters["node"].removesuffix(".kairos")
+    status = call.control.status()
+    text = call.parameters["node"].removesuffix(".kairos")
     machines = {machine.peer: machine for machine in status.machines}
     by_address = [machine.peer for machine in status.machines if machine.address == text]
     machine = machines.get(by_address[0] if len(by_address) == 1 else find_peer(status.machines, text))

@@ -30,7 +30,11 @@ class Refusal(Exception):
         self, status: int, code: str, message: str, advice: str | None = None, *, command: str | None = None
     ) -> None:
         super().__init__(message)
-        self.status, self.code, self.message, self.advice, self.command = status, code, message, advice, command
+        self.status = status
+        self.code = code
+        self.message = message
+        self.advice = advice
+        self.command = command
 
 
 @dataclass(frozen=True, slots=True)

@@ -75,7 +75,8 @@ async def serving(control: Control, listen: Listen, table: Sequence[Route] | Non
             stack.callback(listen.token_file.unlink, missing_ok=True)
         stopping = asyncio.Event()
         async with _running(build_app(control, guard, stopping, table), sockets, stopping) as server:
-            endpoints, port = tuple(map(_endpoint, sockets)), tcp.getsockname()[1] if tcp else None
+            endpoints = tuple(map(_endpoint, sockets))
+            port = tcp.getsockname()[1] if tcp else None
             local: AbstractAsyncContextManager[None] = nullcontext()
             if IS_WINDOWS and listen.socket:
                 from kairos_app.api.loopback_listener import serve_loopback  # noqa: PLC0415 - nodes never need it

@@ -45,7 +45,8 @@ class Grant:
 
     def allows(self, request: Request) -> bool:
         """Return True if the request's TCP socket belongs to the grant's user, the API server's user, or root."""
-        client, server = request.scope.get("client"), request.scope.get("server")
+        client = request.scope.get("client")
+        server = request.scope.get("server")
         return client is not None and server is not None and socket_owner(client, server) in (self.uid, user_id(), 0)
 
 

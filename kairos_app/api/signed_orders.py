@@ -97,7 +97,8 @@ class ClusterChange:
 
 
 async def _continue(call: Call) -> Response:
-    body, machines = read_body(call), call.control.status().machines
+    body = read_body(call)
+    machines = call.control.status().machines
     defaults = {"restore": "", "origin": "", "add": [], "pause": False, "dry_run": False}
     match defaults | body if isinstance(body, dict) else None:
         case {

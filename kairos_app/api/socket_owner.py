@@ -29,7 +29,8 @@ def socket_owner(client: tuple[str, int], server: tuple[str, int]) -> int | None
     if sys.platform != "linux":
         return _search_processes(client, server)
     try:
-        source, target = ip_address(client[0]), ip_address(server[0])
+        source = ip_address(client[0])
+        target = ip_address(server[0])
         family = socket.AF_INET if source.version == 4 else socket.AF_INET6
         request = (  # inet_diag_req_v2
             struct.pack("=BBxxI", family, socket.IPPROTO_TCP, _ALL)
@@ -73,7 +74,8 @@ def _search_processes(client: tuple[str, int], server: tuple[str, int]) -> int |
     """Return this user's ID if one of their processes has the client's end of the connection."""
     import psutil  # noqa: PLC0415 - not installed on Linux
 
-    user, wanted = psutil.Process().username(), (tuple(client), tuple(server), psutil.CONN_ESTABLISHED)
+    user = psutil.Process().username()
+    wanted = (tuple(client), tuple(server), psutil.CONN_ESTABLISHED)
     for pid in (*_last_client, *psutil.pids()):
         with suppress(psutil.Error, OSError):
             process = psutil.Process(pid)

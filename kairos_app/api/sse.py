@@ -27,7 +27,8 @@ class EventStream:
     """
 
     def __init__(self, events: AsyncIterator[bytes], stopping: asyncio.Event) -> None:
-        self._events, self._stopping = events, stopping
+        self._events = events
+        self._stopping = stopping
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the events to the client as an HTTP response."""

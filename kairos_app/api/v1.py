@@ -60,7 +60,8 @@ async def _bucket(call: Call) -> ASGIApp:
 
 
 async def _entry(call: Call) -> Response:
-    bucket, key = call.parameters["bucket"], call.parameters["key"]
+    bucket = call.parameters["bucket"]
+    key = call.parameters["key"]
     value = call.control.value(bucket, key)
     if value is None:
         advice = f"kairos ledger get {bucket} lists its keys"
@@ -69,7 +70,9 @@ async def _entry(call: Call) -> Response:
 
 
 async def _put(call: Call) -> Response:
-    bucket, key, value = call.parameters["bucket"], call.parameters["key"], read_body(call)
+    bucket = call.parameters["bucket"]
+    key = call.parameters["key"]
+    value = read_body(call)
     if value is None:
         raise Refusal(
             400, "bad_body", "null cannot be stored: the ledger uses it to mark deleted entries", "use DELETE"

@@ -119,7 +119,8 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
         click.echo(f"Using {cluster.file}", err=True)
         given["paths"] = (cluster.file,)
     plugins = load_plugins()
-    agent, p2p = LocalAgent.find(), dict(_p2p(given))
+    agent = LocalAgent.find()
+    p2p = dict(_p2p(given))
     if given["on_demand"] and "p2p.transport" in plugins.sections():
         p2p["transport"] = {"port": 0}  # an agent, or another cluster's bridge, may need the port of the file
     flags = agent.bridge_flags(p2p, plugins.sections()) if agent else {"p2p": p2p}
@@ -145,7 +146,8 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
     if given["on_demand"]:  # also for root: several clusters may use the same VPN addresses
         from kairos_app.cli.idle_bridge import idle_limit  # not earlier: `read_config` imports the API while it waits
 
-        config, listening.idle_limit = unprivileged(config, plugins.offers("job").values()), idle_limit()
+        config = unprivileged(config, plugins.offers("job").values())
+        listening.idle_limit = idle_limit()
     elif agent and agent.is_in_network_of(config):  # the kernel can route the VPN's addresses into only one tunnel
         click.echo(
             "This machine reaches the nodes through the VPN tunnel of the agent that is already running.", err=True

@@ -149,7 +149,8 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
 
     documents: dict[str, Any] = {"doctor.json": findings}
     secrets: set[str] = set()
-    plugins, config = load_plugins(), None
+    plugins = load_plugins()
+    config = None
     try:
         config = parse_config(with_applied(read_documents(paths)), plugins.sections())
         secrets = known_secrets(config)

@@ -42,8 +42,10 @@ def engine() -> None:
 def status(paths: tuple[Path, ...], as_json: bool) -> None:
     """Show whether the service is running, and the engine's version. For Kubernetes health, see `kairos status`."""
     with _local_service(paths) as (run, found, service):
-        is_running, version = run(service.is_running()), run(found.installed())
-    state, shown = "running" if is_running else "stopped", printable(version or "the binary is missing")
+        is_running = run(service.is_running())
+        version = run(found.installed())
+    state = "running" if is_running else "stopped"
+    shown = printable(version or "the binary is missing")
     document = {"service": service.name, "running": is_running, "version": version}
     print_result(document, f"service  {service.name}: {state}\nversion  {shown}", as_json=as_json)
 

@@ -88,9 +88,11 @@ def save_credential(cluster: Cluster, kubeconfig: str) -> dict[str, Any]:
             certificate = load_pem_x509_certificate(pem.encode())
         except (LookupError, TypeError, ValueError):
             raise NotAKubeconfig("it has no valid client certificate") from None
-    start, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
+    start = certificate.not_valid_before_utc.timestamp()
+    end = certificate.not_valid_after_utc.timestamp()
     renew_at = min(max(end - (end - start) / 3, time.time() + RETRY_RENEWAL), end)
-    saved, file = {"status": {"clientCertificateData": pem, "clientKeyData": key}, "renew_at": renew_at}, _file(cluster)
+    saved = {"status": {"clientCertificateData": pem, "clientKeyData": key}, "renew_at": renew_at}
+    file = _file(cluster)
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_whole(file, json.dumps(saved).encode())

@@ -69,7 +69,10 @@ class IdleBridge:
     """The task of a bridge that was started on demand. A job or peer service keeps it running with `is_in_use`."""
 
     def __init__(self, node: Node, directory: Path, api: Served, failover: Failover) -> None:
-        self._node, self._directory, self._api, self._failover = node, directory, api.state, failover
+        self._node = node
+        self._directory = directory
+        self._api = api.state
+        self._failover = failover
         self._timer = IdleTimer(IDLE)
 
     async def run(self, stop: asyncio.Event, limit: int) -> None:
@@ -83,13 +86,16 @@ class IdleBridge:
                 task.cancel()
 
     async def _wait_for_reason(self, stop: asyncio.Event) -> str:
-        request, users, seen = self._directory / "stop", self._directory / "users.lock", (0, 0)
+        request = self._directory / "stop"
+        users = self._directory / "users.lock"
+        seen = (0, 0)
         parts = (self._failover, *self._node.parts.jobs.values(), *self._node.parts.peer_services.values())
         while not self._timer.is_over:
             if await wait_until_set(stop, TICK):
                 return "it has received a signal"
             try:
-                before, seen = seen, (self._api.total_requests, users.stat().st_mtime_ns)
+                before = seen
+                seen = (self._api.total_requests, users.stat().st_mtime_ns)
             except OSError:
                 return "its directory was deleted, as at a logout"
             has_client = bool(self._api.connections) or is_held(users)
@@ -116,7 +122,8 @@ class IdleBridge:
         return any(each.alive for each in self._nodes())
 
     async def _follow_nodes(self) -> None:
-        host, searching = self._node.job_host, self._directory / "searching"
+        host = self._node.job_host
+        searching = self._directory / "searching"
         while True:
             await host.wait_until(self._has_contact)
             await self._wait(lambda: host.cluster is not None and all(each.alive for each in self._nodes()), ROLL_CALL)

@@ -41,7 +41,8 @@ class GoFlags(click.Command):
 
 def pass_over(words: Sequence[str]) -> list[str]:
     """Return the ignored flags among the unparsed arguments. Raises click.UsageError for any other argument."""
-    found, rest = [], list(words)
+    found = []
+    rest = list(words)
     while rest:
         word = rest.pop(0)
         name, equals, _ = word.partition("=")

@@ -178,7 +178,8 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
             raise ConfigError(f"{target} is not a regular file, and was not changed. Name another with --file.")
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _locked(target):
-            existing, status = read(target), target.stat() if target.exists() else None
+            existing = read(target)
+            status = target.stat() if target.exists() else None
             merged = merge_kubeconfig(existing, kubeconfig, name, replace=replace)
             if existing and merged != existing:
                 previous = target.with_name(f".{target.name}.before-kairos")

@@ -24,7 +24,8 @@ def fetch_granted(
 
     Return None if such an order would not help. Raises ControlError.
     """
-    status, book = client.get("status"), read_book(client)
+    status = client.get("status")
+    book = read_book(client)
     me = status["me"]
     if book is None or me["kind"] != "operator" or not status["cluster_id"] or book.get(OPERATOR, me["peer"]):
         return None

@@ -81,7 +81,8 @@ def _recover(api: str | None, *, yes: bool, as_json: bool) -> None:
 
 
 def _plan(removal: Removal) -> Iterator[str]:
-    role, state = "a master" if removal["is_master"] else "not a master", "online" if removal["alive"] else "offline"
+    role = "a master" if removal["is_master"] else "not a master"
+    state = "online" if removal["alive"] else "offline"
     yield f"{_label(removal)} is {role}, and is {state}. The removal will:"
     if removal["node"]:
         yield f"  - drain and delete its Kubernetes Node {removal['node']}"
@@ -202,7 +203,8 @@ def replace(  # noqa: PLR0913 - one parameter for each option
 
 
 def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
-    request, own = plan["request"], plan["successor_node"]
+    request = plan["request"]
+    own = plan["successor_node"]
     new = f"{plan['successor_name']} ({plan['successor'][-8:]})"
     yield f"{_label(plan)} ({plan['peer'][-8:]}) is offline. The machine {new} will:"
     yield f"  - take its name{', and its place as a master' if plan['takes_master_role'] else ''}"
@@ -224,7 +226,8 @@ def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
 
 
 def _request_replacement(client: ApiClient, signer: Signer | None, plan: Removal) -> None:
-    peer, successor = plan["peer"], {"with": plan["successor"]}
+    peer = plan["peer"]
+    successor = {"with": plan["successor"]}
     if signer is None:
         client.post(successor, "machines", peer, "replacement")
         return

@@ -93,7 +93,8 @@ def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
     the network secret, the secret is rotated again. Revoked machines stay revoked, and the cluster keeps running.
     """
     signer = Signer.require(ApiClient(api), "adopt the orders of a former key")
-    inherited, rotates = orders_to_adopt(signer.book), bool(without) or has_inherited_secret(signer.book)
+    inherited = orders_to_adopt(signer.book)
+    rotates = bool(without) or has_inherited_secret(signer.book)
     if not inherited and not rotates:
         click.echo(
             "This agent has no orders signed with a previous operator key. If you are connected to `kairos bridge`, "

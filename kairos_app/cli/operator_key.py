@@ -73,7 +73,8 @@ def key_files() -> list[Path]:
     """
     if named := os.environ.get(VARIABLE):
         return [Path(named)]
-    selected, directories = selected_name(), config_directories()
+    selected = selected_name()
+    directories = config_directories()
     names = [selected] if selected else [name for name, each in known_clusters().items() if each.is_default]
     own = (directory / f"{name}.key" for name in names for directory in directories)
     return [*filter(os.path.exists, own), *(directory / "operator.key" for directory in directories)]

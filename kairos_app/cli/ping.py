@@ -32,7 +32,9 @@ def ping(node: str, count: int, api: str | None, as_json: bool) -> None:
     needed. To test the VPN tunnel itself, run the system's ping with the VPN address. Exits with 1 if no ping is
     answered.
     """
-    client, results, due = ApiClient(api), list[Mapping[str, Any]](), 0.0
+    client = ApiClient(api)
+    results = list[Mapping[str, Any]]()
+    due = 0.0
     with suppress(KeyboardInterrupt):
         while not count or len(results) < count:
             time.sleep(max(0.0, due - time.monotonic()))

@@ -76,10 +76,12 @@ def _rows(installed: PluginRegistry, config: Config) -> tuple[list[dict[str, str
 
 
 def _row(record: Record, is_used: bool) -> dict[str, str | bool]:
-    row, is_chosen = asdict(record), is_used and record.state == "loaded"
+    row = asdict(record)
+    is_chosen = is_used and record.state == "loaded"
     reason = row.pop("reason")
     if record.kind == "commands" and (record.name in COMMANDS or record.name in ALIASES):
-        is_chosen, reason = False, "a built-in command has this name"
+        is_chosen = False
+        reason = "a built-in command has this name"
     return {**row, "chosen": is_chosen, "reason": reason}
 
 

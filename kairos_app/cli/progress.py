@@ -77,7 +77,8 @@ class Progress:
         """Start a wait of at most `seconds`. With None, the wait has no limit."""
         self._started = time.monotonic()
         self._limit = inf if seconds is None else seconds
-        self._printed, self._printed_at = "", self._started
+        self._printed = ""
+        self._printed_at = self._started
 
     @property
     def is_over(self) -> bool:
@@ -87,7 +88,8 @@ class Progress:
     def report(self, message: str) -> None:
         """Print a progress message, unless it repeats the last message or the wait is shorter than QUIET_TIME."""
         if message != self._printed and time.monotonic() - self._started >= QUIET_TIME:
-            self._printed, self._printed_at = message, time.monotonic()
+            self._printed = message
+            self._printed_at = time.monotonic()
             click.echo(printable(message), err=True)
 
     def pause(self) -> None:

@@ -163,7 +163,8 @@ def _await_report(signer: Signer, subject: Subject) -> Mapping[str, Any]:
 
 
 def _outcome(subject: Subject, report: Mapping[str, Any]) -> Iterator[str]:
-    node, secrets = subject["node"], report.get("secrets")
+    node = subject["node"]
+    secrets = report.get("secrets")
     if not node:
         yield "It has no known node in this cluster. If there is one: kubectl delete node NAME"
         return

@@ -49,7 +49,8 @@ class RootlessMember:
         any_port = {"transport": {"port": 0}} if "p2p.transport" in plugins.sections() else {}
         p2p = dict(joining_settings({"log_level": "warning", **options})) | any_port
         flags = {"hostname": name or plain_hostname(f"{command}-{socket.gethostname()}"), "p2p": p2p}
-        self._command, self._config = command, unprivileged(read_operator_config(command, options, flags, plugins))
+        self._command = command
+        self._config = unprivileged(read_operator_config(command, options, flags, plugins))
         self._p2p = network_block(self._config)
 
     def cloud_config(self) -> str:
@@ -95,9 +96,11 @@ class RootlessMember:
                 failures.append(TransportError(_NEEDS_APPROVAL) if is_pending else error)
 
         set_up_logging(self._p2p.loglevel)
-        prefix, parent = f"kairos-{self._command}-", _IN_MEMORY if IS_LINUX and _IN_MEMORY.is_dir() else None
+        prefix = f"kairos-{self._command}-"
+        parent = _IN_MEMORY if IS_LINUX and _IN_MEMORY.is_dir() else None
         with nullcontext(str(state)) if state else tempfile.TemporaryDirectory(prefix=prefix, dir=parent) as directory:
-            plugins, keys = load_plugins(self._p2p.plugins.disabled), operator_keys(self._config)
+            plugins = load_plugins(self._p2p.plugins.disabled)
+            keys = operator_keys(self._config)
             own = Path(directory, self._command)
             if key and not state:
                 make_private_directory(own)

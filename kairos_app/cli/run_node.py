@@ -157,7 +157,9 @@ def _enter_network(config: Config, plugins: PluginRegistry, state: Path, kind: s
 
     if kind != "node" or with_network(config, plugins).p2p is None:  # the agent refuses the latter
         return
-    name, trial, locked = network_name(config), Trial(state), StateDirectory(state)
+    name = network_name(config)
+    trial = Trial(state)
+    locked = StateDirectory(state)
     try:
         if files_network(state, name) != name:
             _warn("this machine is now in another network; settings that were applied in the previous one are not used")

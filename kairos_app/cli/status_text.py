@@ -187,7 +187,8 @@ def _labelled(facts: Iterable[tuple[str, object]]) -> str:
 
 def format_verbose_status(status: Document) -> str:
     """Return the whole status: this node's facts and counters, the machines, and the reason for each path."""
-    me, summary = status["me"], status.get("verdict", {})
+    me = status["me"]
+    summary = status.get("verdict", {})
     facts = [
         ("node", f"{me['name']} ({me['peer']})"),
         ("summary", summary.get("message")),
@@ -218,14 +219,16 @@ def _path_reasons(status: Document) -> list[str]:
 
 
 def _phase(status: Document) -> str:
-    phase, message = status["phase"], status["me"]["message"]
+    phase = status["phase"]
+    message = status["me"]["message"]
     if phase == "ready" and _is_cut_off(status):
         return "cut off: local workloads keep running"
     return f"{phase}: {message}" if message else str(phase)
 
 
 def _cluster(status: Document) -> str:
-    name, generation = status["cluster_id"] or "none yet", status["generation"]
+    name = status["cluster_id"] or "none yet"
+    generation = status["generation"]
     return str(name) if generation == 1 else f"{name} (generation {generation})"
 
 

@@ -19,9 +19,11 @@ def missing_kit(needed_by: str) -> str:
     if find_spec("pip") is None:  # uv creates environments without pip; --no-sources keeps it from replacing the core
         installer = ["uv", "pip", "install", "--no-sources", "--python", sys.executable]
     if source := _git_source():
-        action, requirement = "Run", f"kairos-testing @ {source}#subdirectory=testing"
+        action = "Run"
+        requirement = f"kairos-testing @ {source}#subdirectory=testing"
     else:
-        action, requirement = "In a clone of this version of Kairos, run", "./testing"
+        action = "In a clone of this version of Kairos, run"
+        requirement = "./testing"
     return (
         f"{needed_by} needs kairos-testing, which is not installed. {action}: {shlex.join([*installer, requirement])}"
     )

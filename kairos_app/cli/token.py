@@ -40,7 +40,8 @@ def generate_token(interval: int, nodes: int | None, as_json: bool) -> None:
     the nodes may differ by up to that interval.
     """
     token = _token(interval, nodes)
-    text, quorum = format_token(token), token.kairos.quorum if token.kairos else None
+    text = format_token(token)
+    quorum = token.kairos.quorum if token.kairos else None
     print_result({"token": text, "interval": interval, "quorum": quorum}, text, as_json=as_json)
 
 

@@ -119,7 +119,8 @@ def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
 def _purge(installation: Installation | None, agent: AgentService | None, state: Path, log: Path | None) -> list[str]:
     """Remove the service, the state and Kubernetes from this machine; return the steps done. Raises KairosError."""
     config, plugins = configuration(agent.configs if agent else ())
-    engine, networks = make_engine(config, plugins), make_networks(config, plugins)
+    engine = make_engine(config, plugins)
+    networks = make_networks(config, plugins)
     logs = (log,) if log else ()
     remains = Leftovers(
         installation,

@@ -49,7 +49,8 @@ class AgentControl(Control):
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._driver, self._reconciler = node.driver, node.reconciler
+        self._driver = node.driver
+        self._reconciler = node.reconciler
         self.failover = failover_of(node)
         self._report = NodeReport(node, self.failover)
         self._tunnels = TunnelMeter(time.monotonic)
@@ -76,7 +77,8 @@ class AgentControl(Control):
         return self._report.state(name)
 
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        trust, guest = self._node.trust, order.get("peer_add")
+        trust = self._node.trust
+        guest = order.get("peer_add")
         if trust and isinstance(guest, Mapping) and not trust.approvals.guest(guest.get("name"), guest.get("key")):
             raise ControlError(f"adding a VPN guest {NEEDS_ORDER} kairos vpn peer add")
         try:
@@ -199,7 +201,8 @@ class AgentControl(Control):
 
     def _check_may_set(self, peer: PeerId, role: Role | None) -> None:
         """Refuse a role change that the other nodes would ignore. Raises ControlError."""
-        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        view = self._reconciler.look()
+        decision = self._reconciler.actions.decision
         if role is None or decision is None:
             return
         if view.mandate is None and not may_set(view, roles.masters(view, decision), self._driver.me, peer, role):
@@ -249,12 +252,14 @@ class AgentControl(Control):
     def removal(self, peer: PeerId) -> Mapping[str, Any]:
         from kairos_app.control.removal import describe_removal  # noqa: PLC0415 - few agents need it
 
-        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        view = self._reconciler.look()
+        decision = self._reconciler.actions.decision
         machine = view.nodes.get(peer) or self._absent_machines().get(peer)
         if machine is None:
             raise ControlError(f"no machine of this cluster has the peer id {peer}. See: kairos status")
         plan = describe_removal(view, decision, machine, has_etcd=self._has_etcd(Situation(view, decision)))
-        guests, paths = sorted(guests_of(self._driver, peer)), set_aside_data_of(self._driver, peer)
+        guests = sorted(guests_of(self._driver, peer))
+        paths = set_aside_data_of(self._driver, peer)
         return {**plan, "guests": guests, "set_aside": paths}
 
     def _has_etcd(self, it: Situation) -> bool:
@@ -263,7 +268,8 @@ class AgentControl(Control):
     def replacement(self, name: str, successor: str = "") -> Mapping[str, Any]:
         from kairos_app.control import replacement  # noqa: PLC0415 - few agents need it
 
-        it, leases = self._report.cluster_facts().situation, self._node.leases
+        it = self._report.cluster_facts().situation
+        leases = self._node.leases
         dead = replacement.find_dead(it, {**self._absent_machines(), **it.view.nodes}, name)
         replacement.check_is_not_only_master(it, dead)
         heir = replacement.find_successor(it, dead, successor)
@@ -286,7 +292,8 @@ class AgentControl(Control):
 
     def _absent_machines(self) -> dict[PeerId, NodeEntry]:
         """Describe the removed machines, and the masters and members whose ledger entries have expired."""
-        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        view = self._reconciler.look()
+        decision = self._reconciler.actions.decision
         names = dict.fromkeys(roles.masters(view, decision) if decision else (), "")
         for row in self._node.enrollment.describe()["members"] if self._node.enrollment else ():
             if self._driver.get(PEERS, row["peer"]) is None:  # a present member may belong to another cluster

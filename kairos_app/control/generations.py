@@ -12,7 +12,8 @@ from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
 async def request_generation(driver: GossipDriver, reconciler: ReconcilerDriver, *, force: bool) -> int:
     """Ask all nodes to elect a new cluster, and return its generation number. Raises ControlError, StoreError."""
-    view, decision = reconciler.look(), reconciler.actions.decision
+    view = reconciler.look()
+    decision = reconciler.actions.decision
     if view.mandate is not None:
         raise ControlError(f"starting a new cluster generation {NEEDS_ORDER} kairos cluster new-generation")
     if not force:
@@ -40,7 +41,8 @@ async def request_generation(driver: GossipDriver, reconciler: ReconcilerDriver,
 
 async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> None:
     """Make this node abandon its current cluster and join `cluster_id`. Raises ControlError."""
-    view, ours = reconciler.look(), reconciler.actions.decision
+    view = reconciler.look()
+    ours = reconciler.actions.decision
     known = {each.cluster_id: each for each in (*view.claims.values(), ours, view.confirmed) if each}
     if cluster_id not in known:
         names = ", ".join(sorted(known)) or "none"

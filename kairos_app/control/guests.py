@@ -36,7 +36,8 @@ async def await_inheritance(node: Node) -> None:
     """Wait until this node has replaced a dead machine, then take over that machine's guests."""
     await node.clone_detection.is_certain.wait()
     async for _ in node.driver.changes():
-        view, actions = node.reconciler.view, node.reconciler.actions
+        view = node.reconciler.view
+        actions = node.reconciler.actions
         mine = succession.inherited(view, actions.decision).get(view.me)
         if mine and not succession.pending(view, actions.decision, actions.local.durable):
             await inherit_guests(node.driver, mine.peer, node.job_host.state_directory)

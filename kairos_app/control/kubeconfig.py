@@ -14,7 +14,8 @@ from kairos_core.runtime.admin_requests import NEEDS_ORDER
 
 def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
     """Return the kubeconfig. With `failover`, it names the local load balancer if that runs. Raises ControlError."""
-    actions, view = node.reconciler.actions, node.reconciler.look()
+    actions = node.reconciler.actions
+    view = node.reconciler.look()
     decision = actions.decision
     if decision is None:
         raise ControlError(f"there is no cluster yet: {actions.message or actions.phase}. See: kairos status")

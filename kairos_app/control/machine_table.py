@@ -26,12 +26,17 @@ class MachineTable:
         paths: Mapping[PeerId, PeerPath],
         details: Sequence[Mapping[PeerId, Mapping[str, str | int]]] = (),
     ) -> None:
-        driver, self._paths, self._details = node.driver, paths, details
-        self._reconciler, self._view, self._decision = node.reconciler, situation.view, situation.decision
+        driver = node.driver
+        self._paths = paths
+        self._details = details
+        self._reconciler = node.reconciler
+        self._view = situation.view
+        self._decision = situation.decision
         self._names = driver.replica.names
         self._members = driver.gossip.membership.members
         self._leases = node.leases.node_addresses()
-        self._states, self._reaches = machine_states(situation), read_reaches(driver, situation.view)
+        self._states = machine_states(situation)
+        self._reaches = read_reaches(driver, situation.view)
 
     def rows(self) -> tuple[MachineStatus, ...]:
         """Return all machines, sorted by name."""
@@ -39,8 +44,11 @@ class MachineTable:
 
     def row(self, peer: PeerId) -> MachineStatus:
         """Return the status of one machine, even if it has no `peers` entry in the ledger yet."""
-        view, path = self._view, self._paths.get(peer, PeerPath())
-        node, member, vote = view.nodes.get(peer) or NodeEntry(peer), self._members.get(peer), view.registers.get(peer)
+        view = self._view
+        path = self._paths.get(peer, PeerPath())
+        node = view.nodes.get(peer) or NodeEntry(peer)
+        member = self._members.get(peer)
+        vote = view.registers.get(peer)
         report = self._reconciler.report if peer == view.me else view.reports.get(peer, Report())
         address = report.address or leases.held_by(peer, self._leases)
         return MachineStatus(

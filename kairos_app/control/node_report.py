@@ -42,13 +42,18 @@ class NodeReport:
     """Reports on one running node. A plugin that fails to answer does not hide the rest."""
 
     def __init__(self, node: Node, failover: Failover) -> None:
-        self._node, self._failover = node, failover
-        self._driver, self._reconciler = node.driver, node.reconciler
+        self._node = node
+        self._failover = failover
+        self._driver = node.driver
+        self._reconciler = node.reconciler
 
     def status(self) -> NodeStatus:
-        view, actions = self._reconciler.look(), self._reconciler.actions
-        decision, facts = actions.decision, self.cluster_facts()
-        states, of_machines = {name: self.state(name) for name in self.networks}, self._of_machines()
+        view = self._reconciler.look()
+        actions = self._reconciler.actions
+        decision = actions.decision
+        facts = self.cluster_facts()
+        states = {name: self.state(name) for name in self.networks}
+        of_machines = self._of_machines()
         details = list(self._ask_jobs(lambda job: job.machine_details()))
         table = MachineTable(self._node, facts.situation, find_paths(self._node, states.values()), details)
         return NodeStatus(
@@ -123,9 +128,12 @@ class NodeReport:
 
     def _of_machines(self) -> Sequence[Finding]:
         """Check for cloned machines, distant masters, network conflicts, a full ledger and a full VPN address pool."""
-        view, node, quota = self._reconciler.look(), self._node, self._quota_warning()
+        view = self._reconciler.look()
+        node = self._node
+        quota = self._quota_warning()
         around = examine_host_networks(node.config, node.plugins) if node.kind == "node" else ()
-        members, decision = self._driver.gossip.membership.members.values(), self._reconciler.actions.decision
+        members = self._driver.gossip.membership.members.values()
+        decision = self._reconciler.actions.decision
         round_trips = {member.peer: member.round_trip for member in members if member.round_trip is not None}
         among = (*examine_copies(view), *examine_addresses(view), *examine_distance(view, decision, round_trips))
         situation = Situation(view, decision)
@@ -143,7 +151,8 @@ class NodeReport:
         )
 
     def _errors(self) -> list[str]:
-        driver, reconciler = self._driver, self._reconciler
+        driver = self._driver
+        reconciler = self._reconciler
         errors = (
             reconciler.attachments.error,
             reconciler.save_error,
@@ -183,7 +192,8 @@ class NodeReport:
         return self._reconciler.attachments.used is not None
 
     def cluster_facts(self) -> ClusterFacts:
-        reconciler, members = self._reconciler, self._driver.gossip.membership.members
+        reconciler = self._reconciler
+        members = self._driver.gossip.membership.members
         view = reconciler.look()
         unheard = (peer for peer in view.nodes if peer not in members or members[peer].life is Life.UNKNOWN)
         return ClusterFacts(

@@ -19,8 +19,11 @@ _VIA_RELAY_SERVER = "relay p2p.relays"
 
 def find_paths(node: Node, states: Iterable[Mapping[str, Any]]) -> dict[PeerId, PeerPath]:
     """Return how this node reaches each live peer. `states` holds the state of each network plugin."""
-    tunnels, entries, lan = dict(_tunnels(states)), node.reconciler.look().nodes, lan_addresses()
-    ours, paths = node.nat_traversal.reachability(node.port) or "", {}
+    tunnels = dict(_tunnels(states))
+    entries = node.reconciler.look().nodes
+    lan = lan_addresses()
+    ours = node.nat_traversal.reachability(node.port) or ""
+    paths = {}
     for member in node.driver.gossip.membership.alive():
         if member.peer in entries:
             endpoint, relay = _next_hop(node, member, tunnels.get(str(member.peer), {}))
@@ -43,7 +46,8 @@ def _tunnels(states: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, Mapping
 
 def _next_hop(node: Node, member: MemberState, tunnel: Mapping[str, Any]) -> tuple[Address | None, str]:
     """Return the address at which a peer is directly reachable or, for a relayed peer, the name of its relay."""
-    path, address = str(tunnel.get("path")), member.address
+    path = str(tunnel.get("path"))
+    address = member.address
     if path == "direct":
         with suppress(ValueError):
             return Address.parse(str(tunnel.get("endpoint"))), ""

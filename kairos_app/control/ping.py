@@ -39,7 +39,9 @@ async def ping(node: Node, peer: PeerId) -> dict[str, Any] | None:
 
 async def _first_reply(node: Node, member: MemberState) -> EchoReply | None:
     """Ping a member at its own address. If the member does not answer, ask other members to pass a ping on."""
-    driver, replies, nonces = node.driver, asyncio.Queue[EchoReply](), list[int]()
+    driver = node.driver
+    replies = asyncio.Queue[EchoReply]()
+    nonces = list[int]()
     known = [member.witness] if member.witness and member.witness.alive else []
     helpers = known or [each for each in driver.gossip.membership.alive() if each is not member][:HELPERS]
     try:

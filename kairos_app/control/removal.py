@@ -73,7 +73,8 @@ def _check_remaining_masters(view: View, decision: Decision, peer: PeerId, name:
 
 def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, *, has_etcd: bool) -> dict[str, Any]:
     """Return the plan and the progress of a machine's removal, as `api.node_removal.RemovalShape` describes them."""
-    peer, refusal = machine.peer, ""
+    peer = machine.peer
+    refusal = ""
     is_requested = peer in leave_requests.requested(view, decision)
     is_master = decision is not None and peer in roles.masters(view, decision)
     if not is_requested:

@@ -38,7 +38,8 @@ def find_dead(it: Situation, known: Mapping[PeerId, NodeEntry], text: str) -> No
 
 def find_successor(it: Situation, dead: NodeEntry, text: str) -> NodeEntry:
     """Return the online machine that `text` names; without a text, the dead one's namesake. Raises ControlError."""
-    view, name = it.view, safe_name(dead.name, dead.peer)
+    view = it.view
+    name = safe_name(dead.name, dead.peer)
     if earlier := leave_requests.replacements(view, it.decision).get(dead.peer):
         return view.nodes.get(earlier.successor) or NodeEntry(earlier.successor)
     online = (each for peer, each in sorted(view.nodes.items()) if peer in view.alive and each.kind == "node")
@@ -68,7 +69,9 @@ def check_is_not_only_master(it: Situation, dead: NodeEntry) -> None:
 
 
 def _check(it: Situation, dead: NodeEntry, heir: NodeEntry, *, has_etcd: bool) -> None:
-    view, decision, name = it.view, it.decision, it.names_of([heir.peer])
+    view = it.view
+    decision = it.decision
+    name = it.names_of([heir.peer])
     if decision is None:
         raise ControlError("no elected master is known that can replace a machine. See: kairos status")
     check_removal(view, decision, dead, has_etcd=has_etcd)
@@ -89,7 +92,8 @@ def describe_replacement(
     it: Situation, dead: NodeEntry, heir: NodeEntry, address: str, *, has_etcd: bool
 ) -> dict[str, Any]:
     """Return the plan and the progress, as `api.node_removal.ReplacementShape` describes them. Raises ControlError."""
-    view, decision = it.view, it.decision
+    view = it.view
+    decision = it.decision
     is_requested = dead.peer in leave_requests.replacements(view, decision)
     if not is_requested:
         _check(it, dead, heir, has_etcd=has_etcd)

@@ -16,13 +16,15 @@ class TunnelMeter:
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock, self._read_at = clock, clock()
+        self._clock = clock
+        self._read_at = clock()
         self._accounts: dict[str, dict[str, Account]] = {}
         self._counters: dict[tuple[str, str], tuple[int, int]] = {}
 
     def read(self, states: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Traffic]]:
         """Return the tunnel traffic by network plugin and peer ID. WireGuard clients (guests) share the empty key."""
-        before, self._counters = self._counters, {}
+        before = self._counters
+        self._counters = {}
         for network, state in states.items():
             for member in members_of(state):
                 match member:

@@ -106,7 +106,8 @@ def _shown(name: str, value: Any, *, is_shown: bool) -> Any:
 
 def _arguments(items: Sequence[str]) -> list[str]:
     """Return arguments with secret values redacted, in both forms: `--flag=value` and `--flag value`."""
-    shown, flag = [], ""
+    shown = []
+    flag = ""
     for item in items:
         words = []
         for word in shlex.split(item):

@@ -94,7 +94,8 @@ def examine_host(documents: Sequence[Document], *, has_agent: bool, guest_port: 
     warnings = [Finding("configuration", Severity.NOTE, warning) for warning in config.warnings]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
     yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]
-    previews, machine = possible_previews(config, plugins), look(documents, DEFAULT_STATE)
+    previews = possible_previews(config, plugins)
+    machine = look(documents, DEFAULT_STATE)
     yield from examine_machine(machine, config, previews)
     yield from examine_guests(machine, config, guest_port)
     yield from examine_kubernetes_ports(machine, config, plugins, previews)
@@ -265,7 +266,8 @@ def examine_health(config: Config, plugins: PluginRegistry) -> Iterator[Finding]
 
 
 async def _health(engine: Engine) -> Finding | None:
-    status, service = await engine.status(), await engine.service()
+    status = await engine.status()
+    service = await engine.service()
     if service is None or status.state is EngineState.ABSENT:
         return None
     if status.state is EngineState.READY:

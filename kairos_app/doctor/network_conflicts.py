@@ -49,7 +49,8 @@ def examine_host_networks(
         return
     if not roles:
         return
-    around, taken = around or read_host_networks(), kubernetes_ranges(config)
+    around = around or read_host_networks()
+    taken = kubernetes_ranges(config)
     if has_ranges_in_plugin(config):  # otherwise `Config.warnings` reports it
         yield from (Finding("addresses", Severity.WRONG, sentence, "") for sentence in overlap_warnings(config))
     yield from _lan(around, taken)

@@ -35,10 +35,12 @@ def read_partial_config(file: Path, *, engine: str = "") -> tuple[dict[tuple[str
     plugins = {"plugins": {"engine": engine}} if engine in ENGINE_BLOCKS else {}
     own = {"p2p": {"network_token": format_token(new_token(secrets.choice)), **plugins}}
     base = ("the machine's own files", json.dumps(own))
-    documents, sections = [base, *read_documents([file])], load_plugins().sections()
+    documents = [base, *read_documents([file])]
+    sections = load_plugins().sections()
     settings, warnings = effective_settings(documents, sections)
     blocks = {each.path.partition(".")[0] for each in settings} | {name.partition(".")[0] for name in sections}
-    found, foreign = {}, set()
+    found = {}
+    foreign = set()
     for path, node in leaves(rewritten(documents, sections).root):
         if node.mark.order == 0 or node.value in (None, {}):
             continue

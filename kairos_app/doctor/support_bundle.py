@@ -54,7 +54,8 @@ def write_bundle(
 
     Raises ConfigError if the file already exists or cannot be written.
     """
-    known, logged = list(secrets), tuple(dict.fromkeys(("kairos", *IMAGE_SERVICES, *services)))
+    known = list(secrets)
+    logged = tuple(dict.fromkeys(("kairos", *IMAGE_SERVICES, *services)))
     try:
         descriptor = open_private(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
     except FileExistsError:

@@ -79,7 +79,9 @@ def _removals(it: ClusterFacts) -> Finding | None:
 def _guarantee(it: ClusterFacts) -> Finding | None:
     if not it.spec.automatic:
         return None
-    rules, count, is_decided = it.spec.rules, len(it.view.voters()), it.actions.decision is not None
+    rules = it.spec.rules
+    count = len(it.view.voters())
+    is_decided = it.actions.decision is not None
     expected = f", {rules.expected} nodes are expected" if rules.expected and not is_decided else ""
     message = f"{guarantee(it.view, rules, is_decided=is_decided)} (generation {it.view.generation}{expected})"
     if is_decided or count <= 2 * rules.quorum - 1:  # a new token would create a different network
@@ -95,7 +97,8 @@ def _quorum(it: ClusterFacts) -> Finding | None:
         message = f"this machine only joins (p2p.minimum_nodes is {JOIN_ONLY}), and has not found the cluster yet"
         return Finding("quorum", Severity.NOTE, message, "on a machine of the cluster: kairos doctor")
     known = it.view.voters()
-    here, needed = len(known & it.view.alive), read_quorum(it.spec.rules.quorum, len(known))
+    here = len(known & it.view.alive)
+    needed = read_quorum(it.spec.rules.quorum, len(known))
     if here == len(known) < (least := max(needed, largest_needed_to_start(it.view, it.spec.rules))):
         required = "1 machine is" if least == 1 else f"{least} machines are"
         message = (
@@ -121,7 +124,8 @@ def _memory(it: ClusterFacts) -> Finding | None:
 
 def _one_cluster(it: ClusterFacts) -> Finding | None:
     """Check for a second cluster, either elected or configured manually."""
-    rival, decision = it.actions.fenced_by, it.actions.decision
+    rival = it.actions.fenced_by
+    decision = it.actions.decision
     if rival is not None and decision is not None:
         message = f"two clusters were elected; {rival.cluster_id} stays and ours, {decision.cluster_id}, is fenced off"
         return Finding("one cluster", Severity.WRONG, message, f"kairos cluster adopt {rival.cluster_id}")
@@ -147,10 +151,12 @@ def _one_cluster(it: ClusterFacts) -> Finding | None:
 
 def _initialiser(it: ClusterFacts) -> Finding | None:
     """Check that the first master is alive and still has the disk that the cluster was created on."""
-    decision, view = it.actions.decision, it.view
+    decision = it.actions.decision
+    view = it.view
     if decision is None:
         return None
-    name, node = it.name_of(decision.init), view.nodes.get(decision.init)
+    name = it.name_of(decision.init)
+    node = view.nodes.get(decision.init)
     others = roles.masters(view, decision) & view.alive - {decision.init}
     verdict = Severity.NOTE if others else Severity.WRONG
     if decision.init in view.revoked:  # a restore would keep those keys
@@ -201,7 +207,8 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
 
 def _spares(it: ClusterFacts) -> Finding | None:
     """Check that a spare node can replace a lost master, in a cluster where only approved nodes become masters."""
-    mandate, decision = it.view.mandate, it.actions.decision
+    mandate = it.view.mandate
+    decision = it.actions.decision
     if mandate is None or decision is None or not decision.masters:
         return None
     others = it.view.members() - roles.masters(it.view, decision)
@@ -212,7 +219,8 @@ def _spares(it: ClusterFacts) -> Finding | None:
 
 def _obstacle(it: ClusterFacts) -> str:
     """Return why an unresponsive master could not be removed yet, or "" if no other master has tried."""
-    decision, view = it.actions.decision, it.view
+    decision = it.actions.decision
+    view = it.view
     members = roles.masters(view, decision) if decision else frozenset()
     failures = (
         farewell.message
@@ -235,7 +243,8 @@ def _engines(it: ClusterFacts) -> Finding | None:
 
 def _held(it: ClusterFacts) -> Finding | None:
     """Check whether this machine's disk holds the control plane of an abandoned cluster."""
-    served, decision = it.actions.local.durable.served, it.actions.decision
+    served = it.actions.local.durable.served
+    decision = it.actions.decision
     if decision is None or it.actions.phase != "waiting" or not served:
         return None
     remedy = f"kairos cluster adopt {decision.cluster_id}"
@@ -254,7 +263,8 @@ def _engine(it: ClusterFacts) -> Finding | None:
 
 def _forced(it: ClusterFacts) -> Finding | None:
     """Report that p2p.role requests a master role, but this node is a worker because it was not elected."""
-    wish, decision = it.spec.wish, it.actions.decision
+    wish = it.spec.wish
+    decision = it.actions.decision
     if decision is None or wish is None or not wish.is_master or it.actions.role is not Role.WORKER:
         return None
     message = f"p2p.role is {wish}, but this machine was not elected as a master, so it is a worker"

@@ -37,7 +37,9 @@ def examine_distance(view: View, decision: Decision | None, round_trips: Mapping
 
 def examine_etcd_size(it: Situation) -> Iterator[Finding]:
     """Yield a finding if etcd has two members. Call this only for a cluster without an external datastore."""
-    view, decision, masters = it.view, it.decision, it.masters
+    view = it.view
+    decision = it.decision
+    masters = it.masters
     if len(masters) != 2 or (decision is None and all(view.reports[peer].role != Role.HA for peer in masters)):
         return
     message = f"etcd has two members, {it.names_of(masters)}: the Kubernetes API stops if either one fails"

@@ -138,14 +138,16 @@ def _state(view: View, peer: PeerId, running: MachineState) -> MachineState:
 
 def _by_state(it: Situation) -> defaultdict[MachineState, set[PeerId]]:
     """Group the machines by state. A machine that is configured without Kubernetes counts as ready."""
-    states, groups = machine_states(it), defaultdict[MachineState, set[PeerId]](set)
+    states = machine_states(it)
+    groups = defaultdict[MachineState, set[PeerId]](set)
     for peer in it.nodes:
         groups[MachineState.READY if states[peer] is MachineState.IDLE else states[peer]].add(peer)
     return groups
 
 
 def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
-    silent, here = it.silent, it.nodes - it.silent
+    silent = it.silent
+    here = it.nodes - it.silent
     message = f"{it.names_of(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
     if is_planned := it.is_in_maintenance(silent):
         message += " during a planned restart"

@@ -292,7 +292,8 @@ def format_script(service: AgentService) -> str:
 
 def relay_systemd_parts(service: RelayService) -> tuple[Part, ...]:
     """Return the files and links of the relay's systemd service, enabled at boot."""
-    unit, command = Unit(RELAY), format_command(service.command())
+    unit = Unit(RELAY)
+    command = format_command(service.command())
     text = _RELAY_UNIT.format(mark=MARK, service=RELAY, record=service.record(), command=command)
     return (ServiceFile(unit.file, text), ServiceLink(unit.boot_link, unit.file))
 

@@ -36,7 +36,9 @@ class Installation:
     """Installs and removes a Kairos service. If no init system is running (see `is_live`), it only changes files."""
 
     def __init__(self, init: Init, root: Path = Path("/"), *, is_live: bool) -> None:
-        self._init, self._disk, self._is_live = init, ServiceFiles(root), is_live
+        self._init = init
+        self._disk = ServiceFiles(root)
+        self._is_live = is_live
         self._mark = self._disk.path(OWED.format(init.service))
 
     def installed(self) -> AgentService | None:
@@ -98,7 +100,8 @@ class Installation:
         return [f"stopped the {self._init.program}"]
 
     def _start(self) -> str:
-        is_pending, was_running = self._mark.exists(), self._init.is_running()
+        is_pending = self._mark.exists()
+        was_running = self._init.is_running()
         self._init.start(afresh=is_pending)
         self._mark.unlink(missing_ok=True)
         return "restarted" if is_pending else "" if was_running else "started"

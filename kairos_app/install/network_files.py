@@ -71,7 +71,8 @@ def enter_network(state: Path, name: str) -> None:
 
     The caller holds the lock of the state directory. If a power cut interrupts this, the next call completes it.
     """
-    before, record = files_network(state, name), state / _RECORD
+    before = files_network(state, name)
+    record = state / _RECORD
     if before != name:
         _move(state, state / _ASIDE / before)
         write_whole(record, f"{name}\n".encode())

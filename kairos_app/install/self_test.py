@@ -67,7 +67,8 @@ class _Host(TransportHost):
     """One end of the test stream."""
 
     def __init__(self, token: Token) -> None:
-        self.identity, self._keyring = Identity(secrets.token_bytes(32)), Keyring(token)
+        self.identity = Identity(secrets.token_bytes(32))
+        self._keyring = Keyring(token)
         self.accepted: asyncio.Queue[Stream] = asyncio.Queue()
 
     def network_keys(self) -> tuple[NetworkKey, ...]:
@@ -90,7 +91,8 @@ async def _exchange(plugins: PluginRegistry) -> None:
     settings = parse_config([("the self-test", text)], plugins.sections()).settings
     client: Transport = provider.create(settings)
     server: Transport = provider.create(settings)
-    host, message = _Host(token), secrets.token_bytes(1000)
+    host = _Host(token)
+    message = secrets.token_bytes(1000)
     try:
         await client.start(_Host(token))
         outgoing = await client.connect(Address("127.0.0.1", await server.start(host)))

@@ -23,7 +23,8 @@ class PluginDirectory:
     """The directory of third-party plugins, shared by all Kairos versions."""
 
     def __init__(self, tree: Path) -> None:
-        self._tree, self._directory = tree, home_of(tree) / "plugins"
+        self._tree = tree
+        self._directory = home_of(tree) / "plugins"
 
     def install(self, sources: Sequence[str]) -> list[str]:
         """Install plugins and their libraries; return the plugins' names. Raises PluginError.

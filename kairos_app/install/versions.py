@@ -59,7 +59,8 @@ class Versions:
     """Manages the installed Kairos versions, and the symlinks to the current version. Methods raise OSError."""
 
     def __init__(self, home: Path, prefix: Path) -> None:
-        self.home, self._prefix = home, prefix
+        self.home = home
+        self._prefix = prefix
         self.program = home / "current/bin/kairos"
 
     @contextmanager
@@ -79,7 +80,8 @@ class Versions:
 
     def add(self, source: Path) -> Path:
         """Copy an unpacked Kairos version into place atomically, unless it is installed already. Return its path."""
-        tree, partial = self.home / build_of(source), self.home / ".partial"
+        tree = self.home / build_of(source)
+        partial = self.home / ".partial"
         if not tree.exists():
             shutil.rmtree(partial, ignore_errors=True)
             try:

@@ -67,7 +67,8 @@ class LocalPort:
     """
 
     def __init__(self, cluster_id: str) -> None:
-        self.cluster_id, self.address = cluster_id, Address("127.0.0.1", balancer_port(cluster_id))
+        self.cluster_id = cluster_id
+        self.address = Address("127.0.0.1", balancer_port(cluster_id))
         self.listener: socket.socket | None = None
         self.error = ""
         self._sockets = contextlib.ExitStack()
@@ -138,7 +139,9 @@ class Failover:
         self._forward_problem = forward_problem
         self._worked_at = time.monotonic()
         self._always_listens = always_listens
-        self._read_view, self._closes_all, self._find_forward = look, closes_all, find_forward
+        self._read_view = look
+        self._closes_all = closes_all
+        self._find_forward = find_forward
         self._balancer = Balancer(lambda: [Address(server.endpoint, server.port) for server in self._servers()])
         self._port: LocalPort | None = None
         self._wake = asyncio.Event()
@@ -234,7 +237,8 @@ class Failover:
             self._listen(decision)
         elif decision is not None:
             self.local_address(view, decision)
-        port, servers = self._port, self._servers()
+        port = self._port
+        servers = self._servers()
         if port is None or port.listener is None or not servers:
             self._wake.clear()
             await wait_until_set(self._wake, INTERVAL)
@@ -267,7 +271,8 @@ class Failover:
             view, decision = self._read_view()
             if decision is None or not decision.masters:
                 continue
-            addresses, now = api_addresses(view, decision), time.monotonic()
+            addresses = api_addresses(view, decision)
+            now = time.monotonic()
             seen = {address: at for address, at in seen.items() if address in addresses.dead or now < at + EAGER}
             seen = dict.fromkeys(addresses.dead, now) | seen | dict.fromkeys(addresses.live, now)
             lost = [address for address in seen if address not in addresses.live]

@@ -105,7 +105,9 @@ class Node:
         self._state = StateDirectory(state)
         identity = self._state.identity()
         config = with_network(config, plugins, identity.exchange_key("alone").private_bytes_raw())
-        self.config, self.plugins, self.kind = config, plugins, kind
+        self.config = config
+        self.plugins = plugins
+        self.kind = kind
         p2p = assembly.network_block(config)
         token = parse_token(p2p.network_token.get_secret_value())
         keyring = Keyring(token)
@@ -117,7 +119,8 @@ class Node:
         self.meter = Meter(time.monotonic)
         self.parts.transport = MeteredTransport(self.parts.transport, self.meter)
         self._keyring = keyring
-        self.port, self.nat_traversal = 0, NatTraversal(self.parts.discoveries)
+        self.port = 0
+        self.nat_traversal = NatTraversal(self.parts.discoveries)
         self.discovery_errors: dict[str, str] = {}
         self._outside: Address | None = None
         engine = assembly.engine_offer(config, plugins) if kind == "node" else None
@@ -141,13 +144,16 @@ class Node:
         )
         self.clone_detection = CloneDetection(self.driver, FingerprintFile(state), self._introduce)
         self.job_host = self._make_job_host()
-        self.job_host.config_paths, self.job_host.is_bridge = config.paths, kind == "operator"
+        self.job_host.config_paths = config.paths
+        self.job_host.is_bridge = kind == "operator"
         self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         self._connect_jobs_to_engine(is_in_rollout)
 
     def _connect_jobs_to_engine(self, is_in_rollout: Callable[[], bool]) -> None:
-        runner, engine, jobs = self.reconciler.engine, self.parts.engine, list(self.parts.jobs.values())
+        runner = self.reconciler.engine
+        engine = self.parts.engine
+        jobs = list(self.parts.jobs.values())
         if runner is not None and engine is not None:
             runner.preparations = [job.before_kubernetes for job in jobs]
             runner.restarts = SafeRestarts(
@@ -172,7 +178,8 @@ class Node:
     def _make_trust_drivers(
         self, orders: OrderFile | None, *, guards_routes: bool
     ) -> tuple[SignedOrdersDriver | None, EnrollmentDriver | None]:
-        signed_orders, gate = self._pure.signed_orders, self._pure.gate
+        signed_orders = self._pure.signed_orders
+        gate = self._pure.gate
         if orders is None or signed_orders is None or gate is None:
             return None, None
         from kairos_core.runtime.enrollment_driver import EnrollmentDriver  # noqa: PLC0415 - needs an operator key
@@ -195,7 +202,8 @@ class Node:
             jobs=self.parts.jobs,
         )
         host.introduce, host.secrets = self._introduce, cache(self._secrets)
-        host.wants_firewall, host.preview_ports = wants_firewall(self.config), self._closed_ports
+        host.wants_firewall = wants_firewall(self.config)
+        host.preview_ports = self._closed_ports
         host.network_ports = network_ports(self.config)
         return host
 

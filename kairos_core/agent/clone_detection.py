@@ -49,10 +49,13 @@ class CloneDetection:
         """Set once this machine may act under its identity."""
         self.is_copy = asyncio.Event()
         """Set if this machine is the copy and must create a new identity."""
-        self._driver, self._record, self._introduce = driver, record, introduce
+        self._driver = driver
+        self._record = record
+        self._introduce = introduce
         self._since = 0
         self._entry: Entry | None = None
-        self._is_noticed, self._is_searching = asyncio.Event(), record.is_elsewhere
+        self._is_noticed = asyncio.Event()
+        self._is_searching = record.is_elsewhere
 
     def begin(self) -> None:
         """Start watching for a clone. Only ledger entries signed from now on count, not those loaded from disk."""

@@ -59,7 +59,8 @@ def plans_of(config: Config, plugins: PluginRegistry, roles: Iterable[Role]) -> 
 
 def preview_attachment(config: Config, plugins: PluginRegistry) -> Attachment:
     """Return the interface and addresses that Kubernetes would get from the network plugins, or else from the LAN."""
-    p2p, used = network_block(config), Attachment()
+    p2p = network_block(config)
+    used = Attachment()
     for offer in plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins)):
         attachment = offer.create(config.settings).preview()
         used = used.merged(attachment) if is_used_by_kubernetes(offer, p2p) else used
@@ -88,7 +89,8 @@ def closed_ports_of(
     config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]
 ) -> ClosedPorts:
     """Return the ports that `p2p.vpn.firewall` would close for these roles. Raises KairosError."""
-    p2p, listed = network_block(config), list(previews)
+    p2p = network_block(config)
+    listed = list(previews)
     offers = plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins))
     overlays = (offer for offer in offers if feature_of(offer) == "overlay" and is_used_by_kubernetes(offer, p2p))
     interfaces = (offer.create(config.settings).preview().interface for offer in overlays)

@@ -27,7 +27,8 @@ def with_network(config: Config, installed: PluginRegistry, secret: bytes | None
     engine = _enabled_engine(config, installed) if config.p2p is None else None
     if engine is None:
         return config
-    secret, numbers = secret or secrets.token_bytes(32), count()
+    secret = secret or secrets.token_bytes(32)
+    numbers = count()
 
     def pick(alphabet: str) -> str:
         digest = hmac.digest(secret, b"kairos alone %d" % next(numbers), hashlib.sha256)

@@ -157,7 +157,8 @@ class ElectionFile:
     """The file that stores this machine's votes and Paxos promises in one master election."""
 
     def __init__(self, file: Path, marker: Path) -> None:
-        self._file, self._marker = file, marker
+        self._file = file
+        self._marker = marker
 
     def load(self) -> DurableState:
         """Return the saved election state. On the agent's first start, return a new state with a random disk ID.
@@ -217,7 +218,8 @@ def _lock(path: Path) -> int:
 
 def _encode(durable: DurableState) -> dict[str, Any]:
     ballots = durable.ballots
-    recovery, tokens = ballots.recovery, durable.tokens
+    recovery = ballots.recovery
+    tokens = durable.tokens
     return {
         "incarnation": durable.incarnation,
         "intent": durable.intent,
@@ -244,7 +246,9 @@ def _text(secret: SecretStr | None) -> str:
 
 
 def _decode(document: Mapping[str, Any]) -> DurableState:
-    register, decided, recovery = document["register"], document["decided"], document["recovery"]
+    register = document["register"]
+    decided = document["decided"]
+    recovery = document["recovery"]
     ballots = Ballots(
         register=VoterRegister.decode(*unpack(bytes.fromhex(register))) if register else None,
         max_round=int(document["max_round"]),

@@ -64,7 +64,8 @@ class Account:
     def _snapshot(self, now: float) -> tuple[float, int, int]:
         """Take a snapshot of the counters if one is due, and return the snapshot from which rates are computed."""
         if self._last is None or now >= self._last[0] + RECENT:
-            self._before, self._last = self._last, (now, self.received, self.sent)
+            self._before = self._last
+            self._last = (now, self.received, self.sent)
         return self._before or self._last
 
 
@@ -73,7 +74,8 @@ class Meter:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._total, self._by_class = Account(), {lane: Account() for lane in TRAFFIC_CLASSES}
+        self._total = Account()
+        self._by_class = {lane: Account() for lane in TRAFFIC_CLASSES}
         self._others: dict[Hashable, Account] = {}  # by the address of datagrams, by the peer of streams
 
     def count(self, lane: str, other: Address | PeerId, *, received: int = 0, sent: int = 0) -> None:
@@ -109,7 +111,8 @@ class MeteredTransport(Transport):
     """Wraps a transport, and counts its bytes."""
 
     def __init__(self, transport: Transport, meter: Meter) -> None:
-        self._transport, self._meter = transport, meter
+        self._transport = transport
+        self._meter = meter
 
     async def start(self, host: TransportHost) -> int:
         return await self._transport.start(_MeteredHost(host, self._meter))
@@ -127,7 +130,9 @@ class MeteredTransport(Transport):
 
 class _MeteredHost(TransportHost):
     def __init__(self, host: TransportHost, meter: Meter) -> None:
-        self.identity, self._host, self._meter = host.identity, host, meter
+        self.identity = host.identity
+        self._host = host
+        self._meter = meter
 
     def network_keys(self) -> tuple[NetworkKey, ...]:
         return self._host.network_keys()
@@ -145,8 +150,11 @@ class _MeteredHost(TransportHost):
 
 class _MeteredStream(Stream):
     def __init__(self, stream: Stream, meter: Meter) -> None:
-        self.peer, self.address, self.takes_datagrams = stream.peer, stream.address, stream.takes_datagrams
-        self._stream, self._meter = stream, meter
+        self.peer = stream.peer
+        self.address = stream.address
+        self.takes_datagrams = stream.takes_datagrams
+        self._stream = stream
+        self._meter = meter
 
     async def send(self, message: bytes) -> None:
         await self._stream.send(message)

@@ -85,7 +85,8 @@ def draft(view: View, decision: Decision, change: Change, serial: int) -> Decisi
         first, origin = change.restore
         _check_can_be_master(view, decision, first)
         # etcd restarts with one member. No position is vacant, so no node can make itself a master.
-        others, wanted = list[PeerId](), None if decision.masters is None else 0
+        others = list[PeerId]()
+        wanted = None if decision.masters is None else 0
     else:
         first, *others = _current_masters(view, decision)
         for peer in change.add:
@@ -93,7 +94,8 @@ def draft(view: View, decision: Decision, change: Change, serial: int) -> Decisi
             if view.overrides.get(peer) is Role.WORKER:
                 name = _name(view, peer)
                 raise ControlError(f"the role of {name} is set to worker. First run: kairos role set {name} auto")
-        others, origin = list(dict.fromkeys(p for p in (*others, *change.add) if p != first)), decision.origin
+        others = list(dict.fromkeys(p for p in (*others, *change.add) if p != first))
+        origin = decision.origin
         wanted = len(others) if change.add else decision.masters
     is_same_disk = change.restore is None and first == decision.init and first not in view.nodes
     following = replace(

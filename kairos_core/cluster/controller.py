@@ -83,7 +83,8 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
 
 def _take_over(base: Actions, view: View, spec: Spec, replacement: Replacement, moment: Moment) -> Actions:
     """Take the next step to replace a dead machine. The phase is "waiting" or "leaving" if the node must not run."""
-    decision, durable = base.decision, base.local.durable
+    decision = base.decision
+    durable = base.local.durable
     assert decision is not None
     done = succession.taken_over(durable, replacement, spec.name)
     if succession.is_only_master(view, decision, view.me):
@@ -188,7 +189,8 @@ def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     if rival is not None and durable.runs != decision.cluster_id and durable.intent is None:
         # Our cluster does not run here yet, so switching loses nothing.
         base = _with_durable(replace(base, decision=rival), ballots=replace(durable.ballots, decided=rival))
-        decision, rival = rival, None
+        decision = rival
+        rival = None
     base = _take_role(base, view, spec, decision, moment)
     if view.me != decision.init or base.local.durable.intent == decision.cluster_id:
         key = f"{spec.rules.network_id}/{decision.generation}/{view.me}"
@@ -241,7 +243,8 @@ def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment
 
 def _restore(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions:
     """Make the first master restore its snapshot. Kubernetes starts only after the node has saved that result."""
-    local, cluster_id = base.local, decision.cluster_id
+    local = base.local
+    cluster_id = decision.cluster_id
     failure = local.engine if local.engine.state is EngineState.FAILED else None
     base = replace(base, local=replace(local, engine=failure or EngineStatus(EngineState.STARTING)))
     if local.durable.origin != continuation.RESTORING or not decision.origin:
@@ -298,7 +301,8 @@ def _wait_for_earlier_masters(base: Actions, view: View, decision: Decision, mom
     since = moment.now if base.local.queued is None else base.local.queued
     if not before or moment.now >= since + TURN:
         return base
-    local, message = replace(base.local, queued=since), f"waiting for {before[0]}: masters join one at a time"
+    local = replace(base.local, queued=since)
+    message = f"waiting for {before[0]}: masters join one at a time"
     return replace(base, local=local, phase="waiting", message=message, wake_at=min(base.wake_at, since + TURN))
 
 
@@ -361,7 +365,8 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     base = replace(base, wake_at=min(base.wake_at, due))
     last = roles.assigned(view, decision)
     if roles.assigner(view, decision, lost) == view.me:
-        before, last = last, master_replacement.renewed(view, decision)
+        before = last
+        last = master_replacement.renewed(view, decision)
         if last == before and base.local.engine.state is EngineState.READY:
             removal = master_replacement.master_to_remove(view, decision, lost, has_etcd=spec.datastore is None)
             base = replace(base, expel=(removal,) if removal else ())
@@ -383,7 +388,8 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
     Once the server is ready, masters and bridges also get the kubeconfig.
     """
     local = base.local
-    is_ready, has_token = local.engine.state is EngineState.READY, local.engine.join_token is not None
+    is_ready = local.engine.state is EngineState.READY
+    has_token = local.engine.join_token is not None
     may_join = is_ready or (has_token and base.role in (Role.MASTER, Role.CLUSTER_INIT))
     if not may_join or local.attachment is None:
         return base

@@ -167,7 +167,8 @@ def largest_needed_to_start(view: View, rules: Rules) -> int:
 
 def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
     """Open a Paxos round or propose a value, if this node is the preferred choice for first master."""
-    here, needed = len(election.candidacy.seen), needed_to_start(view, rules)
+    here = len(election.candidacy.seen)
+    needed = needed_to_start(view, rules)
     if here < needed:
         message = f"{here} of {needed} nodes are here; waiting for the others"
         if needed == JOIN_ONLY:
@@ -255,7 +256,8 @@ def _own_entries(view: View, rules: Rules, ballots: Ballots) -> tuple[tuple[str,
 
     The register from before the state loss stays unchanged: it is signed, and still true.
     """
-    key, recovery = _key(view, rules), ballots.recovery
+    key = _key(view, rules)
+    recovery = ballots.recovery
     if not rules.votes:
         return ()
     if recovery is not None:
@@ -272,7 +274,8 @@ def guarantee(view: View, rules: Rules, *, is_decided: bool = False) -> str:
 
     After the decision, the votes of machines that have left no longer count.
     """
-    count, bound = len(view.members() if is_decided else view.voters()), 2 * rules.quorum - 1
+    count = len(view.members() if is_decided else view.voters())
+    bound = 2 * rules.quorum - 1
     if count <= bound:
         return (
             f"at most one cluster under any partition, loss or crash: {count} nodes may vote and {rules.quorum} "

@@ -16,7 +16,8 @@ from kairos_core.settings import SecretStr
 
 def with_plan(base: Actions, view: View, spec: Spec, decision: Decision, join: Join | None) -> Actions:
     """Add this node's Kubernetes configuration (engine plan) to the actions. `join` is None on the first master."""
-    attachment, role = base.local.attachment, base.role
+    attachment = base.local.attachment
+    role = base.role
     assert attachment is not None
     assert role is not None
     rejoin = find_rejoin(view, decision, base.local) if role is Role.CLUSTER_INIT else None
@@ -39,7 +40,8 @@ def with_plan(base: Actions, view: View, spec: Spec, decision: Decision, join: J
 
 def _cluster_token(local: LocalState, spec: Spec, decision: Decision) -> SecretStr:
     """Return the token with which the first master starts Kubernetes: the rotated one if any, else the original."""
-    rotated, tokens = local.join_token, _tokens_of(local, decision)
+    rotated = local.join_token
+    tokens = _tokens_of(local, decision)
     if rotated and rotated.rotation:
         return rotated.text
     return tokens.masters if tokens else spec.cluster_token(decision.cluster_id)
@@ -58,7 +60,8 @@ def _tokens_of(local: LocalState, decision: Decision) -> ClusterTokens | None:
 
 def first_tokens(local: LocalState, spec: Spec, decision: Decision) -> ClusterTokens | None:
     """Return the join tokens for the first master to save: random ones for a new cluster, else the existing ones."""
-    saved, shared = local.durable.tokens, local.join_token
+    saved = local.durable.tokens
+    shared = local.join_token
     if local.durable.intent == decision.cluster_id or spec.make_token is None:
         return saved
     if decision.continues is None:

@@ -184,7 +184,8 @@ def free_address(pool: IPv4Network, peer: PeerId, held: Mapping[IPv4Address, Pee
 
     So a node tends to get its former address, and nodes that start together rarely claim the same one.
     """
-    first, count = int(pool.network_address) + 1, pool.num_addresses - 2
+    first = int(pool.network_address) + 1
+    count = pool.num_addresses - 2
     if count < 1:
         return None
     start = int.from_bytes(hashlib.sha256(peer.public_key).digest()[:8]) % count

@@ -38,7 +38,8 @@ def delay(view: View, master: PeerId, replace_after: float) -> float:
 
 def renewed(view: View, decision: Decision) -> roles.Assignment:
     """Return the updated list of HA masters, in which other nodes replace the recently removed masters."""
-    last, out = roles.assigned(view, decision), _removed_masters(view, decision)
+    last = roles.assigned(view, decision)
+    out = _removed_masters(view, decision)
     ha = roles.assignment(view, decision, out, _awaited(view, decision, out))
     others = [peer for peer in (*last.expelled, *sorted(out)) if peer != decision.init and peer not in ha]
     first = [decision.init] if decision.init in {*last.expelled, *out} else []
@@ -89,7 +90,8 @@ def master_to_remove(view: View, decision: Decision, lost: Collection[PeerId], *
     """
     if has_etcd and not has_majority(view, decision):
         return None
-    before, out = set(roles.ha_masters(view, decision)), _removed_masters(view, decision)
+    before = set(roles.ha_masters(view, decision))
+    out = _removed_masters(view, decision)
     for peer in sorted(roles.masters(view, decision)):
         is_lost = peer in lost or roles.is_without_disk(view, decision, peer)
         name = _name_of(view, peer)

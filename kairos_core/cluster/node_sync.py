@@ -131,7 +131,8 @@ class Machines:
     @cached_property
     def removed(self) -> dict[PeerId, NodeEntry]:
         """The offline machines that an administrator has removed, except those whose first removal is in progress."""
-        view, decision = self.view, self.decision
+        view = self.view
+        decision = self.decision
         requested = leave_requests.requested(view, decision) if decision else {}
         pending = {each.peer for each in node_removal.offline_removals(view, decision)} if decision else set()
         return {peer: each for peer, each in requested.items() if peer not in view.alive and peer not in pending}

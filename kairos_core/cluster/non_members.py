@@ -16,7 +16,9 @@ class NonMembers:
     """Hides the ledger entries of peers that lack the network secret. Inactive until a signed order sets a secret."""
 
     def __init__(self, holder: SecretRotation, ledger: Ledger, screen: PeerFilter) -> None:
-        self._rotation, self._ledger, self._filter = holder, ledger, screen
+        self._rotation = holder
+        self._ledger = ledger
+        self._filter = screen
         self._entries: Counter[PeerId] = Counter()
         self._hidden: set[PeerId] = set()
         self._is_following = False

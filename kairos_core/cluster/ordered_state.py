@@ -20,8 +20,10 @@ class OrderedStateReader:
     """Reads one cluster's settings from the signed orders, and caches the result until the orders change."""
 
     def __init__(self, book: OrderBook, network_id: str) -> None:
-        self._book, self._network_id = book, network_id
-        self._version, self._state = -1, OrderedState()
+        self._book = book
+        self._network_id = network_id
+        self._version = -1
+        self._state = OrderedState()
 
     def read(self) -> OrderedState:
         """Return the cluster settings made by signed orders, ignoring orders that this Kairos version cannot parse."""

@@ -115,11 +115,13 @@ class Decision:
     @classmethod
     def decode(cls, content: Mapping[str, Any]) -> Decision:
         """Decode an election result from a ledger value. Raises ValueError, KeyError or TypeError."""
-        cluster_id, incarnation = content["cluster_id"], content["incarnation"]
+        cluster_id = content["cluster_id"]
+        incarnation = content["incarnation"]
         if not (isinstance(cluster_id, str) and 0 < len(cluster_id) <= 64 and isinstance(incarnation, str)):
             raise ValueError("the election result has no valid cluster id or incarnation id")
         ha = tuple(PeerId(raw) for raw in content["ha"][:64])
-        masters, counts = content["masters"], [content[name] for name in ("generation", "seen", "round")]
+        masters = content["masters"]
+        counts = [content[name] for name in ("generation", "seen", "round")]
         if not (masters is None or type(masters) is int) or not all(type(count) is int for count in counts):
             raise ValueError("the election result has a non-integer master count, generation, node count or round")
         continues = Continuation.decode(content["continues"]) if "continues" in content else None
@@ -182,7 +184,8 @@ def vote(state: Ballots, prepares: Iterable[Ballot], proposals: Iterable[tuple[B
     """Return a voter's next state: it promises the highest ballot, and votes for the highest proposal."""
     if state.recovery is not None:
         return state
-    register, last = state.register, state.max_round + MAX_ROUND_LEAP
+    register = state.register
+    last = state.max_round + MAX_ROUND_LEAP
     for ballot in prepares:
         if ballot.round <= last and (register is None or ballot > register.promised):
             register = replace(register, promised=ballot) if register else VoterRegister(ballot)

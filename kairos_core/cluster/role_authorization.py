@@ -53,7 +53,8 @@ def authorized_view(view: View, decision: Decision | None) -> View:
 
 def following_confirmed_cluster(local: LocalState, view: View) -> LocalState:
     """Switch this node to the cluster that the administrator has confirmed, unless it already runs another cluster."""
-    durable, confirmed = local.durable, view.confirmed
+    durable = local.durable
+    confirmed = view.confirmed
     decided = durable.ballots.decided
     if confirmed is None or confirmed == decided or confirmed.generation != durable.generation:
         return local

@@ -90,7 +90,8 @@ def assigned(view: View, decision: Decision) -> Assignment:
         if not later:
             break
         author = min(later, key=lambda peer: (view.epochs[places[peer]], peer != decision.init, peer))
-        ha, epoch = view.assignments[places[author]], view.epochs[places[author]]
+        ha = view.assignments[places[author]]
+        epoch = view.epochs[places[author]]
         # Masters of older versions repeat an assignment without this part.
         masters = ((decision.cluster_id, peer) for peer in (author, decision.init, *ha))
         repeated = [place for place in masters if view.epochs.get(place) == epoch and view.assignments[place] == ha]
@@ -153,9 +154,12 @@ def assignment(
     A removed (`expelled`) or leaving master is replaced by a node without a role, or else by a worker. If the first
     master is gone, the list grows by one. Nodes in `barred` are never added.
     """
-    last, init = assigned(view, decision), decision.init
-    listed, is_headless = last.ha, init in {*expelled, *last.expelled} or view.wish_of(init) is Role.NONE
-    wanted, generation = (decision.masters or 0) + is_headless, decision.generation
+    last = assigned(view, decision)
+    init = decision.init
+    listed = last.ha
+    is_headless = init in {*expelled, *last.expelled} or view.wish_of(init) is Role.NONE
+    wanted = (decision.masters or 0) + is_headless
+    generation = decision.generation
     kept = tuple(p for p in listed if view.wish_of(p) not in (Role.WORKER, Role.NONE) and p not in expelled)
     barred = {*barred, *(p for p in expelled if _serves(view, decision, p)), *({init} - set(expelled))}
     barred.update(p for p, n in view.nodes.items() if n.serves == decision.cluster_id and n.origin != decision.origin)

@@ -112,10 +112,12 @@ class ViewBuilder:
     ) -> View:
         """Return the cluster snapshot at a given time (None: ignore time). It is cached until something changes."""
         if unix_now is not None and not self._from <= unix_now < self._until:
-            self._from, self._until = -EVER, EVER
+            self._from = -EVER
+            self._until = EVER
             self._changed.update(self._entries)
         stale = self._read_again(unix_now, generation, electorate)
-        view, are_same = self._view, alive is self._alive or alive == self._alive
+        view = self._view
+        are_same = alive is self._alive or alive == self._alive
         mandate = electorate.mandate
         if (
             view is None
@@ -133,7 +135,8 @@ class ViewBuilder:
 
     def _read_again(self, unix_now: float | None, least: int, electorate: Electorate) -> set[str]:
         """Parse the changed ledger entries, and return the buckets whose parsed data has changed."""
-        changed, self._changed = self._changed, set()
+        changed = self._changed
+        self._changed = set()
         asked = {place for place in changed if place[0] in (buckets.GENERATIONS, buckets.CONTINUATIONS)}
         stale = {bucket for bucket, key in asked if self._read(bucket, key, unix_now)}
         if stale:
@@ -162,8 +165,10 @@ class ViewBuilder:
 
     def _read(self, bucket: str, key: str, unix_now: float | None) -> bool:
         """Parse one ledger entry; return True if the parsed data differs from the cached data."""
-        rows, entry = self._rows[bucket], self._entries.get((bucket, key))
-        before, row = rows.get(key), None
+        rows = self._rows[bucket]
+        entry = self._entries.get((bucket, key))
+        before = rows.get(key)
+        row = None
         if entry is not None and self._is_visible(entry, unix_now):
             try:
                 row = _READERS[bucket](entry, f"{self._network_id}/{self._generation}")
@@ -192,7 +197,8 @@ class ViewBuilder:
             self._tables[bucket] = dict(self._rows[bucket].values())
         tables: Mapping[str, Mapping[Any, Any]] = self._tables
         assigned = tables[buckets.ASSIGNMENTS]
-        servers, requests = tables[buckets.CLUSTERS], tables[buckets.ROLES]
+        servers = tables[buckets.CLUSTERS]
+        requests = tables[buckets.ROLES]
         return View(
             me=me,
             generation=self._generation,
@@ -250,7 +256,8 @@ def _read_node(entry: Entry, election: str) -> Row | None:
         return None
     names = ("name", "kind", "incarnation", "serves", "node", "os", "arch", "version", "site", "twin", "origin")
     texts = {name: str(content.get(name, ""))[:MAX_NAME] for name in (*names, "maintenance", "replaces")}
-    wish, seal_key = content.get("wish"), content.get("seal_key")
+    wish = content.get("wish")
+    seal_key = content.get("seal_key")
     addresses = tuple(str(text)[:128] for text in (content.get("addresses") or ())[:8])
     reads = tuple(str(name)[:64] for name in (content.get("reads") or ())[:8])
     if not isinstance(seal_key, bytes) or not is_exchange_key(seal_key):
@@ -296,12 +303,14 @@ def _read_server(entry: Entry, _: str) -> Row | None:
     port = int(entry.content.get("port", API_PORT))
     if not 0 < port < 1 << 16:
         return None
-    endpoint, node_ip = str(entry.content["endpoint"])[:255], str(entry.content.get("node_ip", ""))[:255]
+    endpoint = str(entry.content["endpoint"])[:255]
+    node_ip = str(entry.content.get("node_ip", ""))[:255]
     return (cluster_id, entry.author), ApiServer(entry.author, cluster_id, endpoint, port, node_ip=node_ip)
 
 
 def _read_assignment(entry: Entry, election: str) -> Row | None:
-    cluster_id, generation = entry.key.partition("/")[0], int(election.rpartition("/")[2])
+    cluster_id = entry.key.partition("/")[0]
+    generation = int(election.rpartition("/")[2])
     if not _is_of(entry, cluster_id) or entry.content.get("generation", generation) < generation:
         return None  # a generation that continues the cluster has its own list of masters
     ha, expelled = (tuple(PeerId(raw) for raw in entry.content.get(name, ())[:64]) for name in ("ha", "expelled"))
@@ -312,7 +321,8 @@ def _read_departure(entry: Entry, _: str) -> Row | None:
     cluster_id = entry.key.partition("/")[0]
     if not _is_of(entry, cluster_id):
         return None
-    name, stopped = str(entry.content["node"])[:MAX_NAME], entry.content.get("stopped") is True
+    name = str(entry.content["node"])[:MAX_NAME]
+    stopped = entry.content.get("stopped") is True
     return (cluster_id, entry.author), Departure(name, stopped, entry.content.get("stays") is True)
 
 
@@ -327,7 +337,8 @@ def _read_removal_status(entry: Entry, _: str) -> Row | None:
 
 
 def _read_override(entry: Entry, _: str) -> Row | None:
-    peer, role = PeerId.parse(entry.key), Role(entry.content["role"])
+    peer = PeerId.parse(entry.key)
+    role = Role(entry.content["role"])
     replacement = Replacement.decode(peer, entry.content) if "successor" in entry.content else None
     return peer, (role, entry.author, role is Role.NONE and entry.content.get("leave") is True, replacement)
 

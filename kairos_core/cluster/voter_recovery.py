@@ -55,7 +55,8 @@ def recover(
         return state
     if recovery.barrier is None:
         return _raise_barrier(me, state, registers, seen)
-    barrier, last = recovery.barrier, recovery.barrier.round + MAX_ROUND_LEAP
+    barrier = recovery.barrier
+    last = recovery.barrier.round + MAX_ROUND_LEAP
     others = [register for peer, register in registers.items() if peer != me and register.promised.round <= last]
     shown = [register for register in others if register.promised >= barrier]
     if len(shown) < enough:

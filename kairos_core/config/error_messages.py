@@ -158,7 +158,8 @@ def _found(root: YamlNode, path: tuple[str | int, ...]) -> tuple[YamlNode | None
 
 
 def _sentence(detail: Any, node: YamlNode | None, path: Sequence[str | int], secret: bool) -> str:
-    kind, context = detail["type"], detail.get("ctx", {})
+    kind = detail["type"]
+    context = detail.get("ctx", {})
     if kind == "missing" or (node is None and kind != "value_error"):
         return f" is missing.{_ADVICE.get(dotted(path), '')}"
     if kind == "value_error":

@@ -45,7 +45,8 @@ def _pipeline(words: Sequence[str], values: Mapping[str, str], depth: int) -> tu
     piped: list[Value] = []
     while True:
         operands: list[Value] = []
-        name, words = words[0], words[1:]
+        name = words[0]
+        words = words[1:]
         if name in FUNCTIONS or name in _RANDOM:
             operands, words = _operands(words, values, depth)
             result = _call(name, [*operands, *piped], values)
@@ -54,7 +55,8 @@ def _pipeline(words: Sequence[str], values: Mapping[str, str], depth: int) -> tu
             [result] = [*operands, *piped]
         if not words or words[0] != "|":
             return result, words
-        piped, words = [result], words[1:]
+        piped = [result]
+        words = words[1:]
 
 
 def _operands(words: Sequence[str], values: Mapping[str, str], depth: int) -> tuple[list[Value], Sequence[str]]:
@@ -110,12 +112,15 @@ def _integer(value: Value) -> int:
 
 
 def _trunc(count: Value, value: Value) -> str:
-    text, length = _text(value), _integer(count)
+    text = _text(value)
+    length = _integer(count)
     return text[:length] if length >= 0 else text[length:]
 
 
 def _substr(start: Value, end: Value, value: Value) -> str:
-    text, first, last = _text(value), _integer(start), _integer(end)
+    text = _text(value)
+    first = _integer(start)
+    last = _integer(end)
     return text[max(first, 0) : last if 0 <= last <= len(text) else None]
 
 
@@ -140,7 +145,8 @@ def _printf(pattern: Value, *operands: Value) -> str:
 
 
 def _repeat(count: Value, value: Value) -> str:
-    text, times = _text(value), _integer(count)
+    text = _text(value)
+    times = _integer(count)
     if len(text) * times > MAX_RESULT:
         raise ValueError("too long")
     return text * times

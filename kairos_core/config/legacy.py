@@ -84,7 +84,9 @@ class _Block:
     """Moves the keys of a deprecated configuration block to `p2p`. Keys for the installer and for add-ons stay."""
 
     def __init__(self, tree: Migration, name: str, node: YamlNode) -> None:
-        self._tree, self._name, self._node = tree, name, node
+        self._tree = tree
+        self._name = name
+        self._node = node
 
     def rewrite(self) -> None:
         if not isinstance(self._node.value, dict):
@@ -116,7 +118,8 @@ class _Block:
 
     def _hybrid(self) -> None:
         """Migrate the old setting `hybrid`. It meant kube-vip without the VPN, unless `hybrid_vpn` was also set."""
-        hybrid, both = self._flag("hybrid"), self._flag("hybrid_vpn")
+        hybrid = self._flag("hybrid")
+        both = self._flag("hybrid_vpn")
         off = hybrid is not None and hybrid.value is True and not (both is not None and both.value is True)
         if hybrid is not None and off:
             for path in _VPN_OFF:
@@ -154,7 +157,8 @@ def apply_edgevpn_env(tree: Migration) -> None:
 
 def _apply_dht(tree: Migration, node: YamlNode) -> str:
     """Turn the DHT off if `EDGEVPNDHT` is false. If the variable has no effect, return the reason."""
-    value, setting = (node.text or "").strip().lower(), tree.root.at(_DISABLE_DHT)
+    value = (node.text or "").strip().lower()
+    setting = tree.root.at(_DISABLE_DHT)
     if value in _FALSE or node.value is False:
         tree.root = with_node(tree.root, _DISABLE_DHT, replace(node, value=True, text="true"))
     elif value not in _TRUE and node.value is not True:

@@ -64,10 +64,12 @@ def nest_unindented_keys(tree: Migration, blocks: Mapping[str, Sequence[str]], f
 
     `blocks` maps each of our blocks to its keys. A top-level `network_token` always moves to `p2p`.
     """
-    above, file = "", -1
+    above = ""
+    file = -1
     for key, node in tree.root.children.items():
         if key in blocks:
-            above, file = (key if node.value is None else ""), node.mark.order
+            above = key if node.value is None else ""
+            file = node.mark.order
             continue
         below = blocks[above] if above and node.mark.order == file and key not in foreign else ()
         block = "p2p" if key == "network_token" else above if key in below else ""

@@ -72,7 +72,8 @@ def parse_config(documents: Sequence[tuple[str, str]], sections: Sections | None
 def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migration:
     """Read and merge configuration files, and rewrite deprecated settings. Raises ConfigError for invalid YAML."""
     document = _read(documents)
-    tree, blocks = Migration(document.root), _blocks(sections)
+    tree = Migration(document.root)
+    blocks = _blocks(sections)
     tree.warnings += document.warnings
     tree.warnings += repair_warnings(tree.root, (*blocks, *LEGACY_BLOCKS))
     known = {block: tuple(_known_keys((block,), _models_at((block,), sections), sections)) for block in blocks}

@@ -67,7 +67,8 @@ class Keyring:
     """All keys of a network, derived from its token on demand."""
 
     def __init__(self, token: Token) -> None:
-        self._crypto, self._dht = token.otp.crypto, token.otp.dht
+        self._crypto = token.otp.crypto
+        self._dht = token.otp.dht
         parts = (token.otp.crypto.key, token.otp.dht.key, token.room)
         # Each part is preceded by its length, so no two tokens give the same input.
         self._secret = b"".join(len(p.encode()).to_bytes(4) + p.encode() for p in parts)
@@ -130,9 +131,11 @@ class Keyring:
     def key(self, epoch: int | None) -> NetworkKey:
         """Return the key of the given rotation period (epoch). For None, return the fixed key used for joining."""
         if epoch is None:
-            label, salt = JOIN, b"clock-free join"
+            label = JOIN
+            salt = b"clock-free join"
         else:
-            label, salt = f"e{epoch}", one_time_password(self._crypto.key, epoch).encode()
+            label = f"e{epoch}"
+            salt = one_time_password(self._crypto.key, epoch).encode()
         if self.switches:
             label += "-" + hkdf(self._current, salt, "label", 6).hex()
         return NetworkKey(label, self._current, salt)

@@ -88,7 +88,8 @@ def seal_to(recipients: Mapping[str, bytes], plaintext: bytes, context: bytes, r
     `context` binds the secret to its ledger key, so it cannot be copied to another. `random` is 64 fresh
     random bytes. Returns `{"to": {name: wrapped key}, "by": ephemeral public key, "text": ciphertext}`.
     """
-    ephemeral, content_key = X25519PrivateKey.from_private_bytes(random[:32]), random[32:64]
+    ephemeral = X25519PrivateKey.from_private_bytes(random[:32])
+    content_key = random[32:64]
     public = ephemeral.public_key().public_bytes_raw()
     wrapped = {
         name: _wrapping(ephemeral, key, public, key, context).encrypt(bytes(12), content_key, None)
@@ -122,7 +123,9 @@ def open_sealed(name: str, key: X25519PrivateKey, sealed: Mapping[str, object], 
 
     Raises ProtocolError (malformed, unseal).
     """
-    recipients, public, text = sealed.get("to"), sealed.get("by"), sealed.get("text")
+    recipients = sealed.get("to")
+    public = sealed.get("by")
+    text = sealed.get("text")
     if not (isinstance(recipients, dict) and isinstance(public, bytes) and isinstance(text, bytes)):
         raise ProtocolError(Drop.MALFORMED, "sealed secret")
     wrapped = recipients.get(name)
@@ -142,14 +145,16 @@ def seal_for(peer: PeerId, plaintext: bytes, context: bytes, random: bytes) -> b
     `context` says what the secret is for, and `unseal` needs the same. `random` is 32 fresh random bytes. Raises
     ValueError if the peer ID is not a usable key.
     """
-    ephemeral, recipient = X25519PrivateKey.from_private_bytes(random[:32]), recipient_key_of(peer)
+    ephemeral = X25519PrivateKey.from_private_bytes(random[:32])
+    recipient = recipient_key_of(peer)
     public = ephemeral.public_key().public_bytes_raw()
     return public + _wrapping(ephemeral, recipient, public, recipient, context).encrypt(bytes(12), plaintext, context)
 
 
 def unseal(identity: Identity, sealed: bytes, context: bytes) -> bytes:
     """Decrypt the result of `seal_for`. Raises ProtocolError (unseal) for another key, or for altered data."""
-    key, public = identity.recipient_key(), sealed[:32]
+    key = identity.recipient_key()
+    public = sealed[:32]
     try:
         cipher = _wrapping(key, public, public, key.public_key().public_bytes_raw(), context)
         return cipher.decrypt(bytes(12), sealed[32:], context)

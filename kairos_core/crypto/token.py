@@ -134,7 +134,8 @@ class _Part:
     """One YAML mapping of the token, with its path. Invalid values raise ConfigError, which never shows the value."""
 
     def __init__(self, values: dict[str, Any], path: str = "") -> None:
-        self._values, self._path = values, path
+        self._values = values
+        self._path = path
 
     def has(self, name: str) -> bool:
         return name in self._values

@@ -85,7 +85,10 @@ class AntiEntropy:
     def __init__(
         self, ledger: Ledger, disseminator: Disseminator, ours: bytes, send: Send, want_stream: WantStream
     ) -> None:
-        self._ledger, self._disseminator, self._ours, self._send = ledger, disseminator, ours, send
+        self._ledger = ledger
+        self._disseminator = disseminator
+        self._ours = ours
+        self._send = send
         self._want_stream = want_stream
         self._current: Comparison | None = None
         self._streaming_until = -1e9
@@ -119,7 +122,8 @@ class AntiEntropy:
         """Start a comparison with a peer's ledger if its checksum (from an ACK) suggests that entries were lost."""
         if digest == self._ledger.digest:
             self._backoff.pop(member.peer, None)
-            self._differed, self._is_new = None, False
+            self._differed = None
+            self._is_new = False
             return
         if self._differed is None:
             self._differed = now
@@ -187,7 +191,8 @@ class AntiEntropy:
             self._current = None
             self._stream(current, (), (), now)
         else:
-            current.size, current.tries = 2 * current.size, 1
+            current.size = 2 * current.size
+            current.tries = 1
             self._ask(current, now)
 
     def _exchange_difference(self, current: Comparison, difference: set[bytes], now: float) -> None:

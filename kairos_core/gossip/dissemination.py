@@ -71,8 +71,11 @@ class Disseminator:
         self.newcomers = JoinCatchup()
         self.budget = RateLimiter(ANSWER_RATE, ANSWER_BURST)
         self._announced = RateLimiter(ANNOUNCED_RATE, ANNOUNCED_BURST)
-        self._ledger, self._membership, self._detector = ledger, membership, prober
-        self._send, self._want_stream = send, want_stream
+        self._ledger = ledger
+        self._membership = membership
+        self._detector = prober
+        self._send = send
+        self._want_stream = want_stream
         self._new: list[tuple[Entry, set[PeerId | None], float]] = []  # with its holders, and when it came
         self._late: deque[tuple[float, Address, bytes]] = deque()
         self._asked: dict[bytes, float] = {}  # by datagram: id, and until when not to ask again
@@ -89,7 +92,8 @@ class Disseminator:
 
         All go to the same peers and share datagrams, so the busier a node is, the less each entry costs it.
         """
-        new, self._new = self._new, []
+        new = self._new
+        self._new = []
         new = [each for each in new if self._ledger.find(each[0].short_id) is not None]  # not replaced meanwhile
         if not new:
             return
@@ -201,7 +205,8 @@ class Disseminator:
         wanted = PUSH_FANOUT + ANNOUNCE_FANOUT - len(picked)
         drawn = self._detector.some_living(wanted, without=without.union(picked))
         others = [(m.peer, address) for m in drawn if (address := m.address)]
-        push, announce = [], []
+        push = []
+        announce = []
         if after is not None and after.peer in picked and after.address:
             push.append((after.peer, after.address))
         if before is not None and before is not after and before.peer in picked and before.address:

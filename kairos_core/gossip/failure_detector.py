@@ -71,12 +71,17 @@ class FailureDetector:
         self.incarnation = 0
         self._callbacks = callbacks
         self._relayed = RelayedProber(random, self._ping, callbacks.find_detour, callbacks.addresses)
-        self._table, self._random, self._ours, self._send = membership, random, ours, callbacks.send
-        self._drops, self._queue = drops, UpdateQueue()
+        self._table = membership
+        self._random = random
+        self._ours = ours
+        self._send = callbacks.send
+        self._drops = drops
+        self._queue = UpdateQueue()
         self._next_round = 0.0
         self._next_dead = 0.0
         self._tried_dead = -1e9
-        self._burst_ends, self._burst = 0.0, 0
+        self._burst_ends = 0.0
+        self._burst = 0
         self._agenda: list[tuple[float, int, MemberState]] = []
         self._order = count()
         self._relays: dict[int, tuple[MemberState, int, Address, float]] = {}
@@ -87,12 +92,14 @@ class FailureDetector:
 
     def begin(self, member: MemberState, now: float) -> None:
         """Start probing a member that has just appeared in the ledger."""
-        member.next_probe, member.timeout_scale = now, max(member.timeout_scale, self._late.shared_scale)
+        member.next_probe = now
+        member.timeout_scale = max(member.timeout_scale, self._late.shared_scale)
         self._schedule(member)
 
     def saw(self, member: MemberState, address: Address | None, now: float, incarnation: int | None = None) -> None:
         """Record that a member is alive. `address` is where its answer came from, or None if it came indirectly."""
-        was_alive, was_dead = member.alive, member.life is Life.DEAD
+        was_alive = member.alive
+        was_dead = member.life is Life.DEAD
         if self._table.saw(member, now, incarnation):
             self._broadcast(member.update, now)
         # Regular rounds take over once we know its incarnation, without which peers would ignore our suspicion.
@@ -140,7 +147,8 @@ class FailureDetector:
         elif member.probe is not None and member.probe[0] == ack.nonce:
             member.took(now - member.probed_at)
             self._late.record(member, (now - member.probed_at) / PROBE_INTERVAL, now)
-            member.probe, member.overdue = None, ()
+            member.probe = None
+            member.overdue = ()
         else:
             self._accept_late(member, ack, now)
         self.saw(member, source, now, ack.incarnation)
@@ -251,7 +259,8 @@ class FailureDetector:
             return
         self._tried_dead = now
         for member in list(self._table.dead.values()):
-            member.next_probe, member.witness = min(member.next_probe, now), member.witness or witness
+            member.next_probe = min(member.next_probe, now)
+            member.witness = member.witness or witness
             self._schedule(member)
 
     # -- time ---------------------------------------------------------------------------------------------------
@@ -330,7 +339,8 @@ class FailureDetector:
 
     def _has_room(self, now: float) -> bool:
         if now >= self._burst_ends:
-            self._burst_ends, self._burst = now + PROBE_INTERVAL, 0
+            self._burst_ends = now + PROBE_INTERVAL
+            self._burst = 0
         self._burst += 1
         return self._burst <= PROBE_BURST
 
@@ -341,7 +351,8 @@ class FailureDetector:
         nonce = self._random.getrandbits(32)
         is_last = member.life is Life.DEAD  # a dead member is pinged once, without a second try
         member.probe = (nonce, now + (PROBE_INTERVAL if is_last else DIRECT_TIMEOUT) * member.timeout_scale, is_last)
-        member.next_probe, member.probed_at = inf, now
+        member.next_probe = inf
+        member.probed_at = now
         self._ping(member, nonce, address)
         if is_last:
             self._relayed.ping(member, nonce)
@@ -385,7 +396,9 @@ class FailureDetector:
                 member.misses -= 1  # retry after the next miss
 
     def _lost(self, member: MemberState, now: float) -> None:
-        member.next_probe, member.probe, member.misses = inf, None, 0
+        member.next_probe = inf
+        member.probe = None
+        member.misses = 0
         self._next_dead = max(self._next_dead, now + PROBE_INTERVAL)
         self._callbacks.died(member)
 

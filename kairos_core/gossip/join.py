@@ -33,7 +33,11 @@ class Introducer:
     def __init__(
         self, me: PeerId, ledger: Ledger, prober: FailureDetector, disseminator: Disseminator, send: Send
     ) -> None:
-        self._me, self._ledger, self._detector, self._disseminator, self._send = me, ledger, prober, disseminator, send
+        self._me = me
+        self._ledger = ledger
+        self._detector = prober
+        self._disseminator = disseminator
+        self._send = send
 
     def hail(self, address: Address) -> None:
         """Introduce this node by sending its `peers` entry to an address."""

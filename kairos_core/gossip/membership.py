@@ -89,7 +89,8 @@ class MemberState:
     def end_probe(self) -> None:
         """End the current probe, and remember it in case its answer still comes."""
         if self.probe is not None:
-            self.overdue, self.probe = (*self.overdue[-3:], (self.probe[0], self.probed_at)), None
+            self.overdue = (*self.overdue[-3:], (self.probe[0], self.probed_at))
+            self.probe = None
 
     @property
     def alive(self) -> bool:
@@ -201,7 +202,8 @@ class Membership:
         depth = nonce % DEPTHS
         if depth == 0:
             return self._census.to_bytes(TAG)
-        factor, bound = nonce // DEPTHS << 1 | 1, 1 << (64 - depth)
+        factor = nonce // DEPTHS << 1 | 1
+        bound = 1 << (64 - depth)
         counted = 0
         for tag in (*self._ring, self._ours):
             number = int.from_bytes(tag)
@@ -225,7 +227,8 @@ class Membership:
 
     def become(self, member: MemberState, life: Life) -> None:
         """Set a member's state, and update the ring and the checksum of live nodes (census) to match."""
-        was_alive, member.life = member.alive, life
+        was_alive = member.alive
+        member.life = life
         if member.alive is not was_alive:
             self._alive_peers = None
             self._census ^= int.from_bytes(member.tag)
@@ -240,8 +243,10 @@ class Membership:
 
     def saw(self, member: MemberState, now: float, incarnation: int | None = None) -> bool:
         """Mark a member as alive. Return True if this ends a suspicion, in which case peers must be told."""
-        was, then = member.life, member.incarnation
-        member.heard, member.misses = now, 0
+        was = member.life
+        then = member.incarnation
+        member.heard = now
+        member.misses = 0
         if incarnation is not None:
             member.incarnation = incarnation
         self.become(member, Life.ALIVE)

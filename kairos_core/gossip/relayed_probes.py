@@ -24,7 +24,10 @@ class RelayedProber:
         ours: Callable[[], Collection[Address]],
     ) -> None:
         """Create the prober. `find` returns a peer's relayed address, if any; `ours` returns this node's addresses."""
-        self._random, self._ping, self._find, self._ours = random, ping, find, ours
+        self._random = random
+        self._ping = ping
+        self._find = find
+        self._ours = ours
 
     def begin(self, member: MemberState) -> Address | None:
         """Start a probe and return the address to ping. If that address is relayed, also test a direct path."""

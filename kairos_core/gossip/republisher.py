@@ -49,7 +49,8 @@ class Republisher:
     """
 
     def __init__(self, ledger: Ledger, me: PeerId) -> None:
-        self._ledger, self._me = ledger, me
+        self._ledger = ledger
+        self._me = me
         self._tag = int.from_bytes(tag_of(me, ledger.network))
         self._batches: dict[str, tuple[Entry, tuple[OriginalHash, ...]]] = {}  # by key: each batch with its originals
         self._rounds: dict[OriginalHash, int] = {}  # rounds in which no member has republished an original
@@ -83,7 +84,8 @@ class Republisher:
 
     def _wanted(self, ring: list[int], unix_now: float) -> dict[OriginalHash, Entry]:
         """Return the entries of offline authors that this node must republish now."""
-        republishers, before = self._republishers(unix_now), self._rounds
+        republishers = self._republishers(unix_now)
+        before = self._rounds
         self._rounds = {}
         wanted = {}
         room = MAX_BATCHES * MAX_BATCH_BYTES // 2  # the other half is for batches that must be repacked

@@ -102,10 +102,13 @@ class Gossip:
         random: Random,
         find_detour: Callable[[PeerId], Address | None] = lambda _: None,
     ) -> None:
-        self.identity, self.ledger = identity, ledger
+        self.identity = identity
+        self.ledger = ledger
         self.drops = ledger.drops
-        self._keyring, self._random = keyring, random
-        self._seal, self._epoch = DatagramSeal(), (-1, 0)
+        self._keyring = keyring
+        self._random = random
+        self._seal = DatagramSeal()
+        self._epoch = (-1, 0)
         self._tag = tag_of(identity.peer_id, ledger.network)
         self._out: deque[tuple[bytes, Address]] = deque()
         self._events: deque[Event] = deque()

@@ -269,7 +269,8 @@ def _decode_ids(body: bytes) -> tuple[bytes, ...]:
 
 
 def _decode_push(body: bytes) -> Push:
-    entries, at = [], 0
+    entries = []
+    at = 0
     while at < len(body):
         end = at + 2 + int.from_bytes(body[at : at + 2])
         if end > len(body) or end == at + 2:
@@ -307,7 +308,8 @@ def in_datagrams(entries: Iterable[bytes]) -> Iterator[Push]:
     for raw in entries:
         if batch and size + 2 + len(raw) > MAX_BODY:
             yield Push(tuple(batch))
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(raw)
         size += 2 + len(raw)
     if batch:
@@ -388,7 +390,8 @@ def in_batches(entries: Iterable[Any]) -> Iterator[Entries]:
     for raw in entries:
         if batch and size + len(raw) > BATCH_BYTES:
             yield Entries(tuple(batch))
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(raw)
         size += len(raw) + 5
     if batch:

@@ -40,7 +40,8 @@ class History:
 
     def note(self, now: Situation, unix_now: float) -> None:
         """Record the cluster's changes since the previous call as events. Unchanged parts of its state are skipped."""
-        before, self._before = self._before, now
+        before = self._before
+        self._before = now
         if before is not None:
             changes = (*self._liveness(before, now, unix_now), *_decision(before, now), *_reports(before, now))
             self.events.extend(Event(unix_now, *change) for change in changes)
@@ -48,9 +49,13 @@ class History:
     def _liveness(self, before: Situation, now: Situation, unix_now: float) -> Iterator[_Change]:
         if before.view.nodes is now.view.nodes and before.view.alive == now.view.alive:
             return
-        known, nodes = before.nodes, now.nodes
-        were_here, here = known & before.view.alive, nodes & now.view.alive
-        gone, come, lost = known - nodes, here - were_here, (were_here & nodes) - here
+        known = before.nodes
+        nodes = now.nodes
+        were_here = known & before.view.alive
+        here = nodes & now.view.alive
+        gone = known - nodes
+        come = here - were_here
+        lost = (were_here & nodes) - here
         back = come.intersection(self.silent_since)
         for peer in gone | back:
             self.silent_since.pop(peer, None)

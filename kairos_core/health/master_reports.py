@@ -28,7 +28,8 @@ class MasterReport:
     def decode(cls, content: object) -> MasterReport:
         """Decode the report that a master has published, skipping malformed parts. Never raises."""
         fields = content if isinstance(content, Mapping) else {}
-        texts, deleted = fields.get("deleted"), set()
+        texts = fields.get("deleted")
+        deleted = set()
         for text in texts[:MAX_DELETED] if isinstance(texts, list | tuple) else ():
             with suppress(ValueError):
                 deleted.add(PeerId.parse(str(text)[:64]))

@@ -28,7 +28,8 @@ def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
 
 def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> Iterator[Finding]:
     """Yield findings about the network secret, and about machines that wait for the administrator's approval."""
-    revoked, lineage = holder.book.revoked, holder.lineage
+    revoked = holder.book.revoked
+    lineage = holder.lineage
     if revoked & lineage.recipients or (revoked and not holder.eras):
         message = "a revoked machine still has the network's secret, and can come back under a new identity"
         yield Finding(SECRET, Severity.WRONG, message, "kairos rotate")

@@ -50,7 +50,8 @@ class Situation:
 
         Any member can take a name. So the command has peer ids, and the advice must ask the user to check them.
         """
-        view, name = self.view, self.name_of(dead)
+        view = self.view
+        name = self.name_of(dead)
         namesakes = {peer for peer, node in view.nodes.items() if node.name == name and node.kind == "node"}
         heirs = (namesakes & view.alive) - {each.successor for each in view.replacements.values()}
         if dead in view.nodes and not view.nodes[dead].serves:  # a machine without a suffix was there first
@@ -80,7 +81,8 @@ class Situation:
     @property
     def removed(self) -> frozenset[PeerId]:
         """The offline machines that the cluster no longer expects. Their ledger entries stay for a day."""
-        view, decision = self.view, self.decision
+        view = self.view
+        decision = self.decision
         replaced = roles.assigned(view, decision).replaced if decision else frozenset()
         # A replaced master may have returned as a worker since.
         gone = {peer for peer in replaced if view.reports.get(peer, Report()).role != Role.WORKER}
@@ -119,6 +121,7 @@ class Situation:
 
         With only one other machine that cannot be determined, unless this machine's link is down.
         """
-        me, others = {self.view.me}, self.nodes - {self.view.me}
+        me = {self.view.me}
+        others = self.nodes - {self.view.me}
         heard = (self.view.alive | self.arriving) - me
         return bool(others) and not heard and (len(others) > 1 or not self.is_linked)

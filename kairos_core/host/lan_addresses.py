@@ -45,7 +45,8 @@ def lan_addresses() -> list[LanAddress]:
     """
     preferred = default_interface()
     lan = [each for each in netlink.interfaces() if each.is_up and is_lan_interface(each.name)]
-    ipv4, ipv6 = [], []
+    ipv4 = []
+    ipv6 = []
     for interface in sorted(lan, key=lambda each: each.name != preferred):
         ranked = sorted(interface.addresses, key=lambda a: a.is_lone if a.own.version == 4 else not a.is_stable)
         ipv4 += [each for each in ranked if each.own.version == 4][:1]

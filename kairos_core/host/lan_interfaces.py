@@ -75,7 +75,8 @@ def _kind(name: str) -> str | None:
     try:
         key = name, socket.if_nametoindex(name)
         if key not in _kinds:
-            indexes, links = socket.if_nameindex(), netlink.link_kinds()
+            indexes = socket.if_nameindex()
+            links = netlink.link_kinds()
             _kinds.clear()
             _kinds.update({(each, index): links[each][0] for index, each in indexes if each in links})
     except OSError:

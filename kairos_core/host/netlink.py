@@ -192,14 +192,13 @@ def route_to(address: Ip) -> Route | None:
 
 def link_kinds() -> dict[str, tuple[str, str]]:
     """Return the kind of each interface ("bridge"; "" for hardware), and the name of its bridge or bond, if any."""
-    names, found = dict(socket.if_nameindex()), {}
+    names = dict(socket.if_nameindex())
+    found = {}
     for reply in _request(_LINK, _DUMP):  # pyroute2 needs milliseconds to decode the details of one bridge
         attributes = {number & _TYPE_MASK: data[4:] for number, data in _split(reply[_LINK_ATTRIBUTES:], "=HH")}
         kind = dict(_split(attributes.get(_IFLA_LINKINFO, b""), "=HH")).get(_IFLA_INFO_KIND, b"")[4:]
-        (index,), (master,) = (
-            struct.unpack_from("=20xi", reply),
-            struct.unpack("=i", attributes.get(_IFLA_MASTER, bytes(4))),
-        )
+        (index,) = struct.unpack_from("=20xi", reply)
+        (master,) = struct.unpack("=i", attributes.get(_IFLA_MASTER, bytes(4)))
         if index in names:
             found[names[index]] = kind.partition(b"\0")[0].decode(), names.get(master, "")
     return found
@@ -243,8 +242,10 @@ def delete_address(interface: str, address: IPv4Interface | IPv6Interface) -> No
 def add_route(route: Route, *, overwrite: bool = False) -> None:
     """Add a route. Unless `overwrite` is set, raise FileExistsError if a route has the same destination and metric."""
     is_on_link = route.interface and route.gateway is None and route.destination.prefixlen
-    scope, source = _SCOPE_LINK if is_on_link else _SCOPE_GLOBAL, route.source and str(route.source)
-    scope, operation = _SCOPE_HOST if route.kind == LOCAL else scope, _REPLACE if overwrite else _ADD
+    scope = _SCOPE_LINK if is_on_link else _SCOPE_GLOBAL
+    source = route.source and str(route.source)
+    scope = _SCOPE_HOST if route.kind == LOCAL else scope
+    operation = _REPLACE if overwrite else _ADD
     _request(_ROUTE, operation, **_route_fields(route), type=route.kind, scope=scope, RTA_PREFSRC=source)
 
 
@@ -300,7 +301,9 @@ _Decoded: TypeAlias = tuple[int, Callable[[str], _T]] | None
 
 
 def _interface(message: Any) -> _Decoded[Interface]:
-    index, mtu, alias = message["index"], message.get_attr("IFLA_MTU"), message.get_attr("IFLA_IFALIAS", "")
+    index = message["index"]
+    mtu = message.get_attr("IFLA_MTU")
+    alias = message.get_attr("IFLA_IFALIAS", "")
     return index, partial(Interface, index=index, flags=message["flags"], mtu=mtu, alias=os.fsdecode(alias))
 
 
@@ -352,7 +355,8 @@ def _rule(message: Any) -> _Decoded[Rule]:
 
 
 def _neighbor(message: Any) -> _Decoded[Neighbor]:
-    ip, mac = message.get_attr("NDA_DST"), message.get_attr("NDA_LLADDR")
+    ip = message.get_attr("NDA_DST")
+    mac = message.get_attr("NDA_LLADDR")
     return (message["ifindex"], partial(Neighbor, ip=ip_address(ip), mac=mac)) if ip and mac else None
 
 
@@ -410,7 +414,8 @@ def _read(kind: int, decode: Callable[[Any], _Decoded[_T]], attributes: str, fam
         replies = _request(kind, _DUMP, family=family)
         if not any(struct.unpack_from("=6xH", reply)[0] & _INTERRUPTED for reply in replies):
             break  # otherwise the table changed during the dump, and entries may be missing
-    names, last = {0: "", **dict(socket.if_nameindex())}, _last_read.get((kind, family), {})
+    names = {0: "", **dict(socket.if_nameindex())}
+    last = _last_read.get((kind, family), {})
     current: dict[bytes, _Decoded[_T]] = {}
     for reply in replies:
         entry = _trim(reply, *_layout(kind, attributes))

@@ -51,7 +51,8 @@ class Cache(Generic[_T]):
     """Keeps the result of `read` until the kernel reports a changed interface, address or route. Close after use."""
 
     def __init__(self, read: Callable[[], _T]) -> None:
-        self._read, self._socket = read, _subscribe(_LINK_GROUP | _ADDRESS_GROUPS | _ROUTE_GROUPS)
+        self._read = read
+        self._socket = _subscribe(_LINK_GROUP | _ADDRESS_GROUPS | _ROUTE_GROUPS)
         self._result: list[_T] = []
 
     def get(self) -> _T:

@@ -34,7 +34,8 @@ class Snapshot:
     @classmethod
     def from_json(cls, value: object) -> Snapshot:
         """Parse the result of `to_json`, which may be untrusted. Unknown keys are ignored. Raises EngineError."""
-        given, texts = value if isinstance(value, dict) else {}, {}
+        given = value if isinstance(value, dict) else {}
+        texts = {}
         for name in (field.name for field in fields(cls)):
             text = given.get(name)
             if not (isinstance(text, str) and 0 < len(text) <= _MAX_TEXT and text.isprintable()):

@@ -51,7 +51,8 @@ def read_kubeconfig(file: Path) -> Credentials:
 def _credentials(text: str, read: Callable[[Mapping[str, str], str], str]) -> Credentials:
     document = _document(text)
     try:
-        cluster, user = document["clusters"][0]["cluster"], document["users"][0]["user"]
+        cluster = document["clusters"][0]["cluster"]
+        user = document["users"][0]["user"]
         address = urlsplit(cluster["server"])
         client = read(user, "client-certificate") + read(user, "client-key")
         return Credentials(address.hostname or "", address.port or 443, read(cluster, "certificate-authority"), client)

@@ -42,7 +42,8 @@ class NodePods:
 
     def __init__(self, kubeconfig: str, node_name: str) -> None:
         self.secrets: set[str] = set()
-        self._kubeconfig, self._name = kubeconfig, node_name.lower()
+        self._kubeconfig = kubeconfig
+        self._name = node_name.lower()
         self._refusal = ""
         self._is_settled = True
 
@@ -69,7 +70,8 @@ class NodePods:
         """Delete pods immediately, ignoring disruption budgets and finalizers. `remove()` reports any failure."""
         for metadata in (pod["metadata"] for pod in pods):
             # The UID protects a StatefulSet's replacement, which has the same name on another node.
-            path, same = path_of("Pod", metadata["namespace"], metadata["name"]), {"uid": metadata["uid"]}
+            path = path_of("Pod", metadata["namespace"], metadata["name"])
+            same = {"uid": metadata["uid"]}
             self._is_settled = False
             try:
                 await self._request("DELETE", path, {"gracePeriodSeconds": 0, "preconditions": same})
@@ -126,7 +128,8 @@ class NodePods:
     async def _request(self, method: str, path: str, body: Object | None = None, *, is_one_object: bool = False) -> Any:
         """Return the API server's response, or an empty one if the object is gone or replaced. Raises EngineError."""
         media = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        headers, content = {"Accept": "application/json", "Content-Type": media}, json.dumps(body) if body else ""
+        headers = {"Accept": "application/json", "Content-Type": media}
+        content = json.dumps(body) if body else ""
         try:
             status, text = await request_server(
                 parse_kubeconfig(self._kubeconfig), f"{method} {path}", headers, content, is_one_object

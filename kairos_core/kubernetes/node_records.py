@@ -27,7 +27,8 @@ class NodeRecords:
     """The Nodes of a cluster, and their records. All methods raise EngineError."""
 
     def __init__(self, kubeconfig: str) -> None:
-        self._kubeconfig, self._objects = kubeconfig, ClusterObjects(kubeconfig, "kairos")
+        self._kubeconfig = kubeconfig
+        self._objects = ClusterObjects(kubeconfig, "kairos")
         self._read: dict[str, Object] = {}
 
     async def outlines(self) -> list[Node]:
@@ -81,7 +82,9 @@ def uid_of(node: Object) -> str:
 
 
 def _node(item: Object) -> Node:
-    metadata, spec, status = item["metadata"], item.get("spec", {}), item.get("status", {})
+    metadata = item["metadata"]
+    spec = item.get("spec", {})
+    status = item.get("status", {})
     return Node(
         name=metadata["name"],
         uid=uid_of(item),

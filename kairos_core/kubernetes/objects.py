@@ -77,8 +77,10 @@ class ClusterObjects:
 
         Lists are replaced as a whole. A key with the value None is removed.
         """
-        kind, metadata = kind_of(wanted), dict(wanted["metadata"])
-        namespace, name = metadata.get("namespace", ""), metadata["name"]
+        kind = kind_of(wanted)
+        metadata = dict(wanted["metadata"])
+        namespace = metadata.get("namespace", "")
+        name = metadata["name"]
         metadata["labels"] = {**metadata.get("labels", {}), MANAGED_BY: self._owner}
         body = {**wanted, "apiVersion": resource_of(kind)[0], "metadata": metadata}
         present = await self.get(kind, namespace, name)

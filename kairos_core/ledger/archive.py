@@ -73,7 +73,8 @@ class Archive:
 
     def uses(self) -> tuple[Use, ...]:
         """Return how much of each of the archive's limits is in use."""
-        size, limit = self._bytes / (1 << 20), MAX_KEPT_BYTES / (1 << 20)
+        size = self._bytes / (1 << 20)
+        limit = MAX_KEPT_BYTES / (1 << 20)
         return (
             Use("values of machines that are away", self._count, MAX_KEPT),
             Use("values of machines that are away", size, limit, " MiB"),
@@ -83,7 +84,8 @@ class Archive:
         """Archive an entry, replacing the previous one for its key. The caller has verified its signature."""
         place = (entry.bucket, entry.key)
         if entry.expires_at <= unix_now and not entry.is_deleted:
-            self._count, self._bytes = self._count + 1, self._bytes + len(entry.raw)
+            self._count = self._count + 1
+            self._bytes = self._bytes + len(entry.raw)
         previous = self._entries.get(place)
         self._entries[place] = entry
         self._on_archived(entry, previous)
@@ -95,14 +97,16 @@ class Archive:
         longer could restore such a value. Then the newest values go, so that new data cannot displace existing data.
         """
         expired = [entry for entry in self._entries.values() if entry.expires_at <= unix_now]
-        count, size = len(expired), sum(len(entry.raw) for entry in expired)
+        count = len(expired)
+        size = sum(len(entry.raw) for entry in expired)
         evicted: list[Entry] = []
         if count > MAX_KEPT or size > MAX_KEPT_BYTES:
             expired.sort(key=_eviction_order)
             while count > MAX_KEPT or size > MAX_KEPT_BYTES:
                 entry = expired[len(evicted)]
                 del self._entries[entry.bucket, entry.key]
-                count, size = count - 1, size - len(entry.raw)
+                count = count - 1
+                size = size - len(entry.raw)
                 evicted.append(entry)
         staying = [len(entry.raw) for entry in expired[len(evicted) :] if not entry.is_deleted]
         self._count, self._bytes = len(staying), sum(staying)

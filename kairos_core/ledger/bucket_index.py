@@ -22,7 +22,8 @@ class BucketIndex:
         return (entry for entry in found if entry is not None)
 
     def _note(self, entry: Entry, *, stands: bool) -> None:
-        bucket, key = entry.bucket, entry.key
+        bucket = entry.bucket
+        key = entry.key
         keys = self._keys.setdefault(bucket, {})
         # When the archive evicts an original, the ledger may still hold another entry for that key.
         if stands or self._ledger.held(bucket, key) is not None:

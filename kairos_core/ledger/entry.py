@@ -171,7 +171,8 @@ def decode_entry(raw: bytes, network: bytes) -> Entry:
         raise ProtocolError(Drop.TRUNCATED, "entry")
     if len(raw) > MAX_ENTRY:
         raise ProtocolError(Drop.OVERSIZED, "entry")
-    body, signature = raw[:-SIGNATURE], raw[-SIGNATURE:]
+    body = raw[:-SIGNATURE]
+    signature = raw[-SIGNATURE:]
     fields = unpack(body)
     if not isinstance(fields, list) or not fields:
         raise ProtocolError(Drop.MALFORMED, "entry")

@@ -232,7 +232,8 @@ class Ledger:
 
         The limits for new values are lower, so that some space stays free.
         """
-        demand, replaced = Demand.of(entry), Demand.of(current) if current else None
+        demand = Demand.of(entry)
+        replaced = Demand.of(current) if current else None
         is_again = original is not None and not original.is_deleted and original.value == entry.value
         if not is_again and (use := self.quota.refusal(demand, replaced)):
             return str(use)

@@ -108,7 +108,8 @@ class Quota:
     """Counts entries and bytes in the ledger, and compares them with the limits."""
 
     def __init__(self) -> None:
-        self.entries, self.size = 0, 0
+        self.entries = 0
+        self.size = 0
         self._shares: dict[PeerId, Share] = {}
 
     def share(self, author: PeerId) -> Share:
@@ -122,14 +123,17 @@ class Quota:
     def account(self, demand: Demand, sign: int) -> None:
         """Update the quota usage for an entry that was added (1) or removed (-1)."""
         size = sign * demand.size
-        self.entries, self.size = self.entries + sign, self.size + size
+        self.entries = self.entries + sign
+        self.size = self.size + size
         share = self._shares.setdefault(demand.author, Share())
         if demand.is_trace:
             share.deleted += sign
         elif demand.is_value:
-            share.values, share.value_bytes = share.values + sign, share.value_bytes + size
+            share.values = share.values + sign
+            share.value_bytes = share.value_bytes + size
         else:
-            share.others, share.other_bytes = share.others + sign, share.other_bytes + size
+            share.others = share.others + sign
+            share.other_bytes = share.other_bytes + size
         if share == Share():
             del self._shares[demand.author]
 
@@ -181,7 +185,8 @@ class Quota:
     def uses(self, author: PeerId) -> tuple[Use, ...]:
         """Return the size limits for new values that `author` (this node) writes, each with its current usage."""
         share = self.share(author)
-        size, own = self.size / _MIB, share.value_bytes / _MIB
+        size = self.size / _MIB
+        own = share.value_bytes / _MIB
         quota = max(AUTHOR_BYTES / _MIB, own + MAX_BYTES / 2 / _MIB - size)
         return (
             Use("the whole ledger", size, (MAX_BYTES - LEFT_BYTES) / _MIB, " MiB"),

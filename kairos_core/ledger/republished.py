@@ -40,7 +40,8 @@ def is_halved(name: str) -> bool:
 
 def halves(original: Entry) -> dict[str, Any]:
     """Split an entry that is too large for one batch. Return a mapping from batch name to half."""
-    raw, name = original.raw, original.id.hex()
+    raw = original.raw
+    name = original.id.hex()
     return {f"{name}.1": raw[:HALF], f"{name}.2": raw[HALF:]}
 
 
@@ -51,7 +52,8 @@ def batches(originals: Iterable[Entry]) -> Iterator[list[Entry]]:
     for original in originals:
         if weight(original) > room:
             yield batch
-            batch, room = [], MAX_BATCH_BYTES
+            batch = []
+            room = MAX_BATCH_BYTES
         batch.append(original)
         room -= weight(original)
     if batch:

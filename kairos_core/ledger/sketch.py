@@ -96,7 +96,8 @@ def _map(short_id: bytes, network: bytes, size: int) -> tuple[int, tuple[int, ..
     digest = hashlib.blake2b(short_id, digest_size=16, key=network, person=b"kairos sketch").digest()
     word = int.from_bytes(short_id + digest[:8])
     state = int.from_bytes(digest[8:]) | 1
-    place, places = 0, []
+    place = 0
+    places = []
     while place < size:
         places.append(place)
         state = state * _MULTIPLIER & _MASK

@@ -62,7 +62,8 @@ class GuestAccess:
         """Read a WireGuard client's access rules from its `allow` field. Invalid rules allow nothing."""
         if "allow" not in guest:
             return cls()
-        texts, rules = guest["allow"], []
+        texts = guest["allow"]
+        rules = []
         for text in texts[:MAX_RULES] if isinstance(texts, list | tuple) else ():
             with suppress(ValueError):
                 rules.append(_parse_rule(text))
@@ -113,7 +114,8 @@ def _parse_rule(text: object) -> AccessRule:
     try:
         if (match := _RULE.fullmatch(text)) is None:
             return AccessRule(target=_parse_target(text))
-        target, ports = _parse_target(match["ipv6"] or match["target"]), PortRanges.parse(match["ports"].split(","))
+        target = _parse_target(match["ipv6"] or match["target"])
+        ports = PortRanges.parse(match["ports"].split(","))
     except ValueError as error:
         raise ValueError(f"invalid access rule {text!a}: {error} (examples: nodes:22, 192.168.1.0/24:53/udp)") from None
     return AccessRule(target=target, ports=ports, protocol=match["protocol"] or "")

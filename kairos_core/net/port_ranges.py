@@ -38,7 +38,8 @@ ALL_PORTS = PortRanges(((1, MAX_PORT),))
 
 def _parse_range(item: object) -> tuple[int, int]:
     if match := re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", str(item)):
-        first, last = int(match[1]), int(match[2] or match[1])
+        first = int(match[1])
+        last = int(match[2] or match[1])
         if 0 < first <= last <= MAX_PORT:
             return first, last
     raise ValueError(f"{item!a} is not a port from 1 to {MAX_PORT}, or a range such as 8000-8100")

@@ -19,7 +19,8 @@ class RateLimiter:
     """
 
     def __init__(self, rate: float, burst: float) -> None:
-        self._rate, self._burst = rate, burst
+        self._rate = rate
+        self._burst = burst
         self._buckets: dict[Hashable, tuple[float, float]] = {}  # (tokens left, time of the last charge)
 
     def allow(self, key: Hashable, now: float, amount: float = 1) -> bool:

@@ -151,7 +151,8 @@ def _merge_requests(one: SyncRequest | None, other: SyncRequest) -> SyncRequest:
     """Merge two ledger sync requests. If either asks for a full sync, the result is a full sync."""
     if one is None or WHOLE in (one, other):
         return other if one is None else WHOLE
-    give, want = dict.fromkeys((*one.give, *other.give)), dict.fromkeys((*one.want, *other.want))
+    give = dict.fromkeys((*one.give, *other.give))
+    want = dict.fromkeys((*one.want, *other.want))
     return SyncRequest(tuple(give), tuple(want))
 
 

@@ -48,11 +48,15 @@ class Enrollment:
             holder.keyring, random, replica.gossip.drops, lambda bundle: take(decode_bundle(bundle))
         )
         self.roll = KnownMembers(holder, replica.ledger, replica.me, charter.roll)
-        self._replica, self._name, self._random = replica, name, random
+        self._replica = replica
+        self._name = name
+        self._random = random
         self._non_members = NonMembers(holder, replica.ledger, replica.screen)
         self._saved_members = self.roll.memory
         self._away: Mapping[str, Any] | None = None  # published after the known members are saved
-        self._request_at, self._join_by, self._update_members_at = inf, inf, self._next_members_update()
+        self._request_at = inf
+        self._join_by = inf
+        self._update_members_at = self._next_members_update()
         self._read_orders()
 
     @property
@@ -78,7 +82,8 @@ class Enrollment:
         """
         if not self._read_orders():
             return
-        replica, now = self._replica, self._replica.now
+        replica = self._replica
+        now = self._replica.now
         replica.output.hang_up_but = self.holder.lineage.recipients
         live = [member.address for member in replica.gossip.membership.alive() if member.address]
         for address in self._random.sample(live, min(NOTIFIED, len(live))):
@@ -116,7 +121,8 @@ class Enrollment:
         if has_switched and (waiting := self.waiting):
             self._replica.log(Level.WARNING, f"{waiting.message}; {waiting.remedy}")
             self._replica.is_admitted = False
-            self._request_at, self._join_by = self._replica.now, inf
+            self._request_at = self._replica.now
+            self._join_by = inf
         elif has_switched:
             self._replica.log(Level.INFO, f"the network's secret is now version {' and '.join(self.holder.eras)}")
         return has_switched
@@ -127,7 +133,8 @@ class Enrollment:
             self._send()
             self._request_at = now + REQUEST_INTERVAL
         else:
-            self._request_at, self._join_by = inf, now + INTRODUCTION
+            self._request_at = inf
+            self._join_by = now + INTRODUCTION
 
     def _join_at(self) -> float:
         """Return the time at which a newly approved machine may take part in the cluster.

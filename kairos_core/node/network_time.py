@@ -39,15 +39,18 @@ class NetworkTime:
         self._heard: dict[PeerId, float] = {}  # the wall time at which our monotonic clock was zero, by their clocks
         self._low, self._high = -inf, inf  # the two of these between which our own clock is the median
         self._outdated: set[PeerId] = set()  # peers to ask again; their last time counts until they answer
-        self._recheck_at, self._recheck_after = -inf, FIRST_RECHECK
+        self._recheck_at = -inf
+        self._recheck_after = FIRST_RECHECK
         self._has_jumped = False
 
     def read(self, own: float, monotonic: float) -> float:
         """Record readings of this machine's wall clock and monotonic clock, and return `unix_now`."""
         is_steady = self._agrees(own - monotonic)
-        self._own, self._monotonic = own, monotonic
+        self._own = own
+        self._monotonic = monotonic
         if not is_steady and self._heard:
-            self._has_jumped, self._recheck_after = True, FIRST_RECHECK
+            self._has_jumped = True
+            self._recheck_after = FIRST_RECHECK
             self._outdate()
         return own + self.offset
 
@@ -82,7 +85,8 @@ class NetworkTime:
         if alive is not None and self.offset < 0:
             self._forget_absent(peer, alive)
         self._outdated = (self._outdated & self._heard.keys()) - {peer}
-        zeros, middle = [-inf, *sorted(self._heard.values()), inf], (len(self._heard) + 1) // 2
+        zeros = [-inf, *sorted(self._heard.values()), inf]
+        middle = (len(self._heard) + 1) // 2
         self._low, self._high = zeros[middle : middle + 2]
         return abs(self.offset - before) > TOLERANCE
 
@@ -91,7 +95,8 @@ class NetworkTime:
 
         The caller must then ask all peers for the time again.
         """
-        has_jumped, self._has_jumped = self._has_jumped, False
+        has_jumped = self._has_jumped
+        self._has_jumped = False
         return has_jumped
 
     def recheck(self) -> bool:
@@ -149,6 +154,8 @@ class NetworkTime:
 
 def _span(seconds: float) -> str:
     minutes = round(seconds / 60)
-    days, hours, minutes = minutes // 1440, minutes // 60 % 24, minutes % 60
+    days = minutes // 1440
+    hours = minutes // 60 % 24
+    minutes = minutes % 60
     parts = [f"{days} days"] * bool(days) + [f"{hours} h"] * bool(hours) + [f"{minutes} min"]
     return " ".join(parts)

@@ -85,12 +85,14 @@ class Reconciler:
     """Runs the controller and holds its state between runs. At most one save is in progress."""
 
     def __init__(self, replica: Replica, spec: Spec, durable: DurableState, sources: Sources) -> None:
-        self.spec, self.vault = spec, SealedSecrets(replica, sources.random.randbytes)
+        self.spec = spec
+        self.vault = SealedSecrets(replica, sources.random.randbytes)
         self.actions = Actions(LocalState(durable))
         self.view = View(me=replica.me)
         self.report = Report()  # of this process: the ledger may still hold the last one's
         self.refusal: str | None = None  # why an entry for other nodes could not be written
-        self._replica, self._sources = replica, sources
+        self._replica = replica
+        self._sources = sources
         self._deferred: Callable[[], None] | None = None  # the effects of the state that is being saved
         self._logged_errors: set[str] = set()
         self._reported_at = -inf
@@ -100,7 +102,8 @@ class Reconciler:
     def look(self) -> View:
         """Return a snapshot of the cluster's current state."""
         alive = self._replica.gossip.membership.alive_peers
-        generation, decision = self.actions.local.durable.generation, self.actions.decision
+        generation = self.actions.local.durable.generation
+        decision = self.actions.decision
         masters = frozenset(roles.masters(self.view, decision)) if decision else frozenset()
         electorate = Electorate(self.spec.rules.quorum, masters, self._sources.mandate())
         view = self._views.view(self._replica.me, alive, self._replica.unix_now, generation, electorate)
@@ -115,11 +118,13 @@ class Reconciler:
         """
         if self._deferred is not None:
             raise RuntimeError("another save of the node's state is in progress. First call `saved` or `save_failed`")
-        self._replica.output.durable, self._deferred = durable, effects
+        self._replica.output.durable = durable
+        self._deferred = effects
 
     def saved(self) -> None:
         """Carry out the actions that were waiting for the node's state (`Ready.durable`) to be saved."""
-        effects, self._deferred = self._deferred, None
+        effects = self._deferred
+        self._deferred = None
         assert effects is not None
         effects()
 
@@ -142,7 +147,8 @@ class Reconciler:
             return
         self.view = self.look()
         self._hide_removed_machines()
-        before, decision = self.actions.local, self.actions.decision
+        before = self.actions.local
+        decision = self.actions.decision
         tokens = JoinTokens.read(self.vault, self.view, decision)
         local = replace(
             before,
@@ -173,7 +179,8 @@ class Reconciler:
 
         Call this before new entries overwrite the old ones.
         """
-        before, node = self.actions.local.durable, self.look().nodes.get(self._replica.me)
+        before = self.actions.local.durable
+        node = self.look().nodes.get(self._replica.me)
         durable = forgotten(before, node.incarnation if node else "")
         if durable != before:
             self._after_save(durable, lambda: self._keep(durable))
@@ -218,7 +225,8 @@ class Reconciler:
 
     def introduce(self) -> None:
         """Publish this node's `peers` entry: its name, its roles and its machine. Raises ValueError."""
-        spec, durable = self.spec, self.actions.local.durable
+        spec = self.spec
+        durable = self.actions.local.durable
         value = {
             "network_id": spec.rules.network_id,
             "name": durable.name or spec.name,
@@ -243,7 +251,8 @@ class Reconciler:
         self._replica.output.is_changed = True
 
     def _act(self, actions: Actions, tokens: JoinTokens, seen: Observation) -> None:
-        before, self.actions = self.actions, actions
+        before = self.actions
+        self.actions = actions
         if _introduction(actions.local.durable) != _introduction(before.local.durable):
             self.introduce()
         if actions.decision != before.decision:  # this run has read the join tokens of no cluster, or of another
@@ -257,7 +266,8 @@ class Reconciler:
     def _publish(self, actions: Actions, tokens: JoinTokens) -> None:
         for publication in actions.publish:
             self._write_entry(publication.bucket, publication.key, publication.value)
-        decision, engine = actions.decision, actions.local.engine
+        decision = actions.decision
+        engine = actions.local.engine
         masters = roles.masters(self.view, decision) if decision and actions.share else set()
         for name, recipients in actions.share.items():
             plaintext = tokens.text(name, actions.share, engine, self._replica.me, masters)
@@ -285,14 +295,16 @@ class Reconciler:
 
         Returns when to run again for a report that has to wait.
         """
-        message, phase = (seen.network_error or actions.message)[:MAX_OWN], actions.phase
+        message = (seen.network_error or actions.message)[:MAX_OWN]
+        phase = actions.phase
         content = {
             "role": actions.role.value if actions.role else "",
             "engine": actions.local.engine.state.value if seen.engine else "",
             "phase": phase,
             "address": seen.address or "",
         }
-        before, self.report = self.report, Report(**content, message=message)
+        before = self.report
+        self.report = Report(**content, message=message)
         if (before.phase, shortened(before.message)) != (phase, shortened(message)):
             self._replica.log(Level.INFO, message if message.startswith(phase) else f"{phase}: {message}")
         content["message"] = shortened(message)
@@ -315,7 +327,8 @@ def _essentials(report: Any) -> tuple[object, ...]:
     """
     if not isinstance(report, dict):
         return ()
-    role, engine = report.get("role"), report.get("engine")
+    role = report.get("role")
+    engine = report.get("engine")
     return role if role != Role.WORKER else "", engine if engine in (EngineState.READY, EngineState.FAILED) else ""
 
 

@@ -37,9 +37,14 @@ class Replica:
 
     def __init__(self, gossip: Gossip, clock: NetworkTime, *, carries: bool = False) -> None:
         """Create the replica. If `carries` is set, this node republishes the ledger entries of offline nodes."""
-        self.gossip, self.ledger, self.me = gossip, gossip.ledger, gossip.identity.peer_id
-        self.clock, self.now, self.unix_now = clock, 0.0, 0.0
-        self.screen, self.dialler = PeerFilter(self.me), Dialer(gossip)
+        self.gossip = gossip
+        self.ledger = gossip.ledger
+        self.me = gossip.identity.peer_id
+        self.clock = clock
+        self.now = 0.0
+        self.unix_now = 0.0
+        self.screen = PeerFilter(self.me)
+        self.dialler = Dialer(gossip)
         self._index = BucketIndex(self.ledger)
         self.names = PeerNames()
         self.ledger.follow(self.names.note)
@@ -56,7 +61,8 @@ class Replica:
 
     def tick(self, now: float, unix_now: float) -> None:
         """Set the current time in all parts of the node. Call this before each input; see `NetworkTime.read`."""
-        self.now, self.unix_now = now, unix_now
+        self.now = now
+        self.unix_now = unix_now
         if self.clock.take_jump():
             self._query_clocks()
 
@@ -68,9 +74,11 @@ class Replica:
             self._correct_outdated()
         while (event := self.gossip.next_event()) is not None:
             self._handle(event)
-        ready, self.output = self.output, Ready()
+        ready = self.output
+        self.output = Ready()
         ready.datagrams += self.gossip.datagrams_to_send()
-        ready.dials, self.dialler.dials = self.dialler.dials, ()
+        ready.dials = self.dialler.dials
+        self.dialler.dials = ()
         return ready
 
     def log(self, level: Level, line: str) -> None:
@@ -176,7 +184,8 @@ class Replica:
 
         If the peer's time corrects this node's clock, also renew this node's ledger entries.
         """
-        before, self.dialler.has_greeted = self.clock.offset, True
+        before = self.clock.offset
+        self.dialler.has_greeted = True
         has_time_changed = self.clock.heard(peer, unix_ms, self.gossip.membership.alive_peers)
         self.unix_now = self.clock.unix_now
         if has_time_changed:

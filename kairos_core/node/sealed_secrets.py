@@ -35,7 +35,8 @@ class SealedSecrets:
 
     def __init__(self, shelf: SecretLedger, random: Callable[[int], bytes]) -> None:
         """Set up access to the encrypted secrets. `random` must return cryptographically secure random bytes."""
-        self._replica, self._random = shelf, random
+        self._replica = shelf
+        self._random = random
         self._key = shelf.gossip.identity.exchange_key("seal")
         self._public_key = self._key.public_key().public_bytes_raw()
         self._names: dict[PeerId, str] = {}

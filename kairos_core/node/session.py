@@ -25,7 +25,8 @@ class SyncSession:
 
     def __init__(self, replica: Replica, peer: PeerId) -> None:
         self.is_over = False
-        self._replica, self._peer = replica, peer
+        self._replica = replica
+        self._peer = peer
         self._asked: set[type[Message]] = set()
         self._has_request = False
 

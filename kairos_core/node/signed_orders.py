@@ -23,9 +23,12 @@ class SignedOrders:
 
     def __init__(self, replica: Replica, book: OrderBook, obey: Callable[[], None]) -> None:
         """Load the saved signed orders from `book`. The callback `obey` is called whenever the orders change."""
-        self.book, self._replica, self._apply = book, replica, obey
+        self.book = book
+        self._replica = replica
+        self._apply = obey
         self._saved = self._applied = book.version
-        self._paused_until, self._is_due = -inf, True
+        self._paused_until = -inf
+        self._is_due = True
         self._publisher = OrderPublisher(replica.ledger, book, replica.me)
         replica.ledger.follow(self._note)
         self._ban()
@@ -76,7 +79,8 @@ class SignedOrders:
 
     def handle_timer(self) -> None:
         """Publish the signed orders that the ledger lacks, and save those that arrived through the ledger."""
-        self._paused_until, self._is_due = self._replica.now + REST, False
+        self._paused_until = self._replica.now + REST
+        self._is_due = False
         self._publish()
         self._save()
 

@@ -186,7 +186,8 @@ class Registrar:
             self._check(kind, name, factory)
             feature, services = _checked_traits(kind, traits)
             sections = _sections(settings, section)
-            needs_root, essential = traits.get("needs_root", True), traits.get("essential", False)
+            needs_root = traits.get("needs_root", True)
+            essential = traits.get("essential", False)
             offer = Provider(kind, name, factory, sections, *self._origin, feature, services)
             self.offers.append(replace(offer, needs_root=needs_root, essential=essential))
 
@@ -211,7 +212,8 @@ def _checked_traits(kind: Kind, traits: Traits) -> tuple[Feature | None, tuple[s
         raise Misuse(f"register has no keyword {min(unknown)!r}; the plugin may need a newer kairos-core")
     if traits.get("essential") and kind is not Kind.JOB:
         raise Misuse(f"{kind.hook} declares essential=True, but only a job can be essential")
-    feature, names = traits.get("feature"), traits.get("services", ())
+    feature = traits.get("feature")
+    names = traits.get("services", ())
     known = _FEATURES.get(kind, ())
     if feature is not None and feature not in known:
         raise Misuse(f"{kind.hook} declares the feature {feature!r}; its features are: {', '.join(known) or 'none'}")

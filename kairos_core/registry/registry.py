@@ -48,7 +48,8 @@ class PluginRegistry:
 
     def get(self, kind: str, name: str) -> Provider:
         """Return the provider with this name. If there is none, raise a PluginError that lists the installed ones."""
-        offers, of = self._offers.get((kind, name), []), Kind(kind)
+        offers = self._offers.get((kind, name), [])
+        of = Kind(kind)
         if len(offers) == 1:
             return offers[0]
         if offers:
@@ -72,7 +73,8 @@ class PluginRegistry:
             return self.get(kind, wanted)
         if default is not None and (kind, default) in self._offers:
             return self.get(kind, default)
-        offers, of = self.offers(kind), Kind(kind)
+        offers = self.offers(kind)
+        of = Kind(kind)
         if len(offers) > 1:
             raise PluginError(
                 f"the configuration does not say which {of.noun} to use; installed: {', '.join(offers)}. "

@@ -46,7 +46,8 @@ def _discoveries(config: Config, p2p: P2P, plugins: PluginRegistry) -> tuple[str
 def _networks(config: Config, p2p: P2P, plugins: PluginRegistry) -> tuple[str, ...]:
     if p2p.plugins.networks is not None:
         return tuple(offer.name for offer in plugins.select(Kind.NETWORK, p2p.plugins.networks))
-    installed, is_on = plugins.offers(Kind.NETWORK).values(), switches(config, p2p)
+    installed = plugins.offers(Kind.NETWORK).values()
+    is_on = switches(config, p2p)
     rivals = ([offer for offer in installed if feature_of(offer) == each] for each in _NETWORK_ORDER if is_on[each])
     featured = (min(offers, key=_precedence).name for offers in rivals if offers)
     return (*featured, *(offer.name for offer in installed if feature_of(offer) is None))

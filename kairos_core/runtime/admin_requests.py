@@ -55,7 +55,9 @@ async def request_leave(reconciler: ReconcilerDriver, *, at_once: bool) -> None:
 
 def _check_can_leave(reconciler: ReconcilerDriver) -> None:
     """Raise ControlError if this node is the cluster's only ready master."""
-    view, decision, durable = reconciler.look(), reconciler.actions.decision, reconciler.actions.local.durable
+    view = reconciler.look()
+    decision = reconciler.actions.decision
+    durable = reconciler.actions.local.durable
     if decision is None or durable.served != decision.cluster_id or set(ready_masters(view, decision)) - {view.me}:
         return
     others = len(view.candidates()) - 1

@@ -120,7 +120,9 @@ class EngineRunner:
 
     def _request(self, *, plan: NodePlan | None = None, restore: Restore | None = None) -> None:
         """Set the next operation for the Kubernetes engine, and forget the result of the previous one."""
-        self._plan, self._restore, self.restored = plan, restore, None
+        self._plan = plan
+        self._restore = restore
+        self.restored = None
         self._is_dismissing = self.is_dismissed = self._is_stopping = self.is_stopped = False
         self._new_plan.set()
 
@@ -236,7 +238,8 @@ class EngineRunner:
         return datastore
 
     async def _apply(self, plan: NodePlan) -> bool:
-        maintenances, self._maintenances = self._maintenances, []
+        maintenances = self._maintenances
+        self._maintenances = []
         for each in maintenances:
             each.begun.set()
             await each.ended.wait()

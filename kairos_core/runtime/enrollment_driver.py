@@ -27,7 +27,9 @@ class EnrollmentDriver:
     """Connects one node's `Enrollment` to its disk and its event loop."""
 
     def __init__(self, gate: Enrollment, driver: GossipDriver, state: Path) -> None:
-        self._enrollment, self._rotation, self._driver = gate, gate.holder, driver
+        self._enrollment = gate
+        self._rotation = gate.holder
+        self._driver = driver
         self._file = _members_file(gate.holder, state)
 
     async def run(self) -> None:

@@ -60,20 +60,26 @@ class GossipDriver:
         carries: bool = False,
     ) -> None:
         """Create the driver. If `carries` is set, this node republishes the ledger entries of offline nodes."""
-        self.gossip, self.ledger, self.clock = gossip, gossip.ledger, clock
+        self.gossip = gossip
+        self.ledger = gossip.ledger
+        self.clock = clock
         self.replica = Replica(gossip, clock, carries=carries)
-        self.me, self.screen = self.replica.me, self.replica.screen
+        self.me = self.replica.me
+        self.screen = self.replica.screen
         self.store_error: str | None = None
         self.store_damage: str | None = None  # describes saved entries that were lost at startup
-        self.introduced, self.admitted = asyncio.Event(), asyncio.Event()
+        self.introduced = asyncio.Event()
+        self.admitted = asyncio.Event()
         self.admitted.set()  # cleared while this machine is pending approval
         self._streams: Streams | None = None
         self._early: list[Dial] = []  # asked for before `run`
-        self._transport, self._store = transport, store
+        self._transport = transport
+        self._store = store
         self._thread = ThreadPoolExecutor(1, "ledger-store")
         self._unsaved: dict[tuple[str, str], bytes | None] = {}
         self._saving = asyncio.Lock()
-        self._dirty, self._timer = asyncio.Event(), asyncio.Event()
+        self._dirty = asyncio.Event()
+        self._timer = asyncio.Event()
         self._listeners: set[asyncio.Event] = set()
         self._timer_due = 0.0
         self._lag = 0.0  # seconds by which timers have recently been late
@@ -310,7 +316,8 @@ class GossipDriver:
         """Wait until all current ledger entries are saved on disk. Raises StoreError."""
         # One save at a time: a second caller waits for the batch of the first, and takes it over if that save fails.
         async with self._saving:
-            batch, self._unsaved = self._unsaved, {}
+            batch = self._unsaved
+            self._unsaved = {}
             self._dirty.clear()
             if self._store is None or not batch:
                 return

@@ -65,20 +65,28 @@ class NodeJobHost(JobHost):
         engine: Engine | None = None,
         jobs: Mapping[str, Job] | None = None,
     ) -> None:
-        self._keyring, self._engine, self._jobs = keyring, engine, jobs or {}
-        self._leases, self._sessions = leases or Leases(driver), sessions
-        self.state_directory, self._book = state, book
+        self._keyring = keyring
+        self._engine = engine
+        self._jobs = jobs or {}
+        self._leases = leases or Leases(driver)
+        self._sessions = sessions
+        self.state_directory = state
+        self._book = book
         self.is_in_maintenance = False
         self._known_removed: tuple[View, object, frozenset[PeerId]] | None = None
         self.introduce: Callable[[], None] = lambda: None  # publishes this node's `peers` entry again
         self.secrets: Callable[[], Collection[str]] = frozenset
         self.preview_ports: Callable[[Role | None], ClosedPorts] | None = None
         self.network_ports: Sequence[ReservedPort] = ()
-        self._driver, self._reconciler, self._kubernetes_keeps_running = driver, reconciler, goes_on
+        self._driver = driver
+        self._reconciler = reconciler
+        self._kubernetes_keeps_running = goes_on
 
     @property
     def me(self) -> Member:
-        peer, spec, address = self._driver.me, self._reconciler.spec, self._reconciler.attachments.address
+        peer = self._driver.me
+        spec = self._reconciler.spec
+        address = self._reconciler.attachments.address
         is_leased = self._driver.get(LEASES, f"{address}/{peer}") is not None
         actions = self._reconciler.actions
         return Member(
@@ -104,11 +112,13 @@ class NodeJobHost(JobHost):
 
     @property
     def cluster(self) -> ClusterInfo | None:
-        view, actions = self._reconciler.view, self._reconciler.actions
+        view = self._reconciler.view
+        actions = self._reconciler.actions
         decision = actions.fenced_by or actions.decision
         if decision is None or (not actions.local.durable.served and is_disputed(view, decision)):
             return None
-        masters, last = frozenset(roles.masters(view, decision)), roles.assigned(view, decision)
+        masters = frozenset(roles.masters(view, decision))
+        last = roles.assigned(view, decision)
         former = frozenset((decision.init, *decision.ha, *last.ha, *last.expelled)) - masters
         return ClusterInfo(
             id=decision.cluster_id,
@@ -134,7 +144,8 @@ class NodeJobHost(JobHost):
 
     @property
     def master_plan(self) -> NodePlan:
-        spec, attachment = self._reconciler.spec, self._reconciler.attachments.used or Attachment()
+        spec = self._reconciler.spec
+        attachment = self._reconciler.attachments.used or Attachment()
         return NodePlan(Role.MASTER, spec.name, attachment, datastore=spec.datastore)
 
     def engine_maintenance(self, message: str) -> AbstractAsyncContextManager[None]:
@@ -191,11 +202,13 @@ class NodeJobHost(JobHost):
         held = self._leases.node_addresses()
         leases = {peer: str(address) for address, peer in sorted(held.items(), reverse=True)}
         peers = sorted({entry.author for entry in self._driver.entries(PEERS)} - self._removed())
-        me, replacements = self.me, self._replacements()
+        me = self.me
+        replacements = self._replacements()
         return [me if peer == me.peer else self._member(peer, leases.get(peer), replacements) for peer in peers]
 
     def has_join_token(self, peer: PeerId) -> bool:
-        cluster, sealed = self.cluster, self._reconciler.vault
+        cluster = self.cluster
+        sealed = self._reconciler.vault
         return cluster is not None and any(
             sealed.is_recipient(cluster.id, name, master, peer)
             for master in cluster.masters
@@ -207,7 +220,8 @@ class NodeJobHost(JobHost):
 
     def _removed(self) -> frozenset[PeerId]:
         """Return the offline machines that the status calls removed."""
-        view, decision = self._reconciler.view, self._reconciler.actions.decision
+        view = self._reconciler.view
+        decision = self._reconciler.actions.decision
         if view.nodes.keys() <= view.alive:
             return frozenset()
         # `is_member` asks for each offline machine, so the result is kept until one of its inputs changes.
@@ -284,7 +298,8 @@ class JobRunner:
 
     def __init__(self, jobs: Mapping[str, Job], host: JobHost) -> None:
         self.errors: dict[str, str] = {}
-        self._jobs, self._host = jobs, host
+        self._jobs = jobs
+        self._host = host
 
     async def run(self) -> None:
         """Run all jobs concurrently, until they have returned or this is cancelled."""

@@ -64,8 +64,11 @@ class Leases:
     ) -> None:
         """Load the saved address holders from `file`. `masters` returns the elected masters of this node's cluster."""
         self.pool: IPv4Network | None = None  # known once a network has asked for an address
-        self.is_bridge, self._masters = is_bridge, masters
-        self._driver, self._file, self._revoked = driver, file, revoked
+        self.is_bridge = is_bridge
+        self._masters = masters
+        self._driver = driver
+        self._file = file
+        self._revoked = revoked
         self._saved = _load(file)
         self._remembered = dict.fromkeys(self._saved, False)  # earliest first; the value is True for a bridge
         self._new_since: dict[Holding, float] = {}
@@ -104,7 +107,8 @@ class Leases:
     def reserved(self, pool: IPv4Network) -> dict[IPv4Address, PeerId]:
         """Return the unclaimed VPN addresses that are reserved for offline machines."""
         claims = self.claims()
-        claimed, is_released = {claim.address for claim in claims}, self._release_check(claims)
+        claimed = {claim.address for claim in claims}
+        is_released = self._release_check(claims)
         listed = (each for holdings in self._lists().values() for each in holdings)
         own = (each for each, is_bridge in reversed(self._remembered.items()) if not is_bridge)
         found = (each for each in (*listed, *own) if each.address in pool and each.address not in claimed)
@@ -169,7 +173,8 @@ class Leases:
         """
         if abandoned := self.abandoned(pool):
             return abandoned[0]
-        masters, reserved = self._masters(), self.reserved(pool)
+        masters = self._masters()
+        reserved = self.reserved(pool)
         address = min((address for address, owner in reserved.items() if owner not in masters), default=None)
         if address is None:
             raise NetworkError(
@@ -213,7 +218,8 @@ class Leases:
     def _standings(self, disputes: Mapping[IPv4Address, Sequence[Claim]]) -> dict[Holding, Standing]:
         if not disputes:
             return {}
-        masters, cluster = self._masters(), self._described(self._driver.me, "network_id")
+        masters = self._masters()
+        cluster = self._described(self._driver.me, "network_id")
         lists = self._lists()
         standings: dict[Holding, Standing] = {}
         for rivals in disputes.values():
@@ -277,13 +283,15 @@ class Leases:
         self._defend(disputes)
         if not self.is_bridge:
             self._publish(claims, disputes)
-        was_in_grace, self._in_grace = self._in_grace, self._grace_periods(disputes)
+        was_in_grace = self._in_grace
+        self._in_grace = self._grace_periods(disputes)
         if was_in_grace - self._in_grace:
             self._driver.wake()  # the holder may have changed although the ledger has not
         return bool(self._new_since or self._in_grace) or not all(map(self._is_witness, disputes))
 
     def _forget(self, claims: Sequence[Claim]) -> None:
-        is_released, claimed = self._release_check(claims), {claim.holding for claim in claims}
+        is_released = self._release_check(claims)
+        claimed = {claim.holding for claim in claims}
         alive = {self._driver.me, *self._driver.gossip.membership.alive_peers}
         for each, was_bridge in list(self._remembered.items()):
             is_bridge = self._remembered[each] = was_bridge or self.is_bridge_peer(each.peer)
@@ -291,7 +299,8 @@ class Leases:
                 del self._remembered[each]
 
     def _remember(self, undisputed: Sequence[Claim]) -> None:
-        now, alive = time.monotonic(), {self._driver.me, *self._driver.gossip.membership.alive_peers}
+        now = time.monotonic()
+        alive = {self._driver.me, *self._driver.gossip.membership.alive_peers}
         new = (claim.holding for claim in undisputed if claim.holding not in self._remembered)
         wanted = (each for each in new if each.peer in alive or not self.is_bridge_peer(each.peer))
         self._new_since = {each: self._new_since.get(each, now) for each in wanted}
@@ -326,7 +335,8 @@ class Leases:
 
         A reserved address is published only if too few other peers already publish it.
         """
-        me, claimed = self._driver.me, {claim.holding for claim in claims}
+        me = self._driver.me
+        claimed = {claim.holding for claim in claims}
         witnessed = (self._earliest(rivals) for address, rivals in disputes.items() if self._is_witness(address))
         listed = [known for known in witnessed if known and known.peer != me]
         if absent := [each for each in self._remembered if each not in claimed and each.peer != me]:
@@ -336,7 +346,8 @@ class Leases:
         self._driver.publish(HOLDERS, str(me), value)
 
     def _is_witness(self, address: IPv4Address) -> bool:
-        me, now = self._driver.me, time.monotonic()
+        me = self._driver.me
+        now = time.monotonic()
         is_drawn = zlib.crc32(me.public_key + address.packed) % self._driver.gossip.membership.size < WITNESSES
         return is_drawn or me in self._masters() or now - self._disputed_since.get(address, now) >= LASTING_DISPUTE
 
@@ -377,7 +388,8 @@ class LastLease:
     """The file that stores the VPN address that this node last held."""
 
     def __init__(self, state: Path, me: PeerId) -> None:
-        self._file, self._me = state / FILE, me
+        self._file = state / FILE
+        self._me = me
 
     def load(self) -> IPv4Address | None:
         """Return the saved VPN address, or None if the file is missing, damaged or from another node identity."""

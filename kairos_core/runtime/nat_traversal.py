@@ -21,7 +21,8 @@ class NatTraversal:
     """Asks the discovery plugins about relays and port mappings, and returns the first answer."""
 
     def __init__(self, discoveries: Mapping[str, Discovery]) -> None:
-        self._discoveries, self._failed = discoveries, set[str]()
+        self._discoveries = discoveries
+        self._failed = set[str]()
 
     def find(self, service: str, port: int, peer: PeerId) -> Address | None:
         """Return the relayed address of a peer's service (see `Discovery.detour`), or None."""

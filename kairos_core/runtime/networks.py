@@ -54,7 +54,10 @@ class NetworkRunner:
         """Create the runner. `networks` has the network plugins in order, each with True if Kubernetes uses it."""
         self.attachments = Attachments(changed=driver.wake, settle=self._settle)
         self._callbacks = around
-        self._driver, self._keyring, self._networks, self._state = driver, keyring, networks, state
+        self._driver = driver
+        self._keyring = keyring
+        self._networks = networks
+        self._state = state
         self.node_address = NodeAddress(driver, state, around.goes_on, around.wanted_addresses)
         self._given: tuple[Attachment, str | None] | None = None  # the attachment, and the address to display
         self._host: NodeNetworkHost | None = None
@@ -108,7 +111,8 @@ class NetworkRunner:
                 await monitor.wait(LAN_CHECK)
 
     async def _enter(self, stack: AsyncExitStack, host: NodeNetworkHost) -> None:
-        used, address = Attachment(), None
+        used = Attachment()
+        address = None
         for network, is_used in self._networks:
             attachment = await stack.enter_async_context(network.attach(host))
             address = address or attachment.node_ip
@@ -152,5 +156,7 @@ class NetworkRunner:
     def _set(self, used: Attachment | None, address: str | None, error: str | None) -> None:
         if used is None:
             self._given = None
-        self.attachments.used, self.attachments.address, self.attachments.error = used, address, error
+        self.attachments.used = used
+        self.attachments.address = address
+        self.attachments.error = error
         self.attachments.changed()

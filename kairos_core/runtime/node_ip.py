@@ -41,7 +41,9 @@ class NodeAddress:
         """Set up the choice of node IP. `is_in_use` returns True if Kubernetes is running here, or is about to."""
         self.wanted = wanted
         """The `--node-ip` addresses from the configured Kubernetes arguments."""
-        self._driver, self._file, self._is_in_use = driver, state / _FILE, is_in_use
+        self._driver = driver
+        self._file = state / _FILE
+        self._is_in_use = is_in_use
         self._kept: str | None = None
         self._seen: frozenset[PeerId] | None = None  # the live peers at the last choice
 

@@ -29,7 +29,8 @@ class NodeRemovalDriver:
     """Drains and removes the requested Kubernetes nodes, and reports each node's removal status to a callback."""
 
     def __init__(self, engine: Engine, tell: Callable[[NodeRemoval, RemovalStatus], None]) -> None:
-        self._engine, self._publish = engine, tell
+        self._engine = engine
+        self._publish = tell
         self.kubeconfig: SecretStr | None = None
         self.prepare: Callable[[NodeRemoval], Awaitable[bool]] | None = None
         """Awaited before a removal, unless the node is revoked. If it returns False, the Node is left alone."""
@@ -94,9 +95,11 @@ class NodeRemovalDriver:
 
         if self.kubeconfig is None:
             return await self._remove(each)
-        pods, is_listed = NodePods(self.kubeconfig.get_secret_value(), each.node_name), False
+        pods = NodePods(self.kubeconfig.get_secret_value(), each.node_name)
+        is_listed = False
         with suppress(EngineError):  # `remove` reports it; a master must leave etcd in any case
-            found, is_listed = await pods.list(), True
+            found = await pods.list()
+            is_listed = True
             if found or each not in self._reported:  # publish the Secrets before the pods that name them are gone
                 message = self._reported[each].message if each in self._reported else ""
                 self._report(each, RemovalStatus(is_done=False, message=message, secrets=tuple(sorted(pods.secrets))))

@@ -56,7 +56,8 @@ class NodeSync:
     """Deletes the Nodes of machines that are gone, and passes their labels and taints on to their successors."""
 
     def __init__(self, reconciler: ReconcilerDriver) -> None:
-        self._reconciler, self._lock = reconciler, asyncio.Lock()
+        self._reconciler = reconciler
+        self._lock = asyncio.Lock()
         # For each Node's UID: the member that reports its name, and since when (monotonic).
         self._seen: dict[str, tuple[PeerId | None, float]] = {}
         self._suspects: set[str] = set()
@@ -64,7 +65,8 @@ class NodeSync:
 
     async def run(self, driver: GossipDriver, book: OrderBook | None) -> None:
         """Check the Nodes after every relevant change, until cancelled."""
-        checked, reported = None, ""
+        checked = None
+        reported = ""
         async for _ in driver.changes():
             while (state := self._state()) not in (None, checked):
                 try:
@@ -74,11 +76,13 @@ class NodeSync:
                 except EngineError as error:
                     if str(error) != reported:
                         logger.warning("cannot compare the Kubernetes Nodes with the members yet: %s", error)
-                    is_done, reported = False, str(error)
+                    is_done = False
+                    reported = str(error)
                 checked = state if is_done else None
                 await asyncio.sleep(PAUSE if is_done else CHECK_AGAIN)
             if state is None:
-                checked, self._seen = None, {}
+                checked = None
+                self._seen = {}
                 _publish_saved_labels(driver, Machines(view=self._reconciler.view, decision=None), ())
             await asyncio.sleep(PAUSE)
 
@@ -89,7 +93,9 @@ class NodeSync:
 
     def _state(self) -> object:
         """Return a value that changes whenever a Node may need attention; None unless this master is responsible."""
-        runner, view, decision = self._reconciler.engine, self._reconciler.look(), self._reconciler.actions.decision
+        runner = self._reconciler.engine
+        view = self._reconciler.look()
+        decision = self._reconciler.actions.decision
         if runner is None or runner.status.state is not EngineState.READY or runner.status.kubeconfig is None:
             return None
         it = Machines(view=view, decision=decision)
@@ -110,7 +116,8 @@ class NodeSync:
     async def check(self, api: NodeRecords, it: Machines, driver: GossipDriver | None = None) -> bool:
         """Bring the Nodes in step once. Return False if a Node must be checked again. Raises EngineError."""
         async with self._lock:
-            (records, checked), outlines = await api.load(), await api.outlines()
+            (records, checked) = await api.load()
+            outlines = await api.outlines()
             origin = it.decision.origin if it.decision else ""
             it = replace(
                 it,
@@ -136,8 +143,10 @@ class NodeSync:
         self, api: NodeRecords, it: Machines, records: Mapping[str, Record | None]
     ) -> tuple[dict[str, node_sync.Verdict], list[EngineError]]:
         """Carry out the decision about each Node. A failure with one must not protect another from deletion."""
-        suspects, self._suspects = self._suspects, set()
-        verdicts, errors = {}, []
+        suspects = self._suspects
+        self._suspects = set()
+        verdicts = {}
+        errors = []
         for name, record in records.items():
             try:
                 if node := await api.node(name):
@@ -179,12 +188,14 @@ class NodeSync:
 
         Raises EngineError only for a replaced machine: other removals do not wait for the labels.
         """
-        view, name = self._reconciler.look(), removal.node_name.lower()
+        view = self._reconciler.look()
+        name = removal.node_name.lower()
         with suppress(*(() if removal.peer in view.replacements else (EngineError,))):
             if (api := self._api()) is None or not NODE_NAME.fullmatch(name):
                 return True
             async with self._lock:
-                node, record = await api.node(name), (await api.load())[0].get(name)
+                node = await api.node(name)
+                record = (await api.load())[0].get(name)
                 if node is None:
                     return True
                 if record is None or record.uid != node.uid:

@@ -26,13 +26,16 @@ class OrderPreview:
     """Answers the CLI's queries before it signs an order. The answers are JSON types for the HTTP API."""
 
     def __init__(self, driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
-        self._driver, self._reconciler = driver, reconciler
+        self._driver = driver
+        self._reconciler = reconciler
         self._network_id = reconciler.spec.rules.network_id
 
     def subject(self, peer: PeerId) -> dict[str, Any]:
         """Describe the node that a signed order is about: its names, its cluster, and its removal status."""
-        view, decision = self._reconciler.look(), self._reconciler.actions.decision
-        node, masters = view.nodes.get(peer), roles.masters(view, decision) if decision else set()
+        view = self._reconciler.look()
+        decision = self._reconciler.actions.decision
+        node = view.nodes.get(peer)
+        masters = roles.masters(view, decision) if decision else set()
         statuses = (row for (_, leaver, author), row in view.farewells.items() if leaver == peer and author in masters)
         status = max(statuses, key=lambda each: (len(each.secrets or ()), each.is_done), default=None)
         claim = self._latest_claim(peer)
@@ -51,7 +54,8 @@ class OrderPreview:
 
     def undisputed(self) -> dict[str, Any] | None:
         """Describe the cluster if all nodes agree on it and no signed order has confirmed a cluster yet."""
-        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        view = self._reconciler.look()
+        decision = self._reconciler.actions.decision
         if decision is None or view.confirmed is not None or set(view.claims.values()) != {decision}:
             return None
         return self._described(view, decision)
@@ -63,7 +67,8 @@ class OrderPreview:
 
         Without an operator key the change begins now, unless `dry_run` is set. Raises ControlError, StoreError.
         """
-        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        view = self._reconciler.look()
+        decision = self._reconciler.actions.decision
         if decision is None or is_disputed(view, decision) or self._reconciler.actions.fenced_by is not None:
             raise ControlError("this network has not agreed on one cluster yet. See: kairos doctor")
         if not after == decision.generation == view.generation:
@@ -84,7 +89,8 @@ class OrderPreview:
 
     def next_generation(self, *, force: bool) -> dict[str, Any]:
         """Describe the new cluster that would replace a lost cluster. Raises ControlError."""
-        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        view = self._reconciler.look()
+        decision = self._reconciler.actions.decision
         if not force:
             check_is_lost(view, decision)
         ha_masters = self._reconciler.spec.rules.ha_masters
@@ -104,7 +110,8 @@ class OrderPreview:
             if (entry.author, entry.key.partition("/")[0]) == (peer, self._network_id):
                 with suppress(ValueError, KeyError, TypeError):
                     claims.append(Decision.decode(entry.content))
-        latest, ours = max(claims, key=lambda claim: claim.generation, default=None), self._reconciler.actions.decision
+        latest = max(claims, key=lambda claim: claim.generation, default=None)
+        ours = self._reconciler.actions.decision
         # Older versions omit `continues`. Confirming their claim would make the restored data look outdated.
         return ours if ours is not None and latest == replace(ours, continues=None) else latest
 

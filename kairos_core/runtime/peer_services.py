@@ -91,7 +91,8 @@ class PeerServices:
     """Passes each incoming stream to the requested service, if the connecting peer is a member."""
 
     def __init__(self, services: Mapping[str, PeerService], host: JobHost) -> None:
-        self._services, self._host = services, host
+        self._services = services
+        self._host = host
         self._streams: Counter[str] = Counter()
 
     async def serve(self, name: str, stream: Stream) -> None:

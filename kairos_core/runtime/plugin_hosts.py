@@ -110,7 +110,10 @@ class NodeDiscoveryHost(DiscoveryHost):
         around: NodeCallbacks = BARE,
     ) -> None:
         self.port = port
-        self._keyring, self._driver, self._found, self._shared = keyring, driver, found, loan
+        self._keyring = keyring
+        self._driver = driver
+        self._found = found
+        self._shared = loan
         self._started = time.monotonic()
         self._callbacks = around
 
@@ -198,9 +201,12 @@ class NodeTransportHost(TransportHost):
     def __init__(
         self, driver: GossipDriver, keyring: Keyring, receive: Receive, accept: Callable[[Stream], None]
     ) -> None:
-        self.identity, self._clock = driver.gossip.identity, driver.clock
-        self._keyring, self._drops = keyring, driver.gossip.drops
-        self.receive, self.accept = receive, accept
+        self.identity = driver.gossip.identity
+        self._clock = driver.clock
+        self._keyring = keyring
+        self._drops = driver.gossip.drops
+        self.receive = receive
+        self.accept = accept
         self._krpc_receiver: Receive | None = None
 
     def network_keys(self) -> tuple[NetworkKey, ...]:
@@ -251,11 +257,14 @@ class NodeNetworkHost(NetworkHost):
     ) -> None:
         self.identity = driver.gossip.identity
         self.state_directory = state_directory
-        self._driver, self._keyring = driver, keyring
+        self._driver = driver
+        self._keyring = keyring
         self._last_lease = LastLease(state_directory, driver.me)
         self._leases = around.leases or Leases(driver)
         self._leased: list[tuple[IPv4Network, IPv4Address]] = []
-        self._callbacks, self._is_lost, self._is_static = around, False, False
+        self._callbacks = around
+        self._is_lost = False
+        self._is_static = False
         self.is_outdated = False
         """True if the attachment must be renewed, keeping its address."""
 
@@ -358,7 +367,8 @@ class NodeNetworkHost(NetworkHost):
 
         First, withdraw this node's requests for addresses that other nodes have won.
         """
-        me, held = self._driver.me, self.leases(pool)
+        me = self._driver.me
+        held = self.leases(pool)
         for address in self._claimed(pool, guest):
             if held.get(address) != me:
                 self._driver.publish(LEASES, f"{address}/{me}", None)

@@ -44,14 +44,17 @@ class ReconcilerDriver:
         attachments: Attachments,
         engine: Engine | None,
     ) -> None:
-        self.reconciler, self.vault, self.attachments = steering, steering.vault, attachments
+        self.reconciler = steering
+        self.vault = steering.vault
+        self.attachments = attachments
         self.engine = EngineRunner(engine, driver.wake) if engine is not None else None
         self.expeller = NodeRemovalDriver(engine, self._publish_removal_status) if engine is not None else None
         self.left = asyncio.Event()  # set once this machine is removed from the cluster and may leave
         self.milestones: dict[str, float] = {"started": time.time()}
         self.history = History()
         self.save_error: str | None = None
-        self._driver, self._save = driver, save
+        self._driver = driver
+        self._save = save
         self._wake: asyncio.TimerHandle | None = None
         self._lock = asyncio.Lock()
         self._announced: object = None
@@ -144,7 +147,8 @@ class ReconcilerDriver:
                     self._carry_out(actions)
 
     def _observe(self) -> Observation:
-        attached, runner = self.attachments, self.engine
+        attached = self.attachments
+        runner = self.engine
         attached.settle()
         seen = Observation(attached.used, attached.lan, attached.address, attached.error)
         if runner is None:
@@ -177,7 +181,8 @@ class ReconcilerDriver:
 
     def _announce_cluster(self, actions: Actions) -> None:
         """Wake the background jobs if the cluster has changed: they may have run before the controller did."""
-        decision, view = actions.fenced_by or actions.decision, self.view
+        decision = actions.fenced_by or actions.decision
+        view = self.view
         cluster = decision and (decision, roles.masters(view, decision), is_disputed(view, decision), view.replacements)
         if cluster != self._announced:
             self._announced = cluster

@@ -83,14 +83,21 @@ class SafeRestarts:
         *,
         is_in_rollout: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._engine, self._jobs, self._apply_again, self._clock = engine, jobs, apply_again, clock
-        self._record, self._is_in_rollout = ArgumentsRecord(state), is_in_rollout
+        self._engine = engine
+        self._jobs = jobs
+        self._apply_again = apply_again
+        self._clock = clock
+        self._record = ArgumentsRecord(state)
+        self._is_in_rollout = is_in_rollout
         self._configured = self._in_use = _NO_ARGUMENTS
-        self._setup, self._is_master = "", False
-        self._gate, self._startup = RestartGate(), Startup()
+        self._setup = ""
+        self._is_master = False
+        self._gate = RestartGate()
+        self._startup = Startup()
         self._turn: asyncio.Task[None] | None = None
         self._is_waiting = False
-        self._may_fall_back, self._is_falling_back = True, False
+        self._may_fall_back = True
+        self._is_falling_back = False
 
     @property
     def error(self) -> str:
@@ -145,7 +152,8 @@ class SafeRestarts:
 
     async def end_turn(self) -> None:
         """End this master's turn to restart, or stop waiting for the turn. Later restarts do not wait."""
-        turn, self._turn = self._turn, None
+        turn = self._turn
+        self._turn = None
         self._is_waiting = self._gate.is_closed = False
         if turn is not None:
             turn.cancel()
@@ -168,7 +176,9 @@ class SafeRestarts:
         It waits only when the agent starts. It does not wait after a reboot, or with a new role or network interface.
         """
         setup = f"{plan.role} {boot_id()} {plan.attachment.node_ip} {plan.attachment.made}"
-        before, self._setup, self._is_master = self._setup, setup, plan.role.is_master
+        before = self._setup
+        self._setup = setup
+        self._is_master = plan.role.is_master
         if not before:
             self._configured = self._in_use = self._engine.arguments() or _NO_ARGUMENTS
             await asyncio.to_thread(self._record.load)
@@ -261,7 +271,8 @@ class ArgumentsRecord:
     """Stores the working and the failed Kubernetes arguments in two files. Blocks. File errors are never raised."""
 
     def __init__(self, state: Path) -> None:
-        self._working_file, self.rejected_file = state / "working-arguments.json", state / "rejected-arguments.json"
+        self._working_file = state / "working-arguments.json"
+        self.rejected_file = state / "rejected-arguments.json"
         self.working: Working | None = None
         self.rejected: Rejected | None = None
 

@@ -63,14 +63,18 @@ class Sessions:
         serve: Callable[[str, Stream], Awaitable[None]] = lambda _, stream: stream.close(),
     ) -> None:
         """Set up the sessions. When a peer requests a service, `serve` gets the service's name and the stream."""
-        self._driver, self._transport, self._serve = driver, transport, serve
-        self._dialer, self._port = driver.replica.dialler, 0
+        self._driver = driver
+        self._transport = transport
+        self._serve = serve
+        self._dialer = driver.replica.dialler
+        self._port = 0
         self._is_running = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._punching: set[Address] = set()
         self._punched: dict[Address, bool] = {}
         self._slots = {is_heard: asyncio.Semaphore(MAX_DIALS) for is_heard in (False, True)}
-        self._inbound, self._next_dial = 0, 0.0
+        self._inbound = 0
+        self._next_dial = 0.0
         self._open: set[Stream] = set()
         self._offering = asyncio.Lock()
         self._joining: Stream | None = None  # the stream that is sending us most of the ledger, if any
@@ -296,7 +300,8 @@ class Sessions:
     async def _exchange(self, stream: Stream, session: SyncSession, first: bytes | None = None) -> None:
         """Answer the peer's messages until either side is done. `first` is a message that was already received."""
         while not session.is_over:
-            message, first = decode_message(await stream.receive() if first is None else first), None
+            message = decode_message(await stream.receive() if first is None else first)
+            first = None
             try:
                 self._driver.tick()
                 for outgoing in session.receive(message):

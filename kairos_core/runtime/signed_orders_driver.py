@@ -62,7 +62,8 @@ def record_operator(state: Path, network: bytes, operator: PeerId, of_token: Pee
 
     The key in the token need not be saved.
     """
-    file, keys = state / f"operators-{network.hex()[:8]}", [of_token] if of_token else []
+    file = state / f"operators-{network.hex()[:8]}"
+    keys = [of_token] if of_token else []
     try:
         for word in file.read_text(errors="replace").split() if file.exists() else ():
             with suppress(ValueError):  # the orders of a damaged key are logged as left out
@@ -82,8 +83,11 @@ class SignedOrdersDriver:
     """Connects one node's `SignedOrders` to its disk and its event loop."""
 
     def __init__(self, governance: SignedOrders, file: OrderFile, driver: GossipDriver, *, guards_routes: bool) -> None:
-        self.book, self.approvals = governance.book, Approvals(governance.book, guards_routes)
-        self._orders, self._file, self._driver = governance, file, driver
+        self.book = governance.book
+        self.approvals = Approvals(governance.book, guards_routes)
+        self._orders = governance
+        self._file = file
+        self._driver = driver
 
     @property
     def save_error(self) -> str | None:

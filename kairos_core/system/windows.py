@@ -61,7 +61,8 @@ def _only_this_user(inheritance: str) -> ctypes.c_void_p:
     user, size, text = (ctypes.c_void_p * 32)(), wintypes.DWORD(), wintypes.LPWSTR()  # TOKEN_USER, then its SID
     _check(_security.GetTokenInformation(_CURRENT_PROCESS_TOKEN, _TOKEN_USER, user, ctypes.sizeof(user), byref(size)))
     _check(_security.ConvertSidToStringSidW(ctypes.c_void_p(user[0]), byref(text)))
-    descriptor, rules = ctypes.c_void_p(), f"D:P(A;{inheritance};FA;;;{text.value})"
+    descriptor = ctypes.c_void_p()
+    rules = f"D:P(A;{inheritance};FA;;;{text.value})"
     _check(_security.ConvertStringSecurityDescriptorToSecurityDescriptorW(rules, 1, byref(descriptor), None))
     return descriptor
 

@@ -55,5 +55,6 @@ class Approvals:
 
 
 def _with_routes(value: Mapping[str, Any], order: Order | None) -> Mapping[str, Any]:
-    offered, approved = value.get("routes"), order.body.get("routes", ()) if order else ()
+    offered = value.get("routes")
+    approved = order.body.get("routes", ()) if order else ()
     return {**value, "routes": [route for route in offered if route in approved] if isinstance(offered, list) else []}

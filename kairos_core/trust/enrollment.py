@@ -112,7 +112,9 @@ class EnrollmentProtocol:
     ) -> None:
         """Set up the protocol. Signed orders from peers are passed to `fetched`, which may raise ProtocolError."""
         self._fetched = fetched
-        self._keyring, self._random, self._drops = keyring, random, drops
+        self._keyring = keyring
+        self._random = random
+        self._drops = drops
         self._cookie_key = random.randbytes(16)
         self._out: deque[tuple[bytes, Address]] = deque()
         self._transfers: dict[Address, _Transfer] = {}
@@ -177,7 +179,8 @@ class EnrollmentProtocol:
     def _receive(self, message: bytes, source: Address, now: float) -> None:
         if len(message) < _HEAD.size:
             raise ProtocolError(Drop.MALFORMED, "enrollment message")
-        (kind, cookie, digest, number), rest = _HEAD.unpack_from(message), message[_HEAD.size :]
+        (kind, cookie, digest, number) = _HEAD.unpack_from(message)
+        rest = message[_HEAD.size :]
         is_proven = hmac.compare_digest(cookie, self._cookie(source))
         if kind == EnrollmentMessageType.NOTICE:
             self._receive_notice(cookie, digest, source, now)
@@ -222,7 +225,8 @@ class EnrollmentProtocol:
         self._send(_HEAD.pack(EnrollmentMessageType.ASK, *transfer.request), server, now)
 
     def _receive_part(self, head: tuple[bytes, bytes, int], rest: bytes, source: Address, now: float) -> None:
-        (total,), transfer = _TOTAL.unpack_from(rest), self._transfers.get(source)
+        (total,) = _TOTAL.unpack_from(rest)
+        transfer = self._transfers.get(source)
         if transfer is None or head != transfer.request:
             return  # a duplicate response
         del self._transfers[source]

@@ -47,7 +47,9 @@ class KnownMembers:
     """
 
     def __init__(self, holder: SecretRotation, ledger: Ledger, me: PeerId, saved: Any = None) -> None:
-        self._rotation, self._ledger, self._me = holder, ledger, me
+        self._rotation = holder
+        self._ledger = ledger
+        self._me = me
         self._versions, self._names = _decode(saved)
 
     @property
@@ -84,14 +86,16 @@ class KnownMembers:
         return sorted(kept, key=lambda each: (each.name, each.peer))
 
     def _read(self, entry: Entry, *, is_alive: bool) -> KnownMember:
-        has_secret, is_new = self._rotation.is_proven(entry), entry.author not in self._rotation.lineage.recipients
+        has_secret = self._rotation.is_proven(entry)
+        is_new = entry.author not in self._rotation.lineage.recipients
         has_former_key = any(self._rotation.is_proven(entry, key) for key in self._rotation.book.former)
         can_follow = has_secret or (not is_new and PROOF in entry.content and not has_former_key)
         return KnownMember(entry.author, _name(entry), _is_bridge(entry), is_alive, is_new, can_follow, has_secret)
 
     def _remembered(self) -> dict[PeerId, str]:
         """Return the remembered machines, except those that a later secret rotation has excluded."""
-        is_current, recipients = self._versions == self._rotation.eras, self._rotation.lineage.recipients
+        is_current = self._versions == self._rotation.eras
+        recipients = self._rotation.lineage.recipients
         return {p: name for p, name in self._names.items() if (is_current or p in recipients) and not self._is_gone(p)}
 
     def _is_gone(self, peer: PeerId) -> bool:

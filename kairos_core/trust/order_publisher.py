@@ -40,7 +40,9 @@ class OrderPublisher:
     """Keeps this node's store of signed orders (`OrderBook`) and the ledger in sync."""
 
     def __init__(self, ledger: Ledger, book: OrderBook, me: PeerId) -> None:
-        self.book, self._me, self._drops = book, me, ledger.drops
+        self.book = book
+        self._me = me
+        self._drops = ledger.drops
         self._copies: dict[bytes, dict[str, Entry]] = {}  # by signed order, then by key
         self._due: dict[bytes, float] = {}  # when this node publishes an order that has no copy (monotonic)
         ledger.is_exempt = self._is_exempt

@@ -36,13 +36,16 @@ class SecretRotation:
         `identities` are the private keys that can decrypt a new secret: the node's key and, in `kairos bridge`, the
         operator key.
         """
-        self.book, self.lineage, self.is_waiting = book, SecretHistory(), False
+        self.book = book
+        self.lineage = SecretHistory()
+        self.is_waiting = False
         self.eras: tuple[str, ...] = ()
         """The IDs of the secret versions that form the current secret; empty until the first rotation or approval."""
         self.is_inherited = False
         """True if the current secret was created with a former operator key."""
         self.needs_approval = terms.approve
-        self.keyring, self._identities = keyring, identities
+        self.keyring = keyring
+        self._identities = identities
         self._of_token = {secret_version_id(secret): secret for secret in terms.secrets}
 
     def update(self) -> bool:

@@ -88,7 +88,8 @@ class SecretVersion:
 
     def _candidates(self, identity: Identity) -> Iterator[bytes]:
         yield _secret(identity, self.network, self.nonce)
-        name, key = str(identity.peer_id), identity.recipient_key()
+        name = str(identity.peer_id)
+        key = identity.recipient_key()
         for seal in self.seals:
             with suppress(ProtocolError):
                 yield open_sealed(name, key, seal.body, self.network + self.hash) or b""
@@ -158,7 +159,9 @@ class SecretVersionSigner:
     """Signs the orders that create a secret version or approve a machine. `random` returns secure random bytes."""
 
     def __init__(self, key: Identity, book: OrderBook, random: Callable[[int], bytes]) -> None:
-        self._key, self._network, self._random = key, book.network, random
+        self._key = key
+        self._network = book.network
+        self._random = random
         self.lineage = read_secret_history(book)
 
     def rotate(

@@ -97,7 +97,8 @@ class OrderBook:
 
     def __init__(self, operator: PeerId, network: bytes, former: Iterable[PeerId] = ()) -> None:
         """Create an empty store of signed orders. `former` lists the operator keys trusted before `operator`."""
-        self.operator, self.network = operator, network
+        self.operator = operator
+        self.network = network
         self.former = tuple(key for key in former if key != operator)
         self._inherited: set[bytes] = set()
         self.revoked: frozenset[PeerId] = frozenset()

@@ -82,7 +82,8 @@ def compose(name: str, text: str, order: int = 0) -> Composed:
         raise ConfigError(syntax_error(name, error, text, _TOO_DEEP)) from None
     except (yaml.YAMLError, UnicodeError):
         raise ConfigError(forbidden_character(name, text)) from None
-    root, suspects = composer.root, frozenset(composer.suspects)
+    root = composer.root
+    suspects = frozenset(composer.suspects)
     if root is None or (root.text is not None and root.value is None):
         return Composed(YamlNode({}, Mark(order, name, 1)), suspects)
     if not isinstance(root.value, dict):
@@ -134,7 +135,8 @@ class _Composer:
     def __init__(self, name: str, order: int) -> None:
         self.root: YamlNode | None = None
         self.suspects: set[int] = set()
-        self._name, self._order = name, order
+        self._name = name
+        self._order = order
         self._stack: list[_Frame] = []
         self._anchors: dict[str, YamlNode] = {}
         self._nodes = 0
@@ -170,16 +172,19 @@ class _Composer:
             )
 
     def _scalar(self, event: yaml.ScalarEvent, mark: Mark) -> None:
-        text, remark = event.value, ""
+        text = event.value
+        remark = ""
         if not event.style and not text.isascii():  # unquoted non-ASCII text may come from an editor
             if _SUSPECT.search(text):
                 self.suspects.update(range(mark.line, (event.end_mark.line if event.end_mark else mark.line) + 2))
             if is_quoted_typographically(text):
-                text, remark = text[1:-1], TYPOGRAPHIC_QUOTES
+                text = text[1:-1]
+                remark = TYPOGRAPHIC_QUOTES
         if self._awaits_key:
             plain = text.translate(HYPHENS).replace("\\_", "_") if not event.style else text
             if plain != text and plain.isascii():  # k3s‑agent with a non-breaking hyphen, or network\_token
-                text, remark = plain, CHANGED_KEY
+                text = plain
+                remark = CHANGED_KEY
             self._key(text, mark, remark)
             return
         unquoted = not remark and (event.implicit[0] or event.tag in _RESOLVED_TAGS)
@@ -194,7 +199,9 @@ class _Composer:
         if key in frame.keys or (key == "<<" and frame.bases is not None):
             first = frame.keys[key].mark.line if key in frame.keys else frame.mark.line
             raise ConfigError(f"{mark}: the key {show_key(key)} is written twice, first on line {first}. Remove one.")
-        frame.pending, frame.pending_mark, frame.pending_remark = key, mark, remark
+        frame.pending = key
+        frame.pending_mark = mark
+        frame.pending_remark = remark
 
     def _alias(self, event: yaml.AliasEvent, mark: Mark) -> None:
         node = self._anchors.get(event.anchor or "")
@@ -225,7 +232,8 @@ class _Composer:
         if not frame.mapping:
             frame.items.append(node)
         elif frame.pending == "<<":
-            frame.bases, frame.pending = node, None
+            frame.bases = node
+            frame.pending = None
         elif frame.pending is not None:
             # An error names the line of the key: a mapping's own mark is that of its first key, a line below.
             remark = node.remark or frame.pending_remark
@@ -261,6 +269,7 @@ def resolve(text: str) -> Scalar:
 
 
 def _whole_number(text: str) -> int:
-    sign, digits = (-1 if text[0] == "-" else 1), text.lstrip("+-")
+    sign = -1 if text[0] == "-" else 1
+    digits = text.lstrip("+-")
     octal = re.fullmatch(r"0[0-7]+", digits)  # 0755, as YAML 1.1 and C write it
     return sign * (int(digits, 8) if octal else int(digits, 0))

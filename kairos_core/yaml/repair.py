@@ -128,7 +128,9 @@ class _Lines:
             line = self._unescaped(line)
         found = _LINE.fullmatch(line)
         assert found is not None  # the pattern matches any text
-        items, key, rest = self._items(found["items"]), found["key"] or "", self._end(found["rest"])
+        items = self._items(found["items"])
+        key = found["key"] or ""
+        rest = self._end(found["rest"])
         start = self._white(found["indent"])
         if not (items or key) and rest[:1] in ("", "#") and "\t" in start:
             self._note(TAB)  # YAML treats a tab as indentation even on an empty line
@@ -234,7 +236,8 @@ class _Lines:
         first = _TOKEN.fullmatch("" if _BLOCK.match(begin) else begin)
         if first is None:
             return self._value(rest, is_value=True)
-        parts, last = [first[1]], self.at
+        parts = [first[1]]
+        last = self.at
         for number in range(self.at + 1, len(self.lines)):
             more = _TOKEN.fullmatch(self.lines[number])
             if more is None or more[0].strip() in (self.end or None, *_ENDS):

@@ -43,7 +43,8 @@ def _begins_with_tab(text: str, line: int) -> bool:
 
 def forbidden_character(name: str, text: str) -> str:
     """Return the message for the first character that YAML forbids."""
-    found, name = _FORBIDDEN.search(text), printable(name)
+    found = _FORBIDDEN.search(text)
+    name = printable(name)
     if found is None:
         return f"{name}: the file is not text. Is it a cloud-config?"
     line = len(_BREAK.findall(text, 0, found.start())) + 1

@@ -127,7 +127,8 @@ def _units(items: list[YamlNode]) -> Iterator[list[YamlNode]]:
     """Yield the items of a list. A flag and its value (`--disable`, `traefik`) are yielded together."""
     position = 0
     while position < len(items):
-        flag, value = items[position].text or "", items[position + 1 : position + 2]
+        flag = items[position].text or ""
+        value = items[position + 1 : position + 2]
         has_value = re.fullmatch(r"-[^\s=]+", flag) and value and value[0].text and not value[0].text.startswith("-")
         length = 2 if has_value else 1
         yield items[position : position + length]

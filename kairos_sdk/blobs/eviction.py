@@ -64,7 +64,8 @@ def _bytes(threshold: str, total: int) -> float:
     match = _QUANTITY.fullmatch(threshold)
     if match is None or threshold == "100%":  # that value turns the signal off
         return 0
-    number, unit = float(match[1]), match[2]
+    number = float(match[1])
+    unit = match[2]
     if unit == "%":
         return number * total / 100
     base = 1024.0 if unit and unit.endswith("i") else 1000.0

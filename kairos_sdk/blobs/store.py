@@ -67,7 +67,10 @@ class BlobStore:
     def __init__(
         self, directory: Path, quota: int, engine: Engine | None = None, *, setting: str = "it", is_bridge: bool = False
     ) -> None:
-        self.directory, self.quota, self.engine, self.setting = directory, quota, engine, setting
+        self.directory = directory
+        self.quota = quota
+        self.engine = engine
+        self.setting = setting
         self._is_bridge = is_bridge
         self.pins: list[Callable[[], Collection[str]]] = []
         self.arriving: dict[str, tuple[Blob, bool]] = {}
@@ -159,7 +162,8 @@ class BlobStore:
         """Free disk space for a new file. Raises OperationError with advice if there is not enough."""
         if self.shortage(blob, is_temporary=is_temporary):
             self._require_disk(blob, self.over_disk(blob))
-            size, quota = format_size(blob.size), format_size(self.quota)
+            size = format_size(blob.size)
+            quota = format_size(self.quota)
             raise OperationError(f"there is no room for {size} within the quota of {quota}. Raise {self.setting}")
 
     @contextmanager
@@ -195,7 +199,8 @@ class BlobStore:
 
     async def finish(self, blob: Blob) -> bool:
         """Verify the partial file and store it, or delete it and return False. Raises OperationError."""
-        partial, running = self._partial(blob), self._hashes.pop(blob.digest, None)
+        partial = self._partial(blob)
+        running = self._hashes.pop(blob.digest, None)
         with disk_errors(f"write to {self.directory}"):
             digest = running.hexdigest() if running else await asyncio.to_thread(file_digest, partial)
             if digest != blob.digest or _size(partial) != blob.size:

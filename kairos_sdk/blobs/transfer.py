@@ -82,8 +82,10 @@ class Blobs:
     def __init__(
         self, host: JobHost, store: BlobStore, *, service: str, may_read: Callable[[PeerId, Blob], bool]
     ) -> None:
-        self.store, self._host = store, host
-        self.client, self._may_read = ServiceClient(host, service), may_read
+        self.store = store
+        self._host = host
+        self.client = ServiceClient(host, service)
+        self._may_read = may_read
         self._paced_until = 0.0
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -198,7 +200,8 @@ class Blobs:
 
     async def _fetch(self, download: Download, sources: Iterable[PeerId], others: Iterable[PeerId]) -> None:
         blob = download.blob
-        me, members = self._host.me, {each.peer: each for each in self._host.members()}
+        me = self._host.me
+        members = {each.peer: each for each in self._host.members()}
         near = {peer for peer, each in members.items() if each.site == me.site and each.alive}
         known = [peer for peer in dict.fromkeys(sources) if peer in members and peer != me.peer]
         if near.isdisjoint(known):
@@ -208,8 +211,10 @@ class Blobs:
             )
             if first != me.peer and await self._fetch_through(download, first):
                 return
-        problems, queue = [], deque(sorted(known, key=lambda peer: (not members[peer].alive, peer not in near)))
-        turn, only_sender = SOURCE_TURN, None
+        problems = []
+        queue = deque(sorted(known, key=lambda peer: (not members[peer].alive, peer not in near)))
+        turn = SOURCE_TURN
+        only_sender = None
         while queue:
             peer, before = queue.popleft(), self.store.received(blob)
             only_sender = peer if before == 0 or only_sender == peer else None
@@ -233,25 +238,30 @@ class Blobs:
 
     async def _fetch_through(self, download: Download, peer: PeerId) -> bool:
         """Wait until a nearby peer has downloaded a file, then fetch it from that peer. Return False on failure."""
-        progress, deadline = 0, time.monotonic() + SITE_PATIENCE
+        progress = 0
+        deadline = time.monotonic() + SITE_PATIENCE
         with suppress(KairosError):
             while time.monotonic() < deadline:
                 try:
                     return await self._fetch_from(download, peer, math.inf)
                 except MissingError as missing:
                     if progress + CHUNK <= missing.received <= download.blob.size:
-                        progress, deadline = missing.received, time.monotonic() + SITE_PATIENCE
+                        progress = missing.received
+                        deadline = time.monotonic() + SITE_PATIENCE
                 await asyncio.sleep(SITE_POLL)
         return False
 
     async def _fetch_from(self, download: Download, peer: PeerId, deadline: float) -> bool:
         """Fetch the rest of a file from one peer. Return False if the file is still incomplete at the deadline."""
-        blob, pending, written_at = download.blob, list[bytes](), time.monotonic()
+        blob = download.blob
+        pending = list[bytes]()
+        written_at = time.monotonic()
         start = position = self.store.received(blob)
 
         async def write() -> None:
             nonlocal written_at
-            data, written_at = b"".join(pending), time.monotonic()
+            data = b"".join(pending)
+            written_at = time.monotonic()
             pending.clear()
             try:
                 await self.store.append(blob, data)
@@ -260,7 +270,8 @@ class Blobs:
 
         async def consume(data: bytes) -> None:
             nonlocal position
-            now, position = time.monotonic(), position + len(data)
+            now = time.monotonic()
+            position = position + len(data)
             pending.append(data)
             if len(pending) * CHUNK >= WRITE_SIZE or now - written_at >= WRITE_DELAY:
                 await write()

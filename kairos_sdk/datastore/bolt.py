@@ -131,7 +131,8 @@ def _write_root(file: BinaryIO, meta: _Meta, old: list[Entry], buckets: Mapping[
     for name, content in buckets.items():
         inline = _leaf([Entry(key, value) for key, value in content.items()])
         entries.append(Entry(name, _BUCKET.pack(0, 0) + _PAGE.pack(0, _LEAF, len(content), 0) + inline, BUCKET))
-    body, size = _leaf(entries), meta.page_size
+    body = _leaf(entries)
+    size = meta.page_size
     more = (_PAGE.size + len(body) - 1) // size
     file.seek(meta.pages * size)
     file.write((_PAGE.pack(meta.pages, _LEAF, len(entries), more) + body).ljust((1 + more) * size, b"\0"))
@@ -147,7 +148,8 @@ def _write_root(file: BinaryIO, meta: _Meta, old: list[Entry], buckets: Mapping[
 
 def _leaf(entries: list[Entry]) -> bytes:
     """Return a leaf page without its header."""
-    table, content = b"", b""
+    table = b""
+    content = b""
     for key, value, flags, _ in sorted(entries):
         offset = len(entries) * _LEAF_ENTRY.size - len(table) + len(content)
         table += _LEAF_ENTRY.pack(flags, offset, len(key), len(value))

@@ -34,7 +34,8 @@ def check_restorable(snapshot: Snapshot, engine: str, installed: str | None) -> 
         )
     if installed in (None, snapshot.version):
         return
-    theirs, ours = version_numbers(snapshot.version), version_numbers(installed or "")
+    theirs = version_numbers(snapshot.version)
+    ours = version_numbers(installed or "")
     if theirs is None or ours is None or not theirs <= ours < (theirs[0], theirs[1] + 2):
         raise EngineError(
             f"the backup is from {engine} {snapshot.version}, and this machine has {installed}. A restore needs the "

@@ -69,7 +69,8 @@ def copy_stopped(database: Path, target: Path) -> None:
 
 def cluster_uid(snapshot: Path) -> str:
     """Read a whole snapshot, and return the UID of its cluster."""
-    wanted, stored = SYSTEM_NAMESPACE.encode(), None
+    wanted = SYSTEM_NAMESPACE.encode()
+    stored = None
     with snapshot.open("rb") as file:
         size = snapshot.stat().st_size - _DIGEST
         if _digest(file, size) != file.read():

@@ -33,7 +33,8 @@ class SnapshotFiles:
     """
 
     def __init__(self, directory: Path, kind: str) -> None:
-        self._directory, self.kind = directory, kind
+        self._directory = directory
+        self.kind = kind
         self._data = directory / f"{kind}.db"
 
     @classmethod
@@ -179,7 +180,8 @@ def check_restore_space(directory: Path, size: int) -> None:
 
 def _check_space(directory: Path, size: int) -> None:
     existing = next(path for path in (directory, *directory.parents) if path.exists())
-    needed, free = size + SPARE_SPACE, shutil.disk_usage(existing).free
+    needed = size + SPARE_SPACE
+    free = shutil.disk_usage(existing).free
     if free < needed:
         raise ValueError(f"the operation needs {needed >> 20} MiB in {existing}, and {free >> 20} MiB are free")
 

@@ -70,7 +70,8 @@ class BinaryUpgrader(Upgrader):
     """The suffix of a version's first release, such as `k3s1`. Upstream Kubernetes has none."""
 
     def __init__(self, disk: Disk, home: Home) -> None:
-        self.disk, self._file = disk, f"{home.state}/upgrade.json"
+        self.disk = disk
+        self._file = f"{home.state}/upgrade.json"
         self._binaries = disk.path(f"{BINARIES}/.kairos-{self.engine}")
         self._images = disk.path(f"{home.state}/images")
 
@@ -128,7 +129,8 @@ class BinaryUpgrader(Upgrader):
 
     def provide_images(self, directory: str) -> None:
         """Copy the container images of the last installed version, if any, to the engine's import directory. Blocks."""
-        version, target = self.ordered, self.disk.path(directory)
+        version = self.ordered
+        target = self.disk.path(directory)
         with datastore_errors("provide the container images"):
             for archive in (self._images / version).glob("[!.]*") if version else ():
                 path = target / f"{_IMAGES}{version}-{archive.name}"
@@ -180,7 +182,8 @@ class BinaryUpgrader(Upgrader):
         if found is None or self.disk.root != Path("/"):
             return
         search = [os.path.realpath(each) for each in os.get_exec_path()]
-        ours, theirs = os.path.realpath(BINARIES), os.path.realpath(Path(found).parent)
+        ours = os.path.realpath(BINARIES)
+        theirs = os.path.realpath(Path(found).parent)
         if theirs in (search[: search.index(ours)] if ours in search else search):
             raise EngineError(
                 f"the program {found} would hide the new {name}. Put {BINARIES} first in the agent's PATH."
@@ -210,7 +213,9 @@ class BinaryUpgrader(Upgrader):
         return sources
 
     def _install(self, version: str, replaced: str) -> None:
-        sources, record, own = self._sources(version), self._record(), self.disk.state().program
+        sources = self._sources(version)
+        record = self._record()
+        own = self.disk.state().program
         for name in set(sources) - set(record.programs):
             path = f"{BINARIES}/{name}"
             if self.disk.path(path).exists() and own not in (path, str(self.disk.path(path))):

@@ -163,7 +163,8 @@ class Kubectl:
 
 
 def _parse(document: Any) -> ClusterNode:
-    metadata, status = document["metadata"], document["status"]
+    metadata = document["metadata"]
+    status = document["status"]
     ready = [condition["status"] for condition in status.get("conditions", ()) if condition["type"] == "Ready"]
     return ClusterNode(
         name=metadata["name"],

@@ -74,7 +74,8 @@ class OwnNode:
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic, *, restart_proxy: str = _DELETE_POD) -> None:
-        self._clock, self._restart_proxy = clock, restart_proxy
+        self._clock = clock
+        self._restart_proxy = restart_proxy
         self._kubeconfig: Path | None = None
         self.forget()
         self._unix_exited = 0.0  # the kubelet may have been running since before this agent started
@@ -120,7 +121,8 @@ class OwnNode:
             raise EngineError(f"cannot read this machine's Node from Kubernetes: {error!r}") from None
 
     async def _ask(self, kubeconfig: Path) -> NodeHealth:
-        missing_since, self._missing_since = self._missing_since, None
+        missing_since = self._missing_since
+        self._missing_since = None
         try:
             credentials = await asyncio.to_thread(read_kubeconfig, kubeconfig)
             name = node_name(credentials)
@@ -197,7 +199,8 @@ def _not_ready_reason(name: str, status: int, text: str) -> str:
         ready = _ready_condition(text) if status == 200 else {}
         is_ready, why = ready.get("status") == "True", str(ready.get("message") or "")
     except (ValueError, KeyError, TypeError):
-        is_ready, why = False, ""
+        is_ready = False
+        why = ""
     if is_ready:
         return ""
     if "cni plugin not initialized" in why:  # normal at the start, when the kubelet adds several more complaints

@@ -47,10 +47,12 @@ class ServiceCheck:
     """Checks that kube-proxy receives new Services. Only Services created after the first check are tracked."""
 
     def __init__(self, clock: Callable[[], float], unix_clock: Callable[[], float] = time.time) -> None:
-        self._clock, self._unix_clock = clock, unix_clock
+        self._clock = clock
+        self._unix_clock = unix_clock
         self._bookmark: _Bookmark | None = None
         self._pending: dict[str, _Bookmark] = {}  # new Services by uid, each with the last bookmark before it
-        self._is_stale, self._next = False, float("-inf")
+        self._is_stale = False
+        self._next = float("-inf")
 
     async def is_stale(self, credentials: Credentials) -> bool:
         """Return True if kube-proxy has missed a Service; False if that is unknown, as without a kube-proxy."""
@@ -65,7 +67,8 @@ class ServiceCheck:
         try:
             await self._follow(credentials)
         except (ValueError, LookupError, TypeError):  # refused or expired, so a deletion may have been missed
-            self._bookmark, self._pending = None, {}
+            self._bookmark = None
+            self._pending = {}
         if overdue & self._pending.keys():
             queued = await last_queued()
             self._pending = {uid: at for uid, at in self._pending.items() if queued and queued < self._unix_time(at)}
@@ -73,9 +76,11 @@ class ServiceCheck:
 
     async def _follow(self, credentials: Credentials) -> None:
         """Fetch the current resource version, and record the Services created or deleted since the previous one."""
-        now, unix_now = self._clock(), self._unix_clock()
+        now = self._clock()
+        unix_now = self._unix_clock()
         _, text = await ask_server(credentials, "/api/v1/services?limit=1")
-        before, bookmark = self._bookmark, _Bookmark(json.loads(text)["metadata"]["resourceVersion"], now, unix_now)
+        before = self._bookmark
+        bookmark = _Bookmark(json.loads(text)["metadata"]["resourceVersion"], now, unix_now)
         if before is not None and before.version != bookmark.version:
             query = {"watch": 1, "timeoutSeconds": 1, "resourceVersion": before.version, "labelSelector": _PROXIED}
             _, text = await ask_server(credentials, f"/api/v1/services?{urlencode(query)}", "application/json")

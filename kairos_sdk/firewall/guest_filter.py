@@ -63,11 +63,13 @@ class GuestFilter:
         kernel: KernelReconciler | None = None,
     ) -> None:
         """Set up the filter for WireGuard clients. `address` is this node's VPN address; `ula` is the IPv6 prefix."""
-        self._settings, self._address = settings, address
+        self._settings = settings
+        self._address = address
         self._own = [ip_network(address), *([ip_network(ula.network_address + int(address))] if ula else [])]
         self._file = state_directory / (TABLE_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", settings.interface))
         self._covered: frozenset[Prefix] = frozenset()
-        self._kernel, self._error = kernel or KernelReconciler(), ""
+        self._kernel = kernel or KernelReconciler()
+        self._error = ""
         self.table = f"inet {self._file.name}"
         self.is_in_use = self._file.exists()
         """Whether the nftables table may be in the kernel. An earlier agent process may have loaded it."""
@@ -80,7 +82,8 @@ class GuestFilter:
         """Load the WireGuard clients' rules; return True if the blocked clients changed. `examine()` reports errors."""
         if not (guests or self.is_in_use):
             return False
-        before, sources = self._covered, frozenset(each for guest in guests.values() for each in guest.sources)
+        before = self._covered
+        sources = frozenset(each for guest in guests.values() for each in guest.sources)
         self._covered &= sources
         self.is_in_use = True
         try:
@@ -89,7 +92,8 @@ class GuestFilter:
             error = str(failure)
         if guests and error and error != self._error:
             logger.warning("WireGuard guests with access rules cannot reach this node: %s", error)
-        self._covered, self._error = frozenset() if error else sources, error if guests else ""
+        self._covered = frozenset() if error else sources
+        self._error = error if guests else ""
         self.is_in_use = bool(guests or error)
         return self._covered != before
 

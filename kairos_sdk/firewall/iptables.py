@@ -29,10 +29,12 @@ _IGNORED = ("-m", "--comment", "--limit", "--limit-burst", "--nfacct-name")
 def read_all_rules() -> list[Entry] | None:
     """Return the loaded rules of nftables and iptables in nft's JSON format; None if none can be read."""
     native = read_ruleset()
-    ruleset, is_read = list(native or ()), native is not None
+    ruleset = list(native or ())
+    is_read = native is not None
     for family, program in _FAMILIES.items():
         if saved := _save(program, is_legacy=False):
-            ruleset, is_read = _replaced(ruleset, list(convert(saved[1], family, saved[0]))), True
+            ruleset = _replaced(ruleset, list(convert(saved[1], family, saved[0])))
+            is_read = True
         if _has_legacy_tables(family):
             saved = _save(program, is_legacy=True)
             ruleset += convert(saved[1], family, saved[0], is_legacy=True) if saved else _unreadable(family)
@@ -42,10 +44,13 @@ def read_all_rules() -> list[Entry] | None:
 
 def convert(saved: str, family: str, program: str, *, is_legacy: bool = False) -> Iterator[Entry]:
     """Convert iptables-save output to nft's JSON. A chain's `command` key names the program that edits it. No I/O."""
-    table, name, chains = "", "", set[str]()
+    table = ""
+    name = ""
+    chains = set[str]()
     for line in saved.splitlines():
         if line.startswith("*"):
-            name, chains = line[1:], set()
+            name = line[1:]
+            chains = set()
             table = f"legacy-{name}" if is_legacy else name
         elif line.startswith(":"):
             chain, policy, *_ = line[1:].split()

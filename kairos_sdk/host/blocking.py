@@ -19,7 +19,8 @@ async def in_thread(work: Callable[[threading.Event], T]) -> T:
     The event is set when the caller stops waiting, and `work` should then return. `asyncio.to_thread` does not fit: the
     agent would wait for its threads on exit, and an unresponsive server can block one for a minute.
     """
-    loop, stopped = asyncio.get_running_loop(), threading.Event()
+    loop = asyncio.get_running_loop()
+    stopped = threading.Event()
     outcome: asyncio.Future[T] = loop.create_future()
 
     def deliver(settle: Callable[[Any], None], value: Any) -> None:

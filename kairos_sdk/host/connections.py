@@ -67,7 +67,8 @@ def _open() -> socket.socket:
 
 def _find(kernel: socket.socket, address: Address) -> Iterator[tuple[int, bytes]]:
     """Yield the family and the id of each socket that is connected to an address. Raises OSError or ValueError."""
-    host, port = _unmapped(ip_address(address.host.partition("%")[0])), address.port
+    host = _unmapped(ip_address(address.host.partition("%")[0]))
+    port = address.port
     for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):  # an IPv6 socket may have an IPv4 peer
         for answer in _request(kernel, _SOCK_DIAG_BY_FAMILY, _DUMP, family, _SOCKET_ID.pack(port, b"")):
             socket_id = answer[4 : 4 + _SOCKET_ID.size]
@@ -96,7 +97,8 @@ def _request(kernel: socket.socket, kind: int, flags: int, family: int, socket_i
         data = kernel.recv(1 << 16)
         while data:
             length, kind, *_ = _HEADER.unpack_from(data)
-            payload, data = data[_HEADER.size : length], data[(length + 3) & ~3 :]
+            payload = data[_HEADER.size : length]
+            data = data[(length + 3) & ~3 :]
             if kind not in (_ERROR, _DONE):
                 answers.append(payload)
             elif code := -_STATUS.unpack_from(payload)[0]:

@@ -109,7 +109,8 @@ class Downloader:
         """
 
         def attempt(deadline: float) -> bytes:
-            redirects, data = _Redirects(stop_at), b""
+            redirects = _Redirects(stop_at)
+            data = b""
             with self._opened(url, advice, redirects) as response:
                 for chunk in () if redirects.target else self._chunks(response, deadline):
                     data += chunk
@@ -161,7 +162,8 @@ class Downloader:
             for chunk in chain([b""], self._chunks(response, deadline)):  # report the progress before the first byte
                 part.append(chunk)
                 if self.progress is not None:
-                    self.progress.done, self.progress.total = part.size, total
+                    self.progress.done = part.size
+                    self.progress.total = total
                 if part.size > self.largest:
                     part.discard()
                     raise TooLargeError(
@@ -208,7 +210,8 @@ class Downloader:
 
     def _chunks(self, response: Any, deadline: float) -> Iterator[bytes]:
         """Yield a response's bytes as they arrive, so that a timeout or a broken connection loses no received data."""
-        length, received = _length(response), 0
+        length = _length(response)
+        received = 0
         while True:
             self._check_cancelled()
             if time.monotonic() > deadline:
@@ -239,7 +242,8 @@ class _Redirects(HTTPRedirectHandler):
     """Follows HTTP redirects, except those from HTTPS to HTTP and those whose target `stop_at` accepts."""
 
     def __init__(self, stop_at: Callable[[str], object] | None = None) -> None:
-        self._stop_at, self.target = stop_at, ""
+        self._stop_at = stop_at
+        self.target = ""
 
     def redirect_request(  # noqa: PLR0913, PLR0917 - urllib's signature
         self, req: Request, fp: Any, code: int, msg: str, headers: Any, newurl: str

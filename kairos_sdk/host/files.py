@@ -89,9 +89,11 @@ def replacing(path: Path) -> Iterator[Path]:
 def damaged_path(path: Path) -> Path:
     """Return an unused path, `PATH.damaged-DATE`, at which to keep a damaged file."""
     name = f"{path.name}.damaged-{time.strftime('%Y-%m-%dT%H-%M-%SZ', time.gmtime())}"
-    aside, number = path.with_name(name), 2
+    aside = path.with_name(name)
+    number = 2
     while aside.exists():
-        aside, number = path.with_name(f"{name}-{number}"), number + 1
+        aside = path.with_name(f"{name}-{number}")
+        number = number + 1
     return aside
 
 

@@ -138,7 +138,8 @@ def _links(directory: Path) -> Iterator[str]:
 
 def _holder(root: Path, pid: int) -> Holder:
     programs: set[str] = set()
-    name, each = "", pid
+    name = ""
+    each = pid
     for _ in range(_ANCESTORS):
         head, _, tail = read_or_empty(root / f"proc/{each}/stat").rpartition(")")
         name = name or head.partition("(")[2]

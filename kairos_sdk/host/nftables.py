@@ -103,7 +103,8 @@ def shutting_chain(ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> str 
 
 def passages(ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> Iterator[tuple[Mapping[str, Any], Passage]]:
     """Yield each base chain that filters a packet, and whether it accepts the packet."""
-    walk, families = _Walk(ruleset, packet), ("inet", "ip" if packet.version == 4 else "ip6")
+    walk = _Walk(ruleset, packet)
+    families = ("inet", "ip" if packet.version == 4 else "ip6")
     chains = [entry["chain"] for entry in ruleset if entry.get("chain", {}).get("family") in families]
     for hook in ("prerouting", "forward" if packet.out else "input"):
         for chain in (each for each in chains if each.get("hook") == hook and each.get("type") != "nat"):
@@ -208,7 +209,9 @@ class _Walk:
         return self._sets.get((*chain[:2], right[1:])) if is_name else right
 
     def _matches(self, match: Mapping[str, Any], chain: Chain) -> bool | None:
-        left, right, operator = match.get("left"), self._resolved(match.get("right"), chain), match.get("op")
+        left = match.get("left")
+        right = self._resolved(match.get("right"), chain)
+        operator = match.get("op")
         value = self._value(left) if isinstance(left, dict) else None
         if value is _ABSENT:
             return False
@@ -221,7 +224,8 @@ class _Walk:
 
     def _value(self, left: Mapping[str, Any]) -> Any:
         """Return the value of an expression for the packet: None if unknown, `_ABSENT` if the packet has none."""
-        it, (kind, body) = self._packet, next(iter(left.items()))
+        it = self._packet
+        (kind, body) = next(iter(left.items()))
         if kind == "payload":
             return self._payload(body.get("protocol"), body.get("field"))
         if kind == "&":

@@ -53,7 +53,8 @@ class PartialDownload:
         Without a strong ETag, only the checksum can detect that the remote file has changed.
         """
         self._file.truncate(0)
-        self.size, self.is_resumed = self._file.seek(0), False
+        self.size = self._file.seek(0)
+        self.is_resumed = False
         self._tag.unlink(missing_ok=True)
         if tag and _is_strong(tag):
             self._tag.write_text(tag)

@@ -52,7 +52,8 @@ async def child_process(
 
 async def uninterrupted(work: Awaitable[T]) -> T:
     """Await `work` to its end, however often the caller is cancelled. A cancellation is raised afterwards."""
-    task, cancellation = asyncio.ensure_future(work), None
+    task = asyncio.ensure_future(work)
+    cancellation = None
     outcome = asyncio.gather(task, return_exceptions=True)
     while not outcome.done():
         try:

@@ -138,7 +138,8 @@ def _usable_routes(desired: DesiredState, observed: ObservedState) -> Iterator[R
 
 
 def _route_changes(desired: DesiredState, observed: ObservedState, history: History) -> Iterator[Change]:
-    present, wanted = _by_slot(observed), set(map(_slot, desired.routes))
+    present = _by_slot(observed)
+    wanted = set(map(_slot, desired.routes))
     for route in observed.routes:
         is_exclusive = route.table == MAIN_TABLE and route.interface in desired.exclusive
         is_ours = route.protocol == PROTOCOL and (is_exclusive or _slot(route) in history.routes)

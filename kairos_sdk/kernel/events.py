@@ -37,7 +37,8 @@ class Subscription:
 
     def __init__(self, source: tuple[int, tuple[int, ...]], receive: Callable[[bytes | None], None]) -> None:
         """Subscribe to ROUTING or NFTABLES. Raises OSError."""
-        self._receive, self._loop = receive, asyncio.get_running_loop()
+        self._receive = receive
+        self._loop = asyncio.get_running_loop()
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, source[0])
         try:
             self._socket.bind((0, sum(1 << group - 1 for group in source[1])))

@@ -85,7 +85,8 @@ class Tables:
         except OSError as error:
             raise NetworkError(f"cannot watch nftables ({error.strerror})") from None
         self._subscription.drain()
-        self.loaded[name], self._transactions[name] = "", set()
+        self.loaded[name] = ""
+        self._transactions[name] = set()
         await replace_table(name, commands)
         self._subscription.drain()
         self.loaded[name] = commands
@@ -105,7 +106,8 @@ class Tables:
         """Stop watching. The tables stay in the kernel."""
         if self._subscription is not None:
             self._subscription.close()
-        self._subscription, self._unknown = None, set(self.loaded)
+        self._subscription = None
+        self._unknown = set(self.loaded)
 
     def _receive(self, datagram: bytes | None) -> None:
         for name, seen in self._transactions.items():

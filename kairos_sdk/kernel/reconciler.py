@@ -57,9 +57,11 @@ class KernelReconciler:
         self.table_failures: dict[str, str] = {}
         """The reason for each nftables table that cannot be loaded or deleted."""
         self._parts: dict[str, DesiredState] = {}
-        self._desired, self._history = DesiredState(), History()
+        self._desired = DesiredState()
+        self._history = History()
         self._filter = RoutingFilter(self._desired)
-        self._wake, self._loading = asyncio.Event(), asyncio.Lock()
+        self._wake = asyncio.Event()
+        self._loading = asyncio.Lock()
         self._tables = Tables(self._wake.set)
         self._attempts: dict[str, tuple[str | None, float]] = {}  # by table: the failed commands, and when to retry
         self._contention: defaultdict[str, Contention] = defaultdict(Contention)  # by table; "" for everything else
@@ -72,7 +74,8 @@ class KernelReconciler:
         """
         if state == self._parts.get(part, DesiredState()):
             return
-        before, self._parts[part] = self._desired, state
+        before = self._desired
+        self._parts[part] = state
         self._desired = DesiredState.union(self._parts.values())
         self._filter = RoutingFilter(self._desired)
         self._wake.set()
@@ -138,7 +141,8 @@ class KernelReconciler:
     async def _run(self, after_check: Callable[[], object]) -> None:
         while True:
             self._wake.clear()
-            began, delay = time.monotonic(), RETRY
+            began = time.monotonic()
+            delay = RETRY
             try:
                 if self._is_paused is None or not await self._is_paused():
                     await self.load_tables()
@@ -171,7 +175,8 @@ class KernelReconciler:
 
         Only the first setting is counted, because an interface that goes down also loses its routes.
         """
-        contention, now = self._contention[table], time.monotonic()
+        contention = self._contention[table]
+        now = time.monotonic()
         if subjects[0] not in contention.conflicts(now):
             _log.warning("repaired %s after a change by another program", _summary(subjects))
         if contention.note(subjects[0], now):
@@ -202,7 +207,8 @@ class KernelReconciler:
     async def _converge_table(self, name: str, commands: str | None) -> None:
         if commands is not None and self._tables.is_intact(name, commands):
             return
-        now, (failed, retry_at) = time.monotonic(), self._attempts.get(name, (None, 0.0))
+        now = time.monotonic()
+        (failed, retry_at) = self._attempts.get(name, (None, 0.0))
         is_repair = self._tables.was_changed(name) and commands == self._tables.loaded[name]
         if (is_repair and now < self._contention[name].paused_until) or (commands == failed and now < retry_at):
             return
@@ -211,7 +217,8 @@ class KernelReconciler:
         except KairosError as error:
             if self.table_failures.get(name) != str(error):
                 _log.warning("cannot update the nftables table %s: %s", name, error)
-            self.table_failures[name], self._attempts[name] = str(error), (commands, now + RETRY - 1)
+            self.table_failures[name] = str(error)
+            self._attempts[name] = (commands, now + RETRY - 1)
             return
         self.table_failures.pop(name, None)
         self._attempts.pop(name, None)
@@ -229,7 +236,8 @@ def _observe(desired: DesiredState) -> ObservedState:
 
 def _try(change: Change) -> str:
     """Apply one change to the kernel. Return the reason why the kernel rejected it, or "" on success."""
-    piece, is_deletion = change.piece, change.action is Action.DELETE
+    piece = change.piece
+    is_deletion = change.action is Action.DELETE
     try:
         match piece:
             case Sysctl():

@@ -61,7 +61,8 @@ def relevant_paths(desired: DesiredState, observed: ObservedState) -> Iterator[s
 
 def desired_sysctls(desired: DesiredState, observed: ObservedState, written: Container[str]) -> Iterator[Sysctl]:
     """Yield the desired sysctls in the order of writing. `written` has the paths that Kairos has set before."""
-    values, versions = observed.sysctls, {prefix.version for prefix in desired.forwarded}
+    values = observed.sysctls
+    versions = {prefix.version for prefix in desired.forwarded}
     yield from (Sysctl(*each) for each in desired.sysctls.items())
     if values.get(DISABLE_IPV6.format("default")) == "0":  # otherwise the administrator has disabled IPv6
         with_ipv6 = (link for link in desired.links if any(each.version == 6 for each in link.addresses))

@@ -26,5 +26,6 @@ def nodes_of(volume: Object) -> set[str]:
 
 
 def _describe(volume: Object) -> str:
-    name, claim = str(volume["metadata"]["name"]), volume["spec"].get("claimRef")
+    name = str(volume["metadata"]["name"])
+    claim = volume["spec"].get("claimRef")
     return f"{name} ({claim['namespace']}/{claim['name']})" if claim else name

@@ -44,7 +44,9 @@ class VpnEntry:
 
 def parse_entry(value: Mapping[str, Any]) -> VpnEntry | None:
     """Parse a node's `vpn` entry; return None if it is malformed. Unknown fields are ignored."""
-    key, port, hosts = value.get("key"), value.get("port"), value.get("hosts", ())
+    key = value.get("key")
+    port = value.get("port")
+    hosts = value.get("hosts", ())
     if not isinstance(key, bytes) or len(key) != KEY_SIZE:
         return None
     if port is not None and (type(port) is not int or not 0 < port < 65536):

@@ -88,13 +88,15 @@ def parse_guest(value: object) -> Guest:
     """Parse a WireGuard client from a ledger entry or an admin request. Raises ValueError with a user message."""
     if not isinstance(value, Mapping):
         raise ValueError("a WireGuard guest must be a JSON object")
-    key, keepalive = value.get("key"), value.get("keepalive", 0)
+    key = value.get("key")
+    keepalive = value.get("keepalive", 0)
     if not isinstance(key, bytes) or len(key) != KEY_SIZE:
         raise ValueError("invalid public key: expected 32 bytes (44 characters of base64), as printed by: wg pubkey")
     if type(keepalive) is not int or not 0 <= keepalive <= MAX_KEEPALIVE:
         raise ValueError(f"invalid keepalive {keepalive!r}: expected 0 to {MAX_KEEPALIVE} seconds")
     address = _parse(IPv4Address, value.get("address"), "address", "an IPv4 address like 10.1.0.9")
-    routes, access = _routes(value.get("routes", ())), GuestAccess.of(value)
+    routes = _routes(value.get("routes", ()))
+    access = GuestAccess.of(value)
     access.check_routes(routes)
     return Guest(key, address, _endpoint(value.get("endpoint")), routes, keepalive, access=access)
 
@@ -148,9 +150,12 @@ def admitted_guests(
 
 def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> RosterView:
     """Add each WireGuard client to a ledger snapshot as a VPN peer with a lease. Its public key is its peer ID."""
-    entries, leases, links = dict(view.entries), dict(view.leases), list(view.links)
+    entries = dict(view.entries)
+    leases = dict(view.leases)
+    links = list(view.links)
     for key, admission in admitted.items():
-        peer_id, peer = PeerId(key), admission.peer
+        peer_id = PeerId(key)
+        peer = admission.peer
         host, _, port = (peer.endpoint or "").rpartition(":")
         reached = {"port": int(port), "hosts": [host.strip("[]")]} if peer.endpoint else {}
         entries[peer_id] = {"key": key, "routes": list(peer.routes), "ipv6": True, **reached}

@@ -33,7 +33,9 @@ class LocalPods:
     """
 
     def __init__(self, host: NetworkHost, interface: str, loosen: Callable[[str], str], topic: str = VPN_TOPIC) -> None:
-        self._host, self._interface, self._loosen = host, interface, loosen
+        self._host = host
+        self._interface = interface
+        self._loosen = loosen
         self._routes_from = 0.0
         self.pods = parse_pod_prefixes(host.published(topic).get(host.identity.peer_id, {}).get("pods", {})) or NO_PODS
         self.trouble = ""
@@ -49,13 +51,15 @@ class LocalPods:
         found = self._reported()
         problem = next(self._problems(found, networks), "") if found.own else ""
         if problem and found.has_fallback:
-            found, problem = NO_PODS, f"pod traffic falls back to flannel, which is slower: {problem}"
+            found = NO_PODS
+            problem = f"pod traffic falls back to flannel, which is slower: {problem}"
         if problem and problem != self.trouble:
             _log.warning("%s", problem)
         self.trouble = problem
         if found == self.pods:
             return False
-        self.pods, self._routes_from = found, time.monotonic() + (ROUTE_DELAY if found.has_fallback else 0)
+        self.pods = found
+        self._routes_from = time.monotonic() + (ROUTE_DELAY if found.has_fallback else 0)
         return True
 
     def other_clusters(self) -> frozenset[PeerId]:
@@ -72,7 +76,8 @@ class LocalPods:
             return self.pods
         if networks.interface != self._interface:
             return NO_PODS
-        own, ranges = tuple(read_prefixes(networks.own)), tuple(read_prefixes(networks.ranges))
+        own = tuple(read_prefixes(networks.own))
+        ranges = tuple(read_prefixes(networks.ranges))
         return PodPrefixes(own, ranges, has_fallback=networks.has_fallback)
 
     def _problems(self, pods: PodPrefixes, networks: Iterable[ConnectedNetwork]) -> Iterator[str]:

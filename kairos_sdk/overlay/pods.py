@@ -95,7 +95,8 @@ def assign_pods(ours: PodPrefixes, claims: Iterable[PodClaim]) -> PodAssignment:
         for prefix in _valid_claims(claim, ours):
             if prefix not in claim.denied and (claim.is_alive or prefix not in holders):
                 holders.setdefault(prefix, []).append(claim.peer)
-    routes, standby = {}, {}
+    routes = {}
+    standby = {}
     for claim in claims:
         shares = _valid_claims(claim, ours)
         routes[claim.peer] = tuple(prefix for prefix in shares if holders.get(prefix) == [claim.peer])

@@ -83,7 +83,8 @@ def assign_subnets(offers: Iterable[SubnetOffer], route_filter: RouteFilter) -> 
     If all of them are dead, the lowest keeps the prefix: dropping packets is safer than sending them out by the default
     route. Nodes with the same ledger compute the same assignment.
     """
-    assignment, taken = SubnetAssignment(), set[Prefix]()
+    assignment = SubnetAssignment()
+    taken = set[Prefix]()
     for offer in sorted(offers, key=lambda offer: (not offer.is_alive, offer.peer)):
         first: list[Prefix] = []
         second: list[Prefix] = []
@@ -127,7 +128,8 @@ def _conflict(prefix: Prefix, route_filter: RouteFilter) -> str | None:
     for barred, why in (*never, *route_filter.barred):
         if barred.version == prefix.version and barred.overlaps(prefix):
             return f"it overlaps {barred}, {why}"
-    first, last = int(prefix.network_address), int(prefix.broadcast_address)
+    first = int(prefix.network_address)
+    last = int(prefix.broadcast_address)
     addresses = route_filter.underlay_addresses
     at = bisect_left(addresses, (prefix.version, first))
     if at < len(addresses) and addresses[at][:2] <= (prefix.version, last):

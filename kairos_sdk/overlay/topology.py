@@ -128,7 +128,8 @@ def read_topology(view: RosterView) -> Topology:
         for peer, entry in parsed.items()
         if entry is not None and entry.key != view.own_key
     ]
-    subnets, pods = _assign_subnets(peers, view), _assign_pods(peers, view)
+    subnets = _assign_subnets(peers, view)
+    pods = _assign_pods(peers, view)
     return Topology(
         peers=peers,
         subnets=subnets,
@@ -154,7 +155,8 @@ def _make_peer(
     addresses: list[Ip] = []
     for lease in leases:
         addresses += [lease, ula_address(view.ula, lease)] if entry.has_ipv6 and view.ula is not None else [lease]
-    is_alive, host = link is None or link.alive, _gossip_host(link)
+    is_alive = link is None or link.alive
+    host = _gossip_host(link)
     return VpnPeer(
         id=peer,
         entry=entry,

@@ -69,7 +69,8 @@ class ServiceClient:
     """Sends requests to the peer service named `service` on other members."""
 
     def __init__(self, host: JobHost, service: str) -> None:
-        self.host, self.service = host, service
+        self.host = host
+        self.service = service
         self._keepers = 0
         self._idle: list[tuple[Stream, float]] = []  # with the time of the last answer
 
@@ -89,7 +90,8 @@ class ServiceClient:
         self, peer: PeerId, request: Message, timeout: float | None = None
     ) -> AsyncIterator[tuple[Message, Stream]]:
         """Send a request, and provide the answer with the open stream. Raises KairosError, also for a refusal."""
-        stream, keeps = await self._stream_to(peer), self._keepers > 0
+        stream = await self._stream_to(peer)
+        keeps = self._keepers > 0
         try:
             await send(stream, {**request, "keep_open": True} if keeps else request)
             reply = await receive(stream, timeout)

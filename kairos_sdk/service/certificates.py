@@ -52,7 +52,10 @@ class RenewedAtStart(Certificates):
     """
 
     def __init__(self, disk: Disk, supervisor: Supervisor, changing: asyncio.Lock, names: Sequence[str]) -> None:
-        self._disk, self._supervisor, self._changing, self._names = disk, supervisor, changing, names
+        self._disk = disk
+        self._supervisor = supervisor
+        self._changing = changing
+        self._names = names
 
     async def read(self) -> Sequence[Certificate]:
         directory = (await asyncio.to_thread(self._disk.state)).data_directory
@@ -78,7 +81,8 @@ def _validity(der: bytes) -> tuple[float, float]:
 def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and the content of each DER element."""
     while der:
-        start, length = 2, der[1]
+        start = 2
+        length = der[1]
         if length & 0x80:
             start += length & 0x7F
             length = int.from_bytes(der[2:start])

@@ -54,7 +54,9 @@ class ChildProcess(Supervisor):
     """Runs services as child processes. Pids are stored in /run/kairos, logs in /var/log, commands in state files."""
 
     def __init__(self, home: Home, root: Path = Path("/"), back_off: Sequence[float] = BACK_OFF) -> None:
-        self._home, self._root, self._back_off = home, root, tuple(back_off)
+        self._home = home
+        self._root = root
+        self._back_off = tuple(back_off)
         self._watchers: dict[str, asyncio.Task[None]] = {}
         self._children: dict[str, int] = {}  # our children, known before the pid file is written
 
@@ -127,7 +129,8 @@ class ChildProcess(Supervisor):
 
         The pid file is empty until the new process has written it: a second process started now would be unsupervised.
         """
-        file, pause = self._pid_file(service), 0.05
+        file = self._pid_file(service)
+        pause = 0.05
         for _ in range(int(PID_TIMEOUT / pause)):
             if not file.exists() or read_or_empty(file):
                 return
@@ -140,7 +143,8 @@ class ChildProcess(Supervisor):
 
     def _spawn(self, service: str) -> int:
         """Start the process from the files of the service; return its pid. Raises EngineError."""
-        log, pid_file = self._log_file(service), self._pid_file(service)
+        log = self._log_file(service)
+        pid_file = self._pid_file(service)
         try:
             for file in (log, pid_file):
                 file.parent.mkdir(parents=True, exist_ok=True)

@@ -35,7 +35,9 @@ class SupervisedService(EngineService):
     ) -> None:
         """Read the service name from the engine's `state.json`. Raises EngineError if that file is damaged."""
         self.name = disk.state().service
-        self._supervisor, self._disk, self._blot = supervisor, disk, blot
+        self._supervisor = supervisor
+        self._disk = disk
+        self._blot = blot
         self._plain = _PLAIN.union(plain)
         self._keys = keys
 

@@ -49,7 +49,9 @@ class Disk:
     """Manages the files of one engine under a root directory."""
 
     def __init__(self, home: Home, root: Path = Path("/")) -> None:
-        self.root, self._home, self._record = root, home, f"{home.state}/state.json"
+        self.root = root
+        self._home = home
+        self._record = f"{home.state}/state.json"
 
     def path(self, name: str) -> Path:
         """Resolve an absolute path under the root directory."""

@@ -145,7 +145,8 @@ class LogParser:
     def _log_error(self, message: str, secrets: Iterable[str]) -> LogError:
         message = self.blotted(message, secrets)
         shown = message if len(message) <= MAX_SHOWN_MESSAGE else f"{message[: MAX_SHOWN_MESSAGE - 1]}…"
-        advice, says = self._advice(message), f"{self.program} says: {shown}"
+        advice = self._advice(message)
+        says = f"{self.program} says: {shown}"
         return LogError(f"{advice} ({says})" if advice else says, bool(advice))
 
 

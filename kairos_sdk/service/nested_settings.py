@@ -53,7 +53,8 @@ class NestedSettings(ClusterSettings):
         ]
 
     def inherit(self, values: Mapping[str, SecretStr]) -> None:
-        self._named, self.inherited = frozenset(values), {}
+        self._named = frozenset(values)
+        self.inherited = {}
         for name in sorted(values):
             text = values[name].get_secret_value()
             if text and self.scope_of(name) not in (None, SettingScope.REGISTRATION):

@@ -110,7 +110,8 @@ class OpenRc(Supervisor):
     """Supervises services with OpenRC scripts in /etc/init.d, started in the default runlevel."""
 
     def __init__(self, home: Home, root: Path = Path("/")) -> None:
-        self._home, self._root = home, root
+        self._home = home
+        self._root = root
 
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         environment = f"{self._home.settings}/{service.name}.env"

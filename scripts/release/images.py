@@ -62,7 +62,11 @@ def _layer(root: Path) -> bytes:
 
 
 def _owned_by_root(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    member.uid, member.gid, member.uname, member.gname, member.mtime = 0, 0, "root", "root", MTIME
+    member.uid = 0
+    member.gid = 0
+    member.uname = "root"
+    member.gname = "root"
+    member.mtime = MTIME
     return member
 
 
@@ -94,7 +98,8 @@ def _write(target: Path, name: str, architecture: str, layers: list[bytes], sett
     with tarfile.open(target, "w") as tar:
         for path, content in files.items():
             member = tarfile.TarInfo(path)
-            member.size, member.mtime = len(content), MTIME
+            member.size = len(content)
+            member.mtime = MTIME
             tar.addfile(member, io.BytesIO(content))
 
 

@@ -97,7 +97,8 @@ def pack_deb(root: Path, tree: Path, architecture: str, target: Path, version: s
 def write_rpm(archive: Path, architecture: str, directory: Path) -> Path:
     target = directory / f"kairos-{__version__}-1.{MACHINES[architecture]}.rpm"
     with tempfile.TemporaryDirectory() as work:
-        root, spec = Path(work, "root"), Path(work, "kairos.spec")
+        root = Path(work, "root")
+        spec = Path(work, "kairos.spec")
         spec.write_text(_SPEC.format(**_words(unpack(archive, root), __version__)))
         macros = {"_topdir": work, "_dbpath": work, "_rpmdir": directory, "_rpmfilename": target.name}
         definitions = (f"--define={name} {value}" for name, value in {**macros, "_buildhost": "localhost"}.items())

@@ -21,7 +21,8 @@ async def main() -> None:
         GenericVirtualPackage(PackageName(name), Version(each), BuildString("0")) for name, each in versions.items()
     ]
     for arch, platform in PLATFORMS.items():
-        specs, platforms = [*SPECS, f"sysroot_{platform} {GLIBC}.*"], [platform, "noarch"]
+        specs = [*SPECS, f"sysroot_{platform} {GLIBC}.*"]
+        platforms = [platform, "noarch"]
         records = await solve(["conda-forge"], specs, platforms=platforms, virtual_packages=host, constraints=EXCLUDED)
         for record in sorted(records, key=lambda each: each.file_name):
             if record.name.normalized.partition("_")[0] in CONTENTS:

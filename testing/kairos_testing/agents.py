@@ -139,7 +139,8 @@ class Agent:
     """The agent of one machine. Set `program` to run the `kairos` executable of another environment."""
 
     def __init__(self, machine: Machine, program: str = "kairos") -> None:
-        self.machine, self._program = machine, program
+        self.machine = machine
+        self._program = program
         self.process: Process | None = None
 
     @property

@@ -20,7 +20,8 @@ def about_to_expire(pem: bytes, authority: Path, days: float) -> bytes:
     key: Any = load_pem_private_key(authority.with_suffix(".key").read_bytes(), None)
     end = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=days)
     start = end - datetime.timedelta(days=365)
-    serial, extensions = x509.random_serial_number(), list(old.extensions)
+    serial = x509.random_serial_number()
+    extensions = list(old.extensions)
     builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), serial, start, end, extensions)
     return builder.sign(key, SHA256()).public_bytes(Encoding.PEM)
 

@@ -72,7 +72,8 @@ def _values(path: Path) -> dict[str, bytes]:
 
 def _field(number: int, content: bytes) -> bytes:
     """Encode a Protobuf field of bytes."""
-    head, size = bytearray([number << 3 | 2]), len(content)
+    head = bytearray([number << 3 | 2])
+    size = len(content)
     while size >= 0x80:
         head.append(size & 0x7F | 0x80)
         size >>= 7

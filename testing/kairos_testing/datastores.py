@@ -34,7 +34,8 @@ async def check_datastore(engine: Engine, plan: NodePlan, directory: Path, patie
 
     `directory` is for the snapshots. The master is ready again afterwards; each start may take `patience` seconds.
     """
-    datastore, before = datastore_of(engine), await _ready(engine, patience)
+    datastore = datastore_of(engine)
+    before = await _ready(engine, patience)
     snapshot = await datastore.snapshot(directory / "first")
     assert snapshot.node_name == plan.node_name, f"a snapshot must name its master: {snapshot}"
     _check_files(directory / "first")
@@ -61,9 +62,12 @@ async def check_datastore(engine: Engine, plan: NodePlan, directory: Path, patie
 
 async def check_move(make: Callable[[str], EngineMachine], directory: Path, role: Role = Role.MASTER) -> None:
     """Check that a worker can become the master, and that another worker and the old master then join it."""
-    old, new, other = make("old"), make("new"), make("other")
+    old = make("old")
+    new = make("new")
+    other = make("other")
     first, join = await begun(old, role=role)
-    second, worker = await joined(new, Role.WORKER, join), await joined(other, Role.WORKER, join)
+    second = await joined(new, Role.WORKER, join)
+    worker = await joined(other, Role.WORKER, join)
     await datastore_of(first).stop_api()
     snapshot = await datastore_of(old.engine()).final_snapshot(directory / "moved")
 

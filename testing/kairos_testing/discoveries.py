@@ -75,7 +75,8 @@ class FakeDiscoveryHost(DiscoveryHost):
 
         With a `wire`, the host provides a shared socket at `HOST` and its port.
         """
-        self.port, self._wire = port, wire
+        self.port = port
+        self._wire = wire
         self.network = network
         self.known: set[PeerId] = set()
         self.drops: Counter[str] = Counter()
@@ -91,7 +92,8 @@ class FakeDiscoveryHost(DiscoveryHost):
             announce=(rendezvous_name(self.network, epoch),),
             accept=frozenset(rendezvous_name(self.network, n) for n in accepted),
         )
-        turned, self._turned = self._turned, asyncio.Event()
+        turned = self._turned
+        self._turned = asyncio.Event()
         turned.set()
 
     @property

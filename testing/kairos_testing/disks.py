@@ -68,7 +68,8 @@ def check_files_are_private(make: Make, directory: Path) -> None:
 
 def check_second_agent_is_refused(make: Make, directory: Path) -> None:
     """Check that a second store cannot use a directory until the first is closed."""
-    first, second = make(directory), make(directory)
+    first = make(directory)
+    second = make(directory)
     first.save(_ONE)
     for call in (second.load, lambda: second.save(_ONE)):
         message = _error(call)
@@ -103,7 +104,8 @@ def _check_first_start(make: Make, directory: Path, disk: Path) -> None:
 
 
 def _check_until_full(least: int, make: Make, directory: Path, _disk: Path) -> None:
-    store, acknowledged = make(directory), list[bytes]()
+    store = make(directory)
+    acknowledged = list[bytes]()
 
     def save_on() -> None:
         for number in range(1000):

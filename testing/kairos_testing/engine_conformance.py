@@ -116,7 +116,8 @@ class Conformance:
         settings = engine.cluster_settings()
         if settings is None:
             return
-        own, before = settings.own(), engine.preview(self.plan)
+        own = settings.own()
+        before = engine.preview(self.plan)
         values = {each.name: each.value for each in own}
         assert len(values) == len(own), f"the names of the cluster's settings must be unique: {own}"
         assert all(each.scope is not SettingScope.REGISTRATION for each in own), f"own() has a node's setting: {own}"
@@ -131,7 +132,8 @@ class Conformance:
             self._check_heir(self.make_plain(), values, before.inbound.networks)
 
     def _check_heir(self, heir: Engine, values: Mapping[str, SecretStr], networks: Sequence[str]) -> None:
-        settings, arguments = heir.cluster_settings(), heir.arguments()
+        settings = heir.cluster_settings()
+        arguments = heir.arguments()
         assert settings is not None, "cluster_settings() must work without settings"
         own = settings.own()
         settings.inherit(values)

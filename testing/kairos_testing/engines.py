@@ -182,7 +182,9 @@ class FakeService(EngineService):
     """The service of a fake engine: a running flag and a list of log lines."""
 
     def __init__(self, lines: Iterable[str] = ()) -> None:
-        self.name, self.runs, self.lines = "fake", True, list(lines)
+        self.name = "fake"
+        self.runs = True
+        self.lines = list(lines)
 
     async def is_running(self) -> bool:
         return self.runs
@@ -211,7 +213,8 @@ class FakeEngine(Engine):
         self.removals = 0
         self._plan: NodePlan | None = None
         self._service = FakeService(["the fake has started"])
-        self._delay, self._asked = delay, 0
+        self._delay = delay
+        self._asked = 0
 
     async def installed(self) -> str | None:
         return "fake 1.0"
@@ -223,7 +226,8 @@ class FakeEngine(Engine):
                 f"a node with the role {plan.role} needs a server to join, but none was given. Wait for a master."
             )
         if plan != self._plan:
-            self._plan, self._asked = plan, 0
+            self._plan = plan
+            self._asked = 0
             self.plans.append(plan)
             self.cluster.expelled.discard(plan.node_name)
         self._service.runs = True
@@ -283,10 +287,12 @@ class FakeDatastore(Datastore):
     """
 
     def __init__(self, engine: FakeEngine) -> None:
-        self._engine, self._cluster = engine, engine.cluster
+        self._engine = engine
+        self._cluster = engine.cluster
 
     async def snapshot(self, directory: Path) -> Snapshot:
-        plan, cluster = self._master_plan(), self._cluster
+        plan = self._master_plan()
+        cluster = self._cluster
         if plan is None:
             raise EngineError("only a master can take a snapshot, and this machine is not one.")
         if plan.datastore is not None:
@@ -313,7 +319,8 @@ class FakeDatastore(Datastore):
 
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
         await self.check(snapshot, plan)
-        files, cluster = await SnapshotFiles.verified(directory, snapshot), self._cluster
+        files = await SnapshotFiles.verified(directory, snapshot)
+        cluster = self._cluster
         content = json.loads(read_database(directory / "sqlite.db"))
         cluster.uid, cluster.token = snapshot.cluster_uid, files.read("token").decode()
         cluster.nodes = {name: Role(role) for name, role in content["nodes"].items()}

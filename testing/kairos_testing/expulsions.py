@@ -28,7 +28,9 @@ async def check_node_removal(make: Callable[[str], EngineMachine]) -> None:
 
     The machines need different addresses if the engine identifies members by address.
     """
-    first, second, third = make("first"), make("second"), make("third")
+    first = make("first")
+    second = make("second")
+    third = make("third")
     one, join = await begun(first)
     two, three = [await joined(machine, Role.HA, join) for machine in (second, third)]
     for engine in (one, two, three):
@@ -62,7 +64,8 @@ async def check_dead_node_removal(make: Callable[[str], M], kubectl: Callable[[M
 
     `kubectl` returns a master's kubectl. The master's engine gets `arguments`, which may speed up the detection.
     """
-    first, worker = make("first"), make("worker")
+    first = make("first")
+    worker = make("worker")
     engine, join = await begun(first, *arguments)
     working = await joined(worker, Role.WORKER, join)
     service = await working.service()
@@ -81,7 +84,8 @@ async def check_budget(make: Callable[[str], M], role: Role, argument: str) -> M
 
     The drained node is named second and has the given role. `argument` makes its engine run a protected pod.
     """
-    first, second = make("first"), make("second")
+    first = make("first")
+    second = make("second")
     engine, join = await begun(first)
     await joined(second, role, join, argument)
     refusal = await _refusal(engine, "second")

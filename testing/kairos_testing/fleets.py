@@ -20,7 +20,9 @@ class LabFleet:
     """
 
     def __init__(self, lab: Lab, laptop: Agent, network: Network) -> None:
-        self.lab, self.laptop, self.network = lab, laptop, network
+        self.lab = lab
+        self.laptop = laptop
+        self.network = network
         self.nodes: list[Agent] = []
 
     @classmethod

@@ -43,7 +43,8 @@ def oci_archive(name: str, layers: Sequence[Files], command: Sequence[str] = (),
     def document(kind: str, **fields: Any) -> dict[str, Any]:
         return add(kind, {"schemaVersion": 2, "mediaType": _TYPE + kind, **fields})
 
-    descriptors, manifests = [add("layer.v1.tar", _tar(files)) for files in layers], []
+    descriptors = [add("layer.v1.tar", _tar(files)) for files in layers]
+    manifests = []
     rootfs = {"type": "layers", "diff_ids": [each["digest"] for each in descriptors]}
     for cpu in cpus or [_ARCHITECTURES.get(platform.machine(), platform.machine())]:
         target = {"os": "linux", "architecture": cpu}

@@ -99,7 +99,8 @@ async def check_job(make: Callable[[], Job]) -> None:
     The job must accept unusual machine names and leak no tasks. It must be possible to restart the job, and to remove
     it twice.
     """
-    job, before = make(), asyncio.all_tasks()
+    job = make()
+    before = asyncio.all_tasks()
     with tempfile.TemporaryDirectory() as directory:
         host = FakeJobHost(Path(directory))
         host.others = [Member(PeerId(b"\1" * 32), "two\nlines \x1b[2J", "{", "192.0.2.1")]

@@ -121,11 +121,13 @@ def _writer_process(factory: str, directory: Path) -> Iterator[Callable[[int, in
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as parent:
         assert parent.stdin is not None
         assert parent.stdout is not None
-        orders, answers = parent.stdin, parent.stdout
+        orders = parent.stdin
+        answers = parent.stdout
 
         def last_acknowledged(first: int, batches: int, seconds: float) -> int:
             print(first, file=orders, flush=True)
-            last, line = first - 1, "\n"
+            last = first - 1
+            line = "\n"
             while last - first + 1 < batches and line[:-1] in ("", str(last)):
                 line = answers.readline()
                 last += line == f"{last + 1}\n"

@@ -162,9 +162,12 @@ async def formed(make: Callable[[str], M]) -> tuple[tuple[M, M, M], tuple[Engine
 
     Returns the machines (named first, second and worker), their engines, and the join data.
     """
-    first, second, worker = make("first"), make("second"), make("worker")
+    first = make("first")
+    second = make("second")
+    worker = make("worker")
     engine, join = await begun(first)
-    joining, working = second.engine(), worker.engine()
+    joining = second.engine()
+    working = worker.engine()
     await joining.apply(second.plan(Role.HA, join))
     await working.apply(worker.plan(Role.WORKER, join))
     for each in (joining, working):
@@ -221,7 +224,8 @@ async def check_crash_recovery(machine: EngineMachine) -> None:
 
 async def check_kubeconfig(machine: EngineMachine) -> None:
     """Check that a master's kubeconfig is self-contained, and points to the cluster endpoint (if any) or the master."""
-    engine, plan = machine.engine(), machine.plan(Role.MASTER)
+    engine = machine.engine()
+    plan = machine.plan(Role.MASTER)
     for endpoint in (None, "localhost"):
         await engine.apply(replace(plan, attachment=Attachment(node_ip=machine.address, endpoint=endpoint)))
         status = await reached(engine, EngineState.READY)

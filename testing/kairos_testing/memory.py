@@ -30,7 +30,9 @@ class MemoryNetwork:
     """
 
     def __init__(self, rng: random.Random, *, loss: float = 0.0, delay: float = 0.0, jitter: float = 0.0) -> None:
-        self.loss, self.delay, self.jitter = loss, delay, jitter
+        self.loss = loss
+        self.delay = delay
+        self.jitter = jitter
         self.is_cut: Callable[[Address, Address], bool] = lambda source, destination: False
         self._rng = rng
         self._nodes: dict[Address, MemoryTransport] = {}
@@ -62,7 +64,8 @@ class MemoryTransport(Transport):
     """A transport that connects one node to a `MemoryNetwork`."""
 
     def __init__(self, network: MemoryNetwork, host: str = "127.0.0.1") -> None:
-        self.network, self._at = network, host
+        self.network = network
+        self._at = host
         self.host: TransportHost | None = None
         self.address = Address(host, 0)
         self.streams: set[MemoryStream] = set()
@@ -97,8 +100,10 @@ class MemoryTransport(Transport):
         if reason is not None:
             node.host.dropped(reason)
             raise TransportError(f"{address} refused this node")
-        near, far = MemoryStream(self, node), MemoryStream(node, self)
-        near.other, far.other = far, near
+        near = MemoryStream(self, node)
+        far = MemoryStream(node, self)
+        near.other = far
+        far.other = near
         node.host.stream_accepted(far)
         return near
 

@@ -52,7 +52,8 @@ class Mesh:
 
 async def reach(addresses: Mapping[Machine, str], timeout: float) -> None:
     """Wait until every machine has pinged every other. Raises LabError, which lists the pairs that failed."""
-    mesh, pairs = Mesh(), set(permutations(addresses, 2))
+    mesh = Mesh()
+    pairs = set(permutations(addresses, 2))
     mesh.use(addresses)
     pinging = asyncio.create_task(mesh.run(pairs))
     await asyncio.wait([pinging], timeout=timeout)

@@ -145,7 +145,8 @@ async def check_network(make: Callable[[], Network]) -> None:
 
 
 async def _check_one_attachment(network: Network, host: FakeNetworkHost) -> None:
-    interfaces, tasks = _interfaces(), asyncio.all_tasks()
+    interfaces = _interfaces()
+    tasks = asyncio.all_tasks()
     async with network.attach(host) as attachment:
         _check_attachment(attachment)
         _check_secrets(host)

@@ -47,7 +47,9 @@ class FakeStream(Stream):
 
 async def check_peer_service(make: Callable[[], PeerService]) -> None:
     """Check that a service handles invalid messages, returns when its peer disconnects, and leaves no tasks running."""
-    service, before, draw = make(), asyncio.all_tasks(), random.Random(0)
+    service = make()
+    before = asyncio.all_tasks()
+    draw = random.Random(0)
     invalid = [b"", b"{}", b"[" * 100_000, b"\x91" * 100_000, b"\x80", b"\xff" * MAX_MESSAGE]
     invalid += [draw.randbytes(draw.randrange(1, 64)) for _ in range(100)]
     with tempfile.TemporaryDirectory() as directory:

@@ -64,7 +64,8 @@ class _ReleaseHandler(BaseHTTPRequestHandler):
             self._send(releases.files[self.path])
 
     def _send(self, content: bytes) -> None:
-        releases, asked = self.releases, self.headers["Range"]
+        releases = self.releases
+        asked = self.headers["Range"]
         tag = {"ETag": releases.tag} if releases.tag else {}
         is_same = self.headers["If-Range"] in (None, releases.tag)
         if not asked or not releases.ranges or not is_same:

@@ -93,7 +93,9 @@ class ServedNode:
 def served_node(directory: Path) -> Iterator[ServedNode]:
     """Serve a new `FakeControl`, with the routes of all installed plugins, in a thread until the context exits."""
     listen = Listen(directory / "run" / "api.sock", ("127.0.0.1", 0), directory / "run" / "api.token")
-    control, ready, stop = FakeControl(), threading.Event(), threading.Event()
+    control = FakeControl()
+    ready = threading.Event()
+    stop = threading.Event()
     outcome: list[Served | BaseException] = []
 
     async def serve() -> None:

@@ -105,7 +105,8 @@ def _check_restart(make: Callable[[], LedgerStore]) -> None:
 
 
 def _check_replace(make: Callable[[], LedgerStore]) -> None:
-    first, second = StoreBatch(put=(("role", "a", b"old"),)), StoreBatch(put=(("role", "a", b"new"),))
+    first = StoreBatch(put=(("role", "a", b"old"),))
+    second = StoreBatch(put=(("role", "a", b"new"),))
     assert _saved(make, first, second) == [b"new"], "a later entry must replace one with the same key"
     twice = StoreBatch(put=(("role", "a", b"x"), ("role", "a", b"y")))
     assert _saved(make, twice) == [b"y"], "of two entries for one key in a batch the later must stay"

@@ -15,12 +15,14 @@ class FakeSupervisor(Supervisor):
     """
 
     def __init__(self) -> None:
-        self.runs, self.words = True, ""
+        self.runs = True
+        self.words = ""
         self._orders: list[str] = []
 
     def orders(self) -> list[str]:
         """Return the recorded calls as strings such as `restart NAME`, and clear the list."""
-        orders, self._orders = self._orders, []
+        orders = self._orders
+        self._orders = []
         return orders
 
     def files(self, service: Service, program: str) -> tuple[File, ...]:

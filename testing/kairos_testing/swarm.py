@@ -41,7 +41,8 @@ class SwarmNode:
         self.swarm = swarm
         self.identity = Identity(swarm.random.randbytes(32))
         self.address = Address(f"10.0.{number >> 8}.{number & 255}", 7373)
-        self.is_up, self.skew = True, 0.0
+        self.is_up = True
+        self.skew = 0.0
         self.start()
 
     @property
@@ -102,9 +103,12 @@ class Swarm:
     def __init__(
         self, seed: int, nodes: int, *, loss: float = 0.0, latency: tuple[float, float] = (0.001, 0.02)
     ) -> None:
-        self.random, self.loss, self.latency = Random(seed), loss, latency
+        self.random = Random(seed)
+        self.loss = loss
+        self.latency = latency
         self.now = 0.0
-        self.keyring, self.verifier = Keyring(new_token(self.random.choice)), SharedVerifier()
+        self.keyring = Keyring(new_token(self.random.choice))
+        self.verifier = SharedVerifier()
         self.sent: Counter[Address] = Counter()
         self.streams: Counter[Address] = Counter()
         self.stream_bytes = 0
@@ -189,7 +193,8 @@ class Swarm:
             messages = list(stream_sync.settle(caller.ledger, wanted.give, wanted.want))
         else:
             messages = [stream_sync.offer(caller.ledger)]
-        sender, receiver = caller, listener
+        sender = caller
+        receiver = listener
         while messages:
             messages = list(self._replies(receiver, sender, messages))
             sender, receiver = receiver, sender

@@ -213,7 +213,8 @@ async def check_each_side_knows_the_other(make: MakeTransport) -> None:
 
 async def check_a_non_member_is_refused(make: MakeTransport) -> None:
     """Check that a node with another token can neither open nor accept a stream, and that the refusal is counted."""
-    member, non_member = RecordingHost("member"), RecordingHost("non-member", token_for_test("theirs"))
+    member = RecordingHost("member")
+    non_member = RecordingHost("non-member", token_for_test("theirs"))
     async with running(make, member, non_member) as (inside, outside):
         await refused(outside.transport.connect(inside.address))
         await refused(inside.transport.connect(outside.address))

@@ -88,7 +88,8 @@ class Accounts:
         for namespace in request.namespaces:
             if not namespace or await self._cluster.get("Namespace", "", namespace) is None:
                 raise ControlError(f"the namespace {namespace!a} does not exist. See: kubectl get namespaces")
-        name, labels = f"{request.user}-{secrets.token_hex(4)}", {USER_LABEL: request.user}
+        name = f"{request.user}-{secrets.token_hex(4)}"
+        labels = {USER_LABEL: request.user}
         await self._cluster.apply({"kind": "Namespace", "metadata": {"name": NAMESPACE}})
         metadata = {"namespace": NAMESPACE, "name": name, "labels": labels}
         await self._cluster.apply({"kind": "ServiceAccount", "metadata": metadata})

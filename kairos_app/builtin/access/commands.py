@@ -71,7 +71,8 @@ def revoke_access(name: str, api: str | None, as_json: bool, wait: float = DEFAU
     """Revoke the kubeconfig of the user NAME."""
     client = ApiClient(api)
     accounts = RetryingAccounts(client, fetch_kubeconfig(client), wait)
-    advice, again = connection.removal_advice(client, name), f"Run again: kairos access revoke {shlex.quote(name)}"
+    advice = connection.removal_advice(client, name)
+    again = f"Run again: kairos access revoke {shlex.quote(name)}"
     # Checked first, because the API server may delete the user's last object and then fail to answer.
     found = accounts.run(Accounts.list, f"Nothing was revoked. {again}")
     existed = any(each.user == name for each in found)
@@ -167,7 +168,9 @@ class RetryingAccounts:
     """Runs operations on the accounts of users, and retries each operation for up to `wait` seconds."""
 
     def __init__(self, client: ApiClient, kubeconfig: str, wait: float) -> None:
-        self._client, self._accounts, self._wait = client, Accounts(kubeconfig), wait
+        self._client = client
+        self._accounts = Accounts(kubeconfig)
+        self._wait = wait
 
     def run(self, operation: Callable[[Accounts], Coroutine[Any, Any, _T]], outcome: str) -> _T:
         """Return the result of an operation, which must be safe to repeat.

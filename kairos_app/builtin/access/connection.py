@@ -53,12 +53,14 @@ def format_kubeconfig(cluster_name: str, cluster: Mapping[str, str], access: Acc
 
 def connection_advice(client: ApiClient, user: str, server: str) -> str:
     """Return instructions that let a user reach the API server at the URL `server` without the network token."""
-    url, members = urlsplit(server), ledger_bucket(client, "vpn")
+    url = urlsplit(server)
+    members = ledger_bucket(client, "vpn")
     master = next((peer for peer, entry in members.items() if entry.get("address") == url.hostname), None)
     if master is None:
         firewall = " With p2p.vpn.firewall, only an elastic IP is reachable outside the VPN." if members else ""
         return f"The computer of {user} must be able to reach {printable(server)}.{firewall}"
-    intro, rule = f"The server {printable(server)} is inside the VPN.", f"nodes:{url.port or 443}/tcp"
+    intro = f"The server {printable(server)} is inside the VPN."
+    rule = f"nodes:{url.port or 443}/tcp"
     if _admitting_node(client, user):
         return f"{intro} The existing WireGuard guest {user} needs the rule {rule}. See: kairos vpn peers"
     file = f"{user[:MAX_INTERFACE_NAME]}.conf"

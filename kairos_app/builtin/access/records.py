@@ -29,7 +29,8 @@ PREFIX = "access/"
 def record_issue(client: ApiClient, granted: Access, server: str) -> None:
     """Record a new kubeconfig, whose API server has the URL `server`. A failure only prints a warning."""
     with _warning_that("`kairos restore` cannot tell whether this kubeconfig still works"):
-        host, machines = urlsplit(server).hostname or "", client.get("status")["machines"]
+        host = urlsplit(server).hostname or ""
+        machines = client.get("status")["machines"]
         is_machine = any(_is_named(each, host) for each in machines if each["kind"] == "node")
         value = {"user": granted.user, "expires": granted.expires, "host": host if is_machine else "", "revoked": False}
         _Records(client).set(granted.service_account, value)
@@ -53,7 +54,8 @@ class _Records:
     """The records that this machine can change: all of them with the operator key, and otherwise the unsigned ones."""
 
     def __init__(self, client: ApiClient) -> None:
-        self._client, self._signer = client, None
+        self._client = client
+        self._signer = None
         with suppress(ControlError):  # root on a master manages access without the key
             self._signer = Signer.find(client, "record a colleague's access")
         values = ledger_bucket(client, "values").items()

@@ -41,7 +41,9 @@ async def run_action(call: Call) -> EventStream:
     """Run an action or its dry run, and stream the output. Raises Refusal."""
     if reason := _obstacle(call):
         raise Refusal(403, reason, _REASONS[reason][0], command=_REASONS[reason][1] or None)
-    name, host, body = call.parameters["name"], call.control.job_host(), read_body(call)
+    name = call.parameters["name"]
+    host = call.control.job_host()
+    body = read_body(call)
     action = _offered(call.control).get(name)
     if action is None or host is None:
         raise Refusal(404, "not_found", f"this bridge has no action {name[:40]!a}")
@@ -51,7 +53,8 @@ async def run_action(call: Call) -> EventStream:
         arguments = action.arguments(values, _config_file(host))
     except ValueError as error:
         raise Refusal(400, "bad_argument", str(error)) from None
-    is_dry_run, plan = bool(body.get("dry_run")), None
+    is_dry_run = bool(body.get("dry_run"))
+    plan = None
     if is_dry_run:
         if not action.has_plan:
             raise Refusal(400, "bad_body", f"the action {name} has no dry run")

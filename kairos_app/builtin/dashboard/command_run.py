@@ -39,9 +39,14 @@ class CommandRun:
     """
 
     def __init__(self, arguments: Sequence[str], socket: Path, *, is_read_only: bool, plan: str | None = None) -> None:
-        self._arguments, self._socket, self._is_read_only, self._plan = arguments, socket, is_read_only, plan
+        self._arguments = arguments
+        self._socket = socket
+        self._is_read_only = is_read_only
+        self._plan = plan
         self._events: asyncio.Queue[dict[str, Any]] = asyncio.Queue(4)
-        self._digest, self._size, self._has_reader = hashlib.sha256(), 0, True
+        self._digest = hashlib.sha256()
+        self._size = 0
+        self._has_reader = True
 
     async def events(self, running: set[asyncio.Task[None]]) -> AsyncIterator[bytes]:
         """Start the command, and yield its server-sent events. `running` holds the task of each running command."""
@@ -64,7 +69,8 @@ class CommandRun:
                 task.cancel()
 
     async def _run(self) -> None:
-        command, code = shlex.join(["kairos", *self._arguments]), 1
+        command = shlex.join(["kairos", *self._arguments])
+        code = 1
         logger.info("the dashboard runs: %s", command)
         await self._emit({"command": command})
         try:
@@ -94,7 +100,8 @@ class CommandRun:
     async def _read(self, process: Process) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
-        rest, plan = b"", self._plan
+        rest = b""
+        plan = self._plan
         if plan is None:
             process.stdin.close()
         while chunk := await process.stdout.read(1 << 16):
@@ -108,7 +115,8 @@ class CommandRun:
                     process.stdin.write(b"n\n")
                     await self._show([b"The plan differs from the plan that you confirmed. Review the new plan."])
                 process.stdin.close()
-                rest, plan = b"", None
+                rest = b""
+                plan = None
         await self._show([rest] if rest.strip() else [])
 
     async def _show(self, lines: Sequence[bytes]) -> None:

@@ -47,7 +47,8 @@ HEARTBEAT = 3.0
 
 def overview(control: Control) -> Document:
     """Return everything that the dashboard shows, as JSON types."""
-    status, findings = control.status(), control.doctor()
+    status = control.status()
+    findings = control.doctor()
     lists = (control.network(name).get("members") for name in status.networks)
     members = [member for each in lists if isinstance(each, list) for member in each if isinstance(member, Mapping)]
     tunnels = {str(member.get("peer")): member for member in members}
@@ -79,7 +80,8 @@ def difference(before: Document, now: Document) -> Document:
     """Return the parts of the dashboard's data that changed. `machines` lists only changed machines (None: removed)."""
     changed = {name: part for name, part in now.items() if part != before.get(name)}
     if "machines" in changed:
-        old, new = before.get("machines", {}), now["machines"]
+        old = before.get("machines", {})
+        new = now["machines"]
         changed["machines"] = {peer: new.get(peer) for peer in {**old, **new} if old.get(peer) != new.get(peer)}
     return changed
 
@@ -88,7 +90,8 @@ def _verdict(verdict: Finding) -> Document:
     """Split the health summary into headline and detail: "node-3 does not answer; the other 4 are ready"."""
     headline, *rest = re.split(r"; |: |, (?=so )| (?=\(and )", verdict.message, maxsplit=1)
     if " " not in headline:  # in "node-2: k3s has ended", the name alone is not a useful headline
-        headline, rest = verdict.message, []
+        headline = verdict.message
+        rest = []
     mood = "lost" if verdict.check == CABLE else _MOODS[verdict.verdict]
     return {"mood": mood, "headline": headline, "detail": "".join(rest)}
 
@@ -138,13 +141,15 @@ def _machine(node: MachineStatus, names: Mapping[str, int], member: Mapping[str,
 def _successors(nodes: Sequence[MachineStatus]) -> Iterator[tuple[MachineStatus, MachineStatus]]:
     """Yield each offline machine with the online machine that has its name, if there is exactly one."""
     online = [node for node in nodes if node.alive]
-    counts, named = Counter(node.name for node in online), {node.name: node for node in online}
+    counts = Counter(node.name for node in online)
+    named = {node.name: node for node in online}
     return ((node, named[node.name]) for node in nodes if node.state == "silent" and counts[node.name] == 1)
 
 
 def _counts(status: NodeStatus, nodes: Sequence[MachineStatus], tunnels: Sequence[Document]) -> Document:
     nodes = [node for node in nodes if node.state != "removed"]
-    states, ways = Counter(str(node.state) for node in nodes), Counter(tunnel["way"] for tunnel in tunnels)
+    states = Counter(str(node.state) for node in nodes)
+    ways = Counter(tunnel["way"] for tunnel in tunnels)
     needed = max(status.needed, status.quorum)
     machines = len(nodes) if status.cluster_id else max(len(nodes), needed)
     return {
@@ -174,7 +179,8 @@ class _Sampler:
     """Caches the dashboard's data about a node, and refreshes it when the polling interval has passed."""
 
     def __init__(self, control: Control) -> None:
-        self._control, self._due = control, 0.0
+        self._control = control
+        self._due = 0.0
         self._latest: Document = {}
 
     def sample(self) -> Document:
@@ -206,7 +212,8 @@ async def overview_events(control: Control) -> AsyncIterator[bytes]:
 def advertised_routes(host: JobHost) -> Iterator[dict[str, Any]]:
     """Yield each machine that advertises a valid subnet route, or is an exit node. Needs no VPN tunnel."""
     for peer, entry in sorted(host.published(VPN_TOPIC).items()):
-        is_exit_node, routes = entry.get("exit") is True, []
+        is_exit_node = entry.get("exit") is True
+        routes = []
         for text in found[:MAX_ROUTES] if isinstance(found := entry.get("routes"), list) else ():
             with suppress(ValueError):
                 if (network := ip_network(str(text).partition("%")[0])).prefixlen or not is_exit_node:

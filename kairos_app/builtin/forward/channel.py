@@ -36,8 +36,11 @@ class Channel:
     """One forwarded connection. It owns its socket and never blocks: the event loop and the multiplexer call it."""
 
     def __init__(self, number: int, connection: socket.socket, owner: ChannelOwner) -> None:
-        self.number, self._socket, self._owner = number, connection, owner
-        self._loop, self._descriptor = asyncio.get_running_loop(), connection.fileno()
+        self.number = number
+        self._socket = connection
+        self._owner = owner
+        self._loop = asyncio.get_running_loop()
+        self._descriptor = connection.fileno()
         self._credit = 0  # bytes that we may send
         self._granted = 0  # bytes that the peer may send
         self._backlog = bytearray()  # received from the peer, not yet written to the socket
@@ -75,7 +78,8 @@ class Channel:
                 raise ProtocolError(Drop.MALFORMED, "the peer granted more flow-control credit than the maximum")
             self._schedule_read()
         elif frame.kind is FrameKind.END:
-            self._has_received_end, self._granted = True, 0
+            self._has_received_end = True
+            self._granted = 0
             if self._is_started:
                 self._flush()
         else:

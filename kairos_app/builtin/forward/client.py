@@ -131,7 +131,9 @@ class ForwardClient:
         self, remote: Address | ServicePort, host: JobHost, *, warn: Callable[[str], None] = logger.warning
     ) -> None:
         self._attempts = count()
-        self._remote, self._host, self._report_warning = remote, host, warn
+        self._remote = remote
+        self._host = host
+        self._report_warning = warn
         self.is_name_unknown = False  # at the last attempt to reach the peer
         self._peer: PeerId | None = None
         self._multiplexer: Multiplexer | None = None
@@ -178,7 +180,8 @@ class ForwardClient:
                 remote = self._remote
                 peer = self._find_master() if isinstance(remote, ServicePort) else self._find_peer(remote.host)
                 if self.is_name_unknown:  # the machine has joined since the last attempt
-                    self.is_name_unknown, self.last_error = False, "the machine does not answer"
+                    self.is_name_unknown = False
+                    self.last_error = "the machine does not answer"
                 stream = await self._host.open_stream(
                     peer, "forward" if isinstance(remote, Address) else "forward-service"
                 )
@@ -207,7 +210,8 @@ class ForwardClient:
         raise TransportError("no master answers. See: kairos status")
 
     def _find_peer(self, name: str) -> PeerId:
-        members, exposed = self._host.members(), self._host.published(EXPOSED)
+        members = self._host.members()
+        exposed = self._host.published(EXPOSED)
         if self._peer is None:
             return find_machine(name, members, exposed)
         if not any(each.peer == self._peer and each.alive for each in members):
@@ -327,7 +331,8 @@ def listen_on(address: Address) -> socket.socket:
 async def run_forward(request: ForwardRequest, listener: socket.socket, host: JobHost, report: Report) -> None:
     """Reach the target, and forward the listener's connections until cancelled. Raises TransportError."""
     client = ForwardClient(request.remote, host, warn=lambda message: report("warning", message))
-    reaching, unknown = asyncio.create_task(client.reach(request.wait or None)), 0
+    reaching = asyncio.create_task(client.reach(request.wait or None))
+    unknown = 0
     try:
         while not (await asyncio.wait({reaching}, timeout=REPORT_INTERVAL))[0]:
             unknown = unknown + 1 if client.is_name_unknown else 0

@@ -26,7 +26,8 @@ class Exposure(PeerService):
     """Serves forwards to one fixed target, and refuses all others."""
 
     def __init__(self, name: str, target: Address) -> None:
-        self._name, self._target = name, target
+        self._name = name
+        self._target = target
         self._address: Address | Reason = Reason.NO_TARGET
         self._server: ForwardServer | None = None
 
@@ -45,7 +46,8 @@ class Exposure(PeerService):
 
     async def _resolve(self, last_problem: str) -> str:
         """Look up the target. After a failure, keep its last address, and return the warning."""
-        host, port = self._target.host, self._target.port
+        host = self._target.host
+        port = self._target.port
         try:
             found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:

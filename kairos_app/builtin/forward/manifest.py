@@ -45,7 +45,8 @@ class _Pod:
 
     def _objects(self, command: str, flags: list[str], files: dict[str, str]) -> list[dict[str, Any]]:
         """Return a Secret with the files of /etc/kairos, and a Deployment that runs the command."""
-        name, labels = f"kairos-{command}-{self.name}", {f"kairos.io/{command}": self.name}
+        name = f"kairos-{command}-{self.name}"
+        labels = {f"kairos.io/{command}": self.name}
         remote = str(self.remote).replace("$", "$$")  # $(NAME) is expanded
         words = ["kairos", command, "--config=/etc/kairos/kairos.yaml", *flags, "--", remote]
         # Kubernetes replaces a pod when its template changes, and not when its Secret does.

@@ -37,7 +37,9 @@ class Multiplexer:
     def __init__(self, stream: Stream, host: JobHost, everywhere: set[Channel]) -> None:
         self.peer = stream.peer
         self.channels: dict[int, Channel] = {}
-        self._stream, self._host, self._everywhere = stream, host, everywhere
+        self._stream = stream
+        self._host = host
+        self._everywhere = everywhere
         self._queue: deque[bytes | Channel] = deque()
         self._has_work = asyncio.Event()
 
@@ -87,7 +89,8 @@ class Multiplexer:
         raise ProtocolError(Drop.GREEDY, "the peer keeps sending frames but does not read the replies")
 
     async def _send(self) -> None:
-        buffer, unbroken = memoryview(bytearray(FRAME_SIZE)), 0
+        buffer = memoryview(bytearray(FRAME_SIZE))
+        unbroken = 0
         while await self._has_work.wait():
             while self._queue:
                 item = self._queue.popleft()

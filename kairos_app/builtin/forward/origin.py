@@ -18,7 +18,8 @@ class Origin:
 
     def __init__(self, remote: Address) -> None:
         self._family = socket.AF_INET6 if remote.is_ipv6 else socket.AF_INET
-        self._slept, self._local = _seconds_asleep(), None
+        self._slept = _seconds_asleep()
+        self._local = None
         with suppress(OSError), socket.socket(self._family, socket.SOCK_DGRAM) as probe:
             found = socket.getaddrinfo(remote.host, remote.port, flags=socket.AI_NUMERICHOST)
             probe.connect(found[0][4])  # this only selects a route, and sends nothing

@@ -25,7 +25,9 @@ class ServicePort:
         match = _SERVICE.fullmatch(text)
         if match is None or (match[3].isdecimal() and not 0 < int(match[3]) < 65536):
             raise ValueError(f"{text!r} is not a valid svc/NAME:PORT (example: svc/db:5432)")
-        name, namespace, port = match[1], match[2] or namespace, match[3]
+        name = match[1]
+        namespace = match[2] or namespace
+        port = match[3]
         if not re.fullmatch(_LABEL, namespace):
             raise ValueError(f"{namespace!r} is not a valid namespace (example: shop)")
         return cls(namespace, name, int(port) if port.isdecimal() else port)

@@ -43,7 +43,8 @@ class ForwardServer:
         self._host = host
         self._channels: set[Channel] = set()
         self._callers = 0
-        self._ports, self._access_log = ports, AccessLog()
+        self._ports = ports
+        self._access_log = AccessLog()
 
     async def serve(self, stream: Stream, destination: Destination | None = None) -> None:
         """Serve a forwarding stream, after its DIAL message, until it ends. Raises TransportError, ProtocolError."""
@@ -109,12 +110,15 @@ class AccessLog:
 
     def __init__(self) -> None:
         self._logged: dict[PeerId, set[tuple[int | str | None, Reason | None]]] = {}
-        self._lines, self._until = 0, 0.0
+        self._lines = 0
+        self._until = 0.0
 
     def record(self, peer: PeerId, name: str, port: int | str | None, refusal: Reason | None, now: float) -> None:
         """Log a forwarded connection. `port` may be a destination's name, or None if the caller has named none yet."""
         if now >= self._until:
-            self._logged, self._lines, self._until = {}, 0, now + INTERVAL
+            self._logged = {}
+            self._lines = 0
+            self._until = now + INTERVAL
         logged = self._logged.get(peer, set())
         if (port, refusal) in logged or len(logged) >= MAX_LINES_PER_CALLER or self._lines >= MAX_LINES:
             return

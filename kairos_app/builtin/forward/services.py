@@ -36,7 +36,8 @@ class ServiceServer:
     """Serves the peer service `forward-service`. `ports` is the node's `p2p.incoming_forwards`."""
 
     def __init__(self, host: JobHost, ports: PortRanges) -> None:
-        self._host, self._server = host, ForwardServer(host, ports)
+        self._host = host
+        self._server = ForwardServer(host, ports)
         self._is_allowed = ports == PortRanges.parse(["1-65535"])
 
     async def serve(self, stream: Stream) -> None:

@@ -57,7 +57,8 @@ class MetricsJob(Job):
         return [ReservedPort(f"{self.settings.port}/tcp", "metrics")] if self.settings.enable else []
 
     async def run(self, host: JobHost) -> None:
-        self.host, settings = host, self.settings
+        self.host = host
+        settings = self.settings
         if not settings.enable or host.is_bridge:  # a bridge often reads the nodes' cloud-config
             host.publish(NAME, None)
             return

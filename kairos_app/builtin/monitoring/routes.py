@@ -40,7 +40,8 @@ async def _scrape_settings(call: Call) -> Response:
 
 def _target(entry: Mapping[str, Any]) -> str | None:
     """Return the `IP:PORT` that a machine has published, or None if the ledger entry is missing or invalid."""
-    address, port = entry.get("address"), entry.get("port")
+    address = entry.get("address")
+    port = entry.get("port")
     if not isinstance(address, str) or type(port) is not int or not 0 < port < 65536:
         return None
     try:

@@ -84,7 +84,8 @@ class Authority:
     def _draft(
         self, name: str, key: ec.EllipticCurvePublicKey, now: datetime, lifetime: timedelta
     ) -> x509.CertificateBuilder:
-        issuer, serial = parse(self.certificate).subject, x509.random_serial_number()
+        issuer = parse(self.certificate).subject
+        serial = x509.random_serial_number()
         return x509.CertificateBuilder(issuer, _name(name), key, serial, now - CLOCK_SKEW, now + lifetime)
 
 

@@ -139,8 +139,10 @@ def _is_due(client: ApiClient) -> bool:
 
 def _sign_authority(client: ApiClient) -> None:
     """Ask the masters for a key, and certify it. The private key never leaves the cluster."""
-    signer, before = Signer.require(client, "enable HTTPS"), _certificates(client)
-    root, name = Authority.root(signer.key), AUTHORITIES + client.get("status")["network_id"]
+    signer = Signer.require(client, "enable HTTPS")
+    before = _certificates(client)
+    root = Authority.root(signer.key)
+    name = AUTHORITIES + client.get("status")["network_id"]
     value = {"operator": str(signer.key.peer_id), "root": root.certificate}
     if not before:
         signer.set_value(name, value)

@@ -133,7 +133,8 @@ class PrivatePortsJob(Job):
     async def run(self, host: JobHost) -> None:
         if host.is_bridge:  # it must not touch the table of an agent on the same machine
             return
-        self._host, marker = host, host.state_directory / MARKER
+        self._host = host
+        marker = host.state_directory / MARKER
         if self._is_private:
             from kairos_apps.private_ports import keep_ports_closed
 

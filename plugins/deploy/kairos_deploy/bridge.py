@@ -49,7 +49,8 @@ class Bridge:
 
     def __init__(self, config: ConfigFile) -> None:
         """Add the cluster to those of `kairos cluster list`. Raises KairosError."""
-        self._config, self._is_root = config, is_root()
+        self._config = config
+        self._is_root = is_root()
         self._bridge = ClusterBridge(remember_cluster(config.path, config.summary.network_id))
         self.api = f"unix://{self._bridge.directory / 'api.sock'}"
         own = self._own_unit = f"kairos-bridge-{config.summary.network[:8]}-{config.summary.network_id}"
@@ -181,7 +182,8 @@ class Bridge:
     def _command_line(self) -> list[str]:
         host, first = DASHBOARD
         api = next((f"{host}:{port}" for port in range(first, first + 10) if _is_free(host, port)), "")
-        config, directory = self._config.path.resolve(), self._run_directory(self.unit)
+        config = self._config.path.resolve()
+        directory = self._run_directory(self.unit)
         return [*KAIROS, "bridge", f"--config={config}", f"--run-dir={directory}", f"--api={api}"]
 
     async def _systemctl(self, *arguments: str) -> None:

@@ -62,7 +62,9 @@ class Deployment:
     """One run of `kairos deploy`, including the SSH logins. `scratch` is a private temporary directory."""
 
     def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
-        self._machines, self._options, self._scratch = machines, options, scratch
+        self._machines = machines
+        self._options = options
+        self._scratch = scratch
         self._archives: dict[str, Archive] = {}
         self._cgroups = MemoryCgroups(is_allowed=options.enable_cgroup, timeout=options.timeout)
 

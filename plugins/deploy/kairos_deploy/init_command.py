@@ -74,7 +74,8 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     output = chosen.pop("output", None)
     if not cloud_init and (join is not None or output is not None):
         raise click.UsageError("--output, --join and --no-join need --cloud-init.")
-    path, choices = path or default_path(), Choices(**chosen)
+    path = path or default_path()
+    choices = Choices(**chosen)
     config = ConfigFile.read(path)
     if join and not (config and config.summary.quorum):  # without a quorum in the token, minimum_nodes sets the quorum
         raise ConfigError(f"--join needs the file of an existing cluster that was created with --nodes, not {path}.")

@@ -58,7 +58,8 @@ class K3sSupply:
 
     async def stage(self, machine: Machine) -> bool:
         """Copy k3s to a machine if needed, and return True if it was copied. Raises DeployError."""
-        facts, version = machine.facts, self._version
+        facts = machine.facts
+        version = self._version
         if not version or (facts.get("k3s") == version and not self._always_bring):
             return False
         if facts.get("k3s") != version and facts.get("program.k3s") not in ("", REPLACEABLE):

@@ -97,7 +97,8 @@ async def _describe(bridge: Bridge, mode: str | None) -> str:
 
 
 async def _retry(attempt: Callable[[], Awaitable[T]]) -> T:
-    start, is_silent = time.monotonic(), True
+    start = time.monotonic()
+    is_silent = True
     while True:
         try:
             return await attempt()

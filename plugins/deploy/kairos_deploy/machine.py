@@ -48,7 +48,8 @@ class AgentStatus:
     def parse(cls, text: str) -> AgentStatus:
         try:
             status = json.loads(text)
-            me, verdict = status["me"], status.get("verdict") or {}
+            me = status["me"]
+            verdict = status.get("verdict") or {}
             is_wrong = verdict.get("verdict") == "wrong"
             problem = ". To fix it: ".join(filter(None, (verdict["message"], verdict["remedy"]))) if is_wrong else ""
             values = (me["peer"], me["role"], me["engine"], status["phase"], me["message"], status["cluster_id"])
@@ -82,9 +83,12 @@ class Machine:
     """A target machine of `kairos deploy`. `width` aligns its progress lines with those of the other machines."""
 
     def __init__(self, connection: Connection, width: int) -> None:
-        self.ssh, self.name = connection, connection.destination
-        self.facts, self.status = Facts([]), AgentStatus()
-        self._width, self._said = width, ""
+        self.ssh = connection
+        self.name = connection.destination
+        self.facts = Facts([])
+        self.status = AgentStatus()
+        self._width = width
+        self._said = ""
 
     def say(self, text: object) -> None:
         """Print a line of progress, unless it repeats the last one. The text may come from the machine."""

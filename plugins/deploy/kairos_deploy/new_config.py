@@ -80,7 +80,8 @@ class Choices:
 
     def check_against(self, config: ConfigFile) -> None:
         """Raise ConfigError if an option contradicts the existing configuration file. Options never change it."""
-        summary, pinned = config.summary, config.install_setting("version")
+        summary = config.summary
+        pinned = config.install_setting("version")
         actual = {
             "nodes": summary.nodes,
             "masters": summary.masters,

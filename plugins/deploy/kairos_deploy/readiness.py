@@ -45,7 +45,8 @@ async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout:
     async def follow(machine: Machine) -> None:
         if not machine.status.is_ready:
             await machine.refresh_status()
-        status, now = machine.status, time.monotonic()
+        status = machine.status
+        now = time.monotonic()
         finding = f" ({status.problem})" if status.problem and status.message not in status.problem else ""
         if str(status) != shown[machine][0]:
             machine.say(status)
@@ -161,7 +162,8 @@ async def replace_namesakes(blank: Sequence[Machine], bridge: Bridge, *, yes: bo
 
 async def _shared_name(machine: Machine, bridge: Bridge) -> str | None:
     """Wait until a machine is in the network. Return its name if an offline machine has that name too."""
-    deadline, is_admitted = time.monotonic() + MEETING_TIME, False
+    deadline = time.monotonic() + MEETING_TIME
+    is_admitted = False
     while time.monotonic() < deadline:
         if not machine.status.cluster_id:
             await machine.refresh_status()

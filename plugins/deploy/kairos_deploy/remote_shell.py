@@ -39,7 +39,8 @@ async def run_in_shell(shell: Process, command: str, stdin: Iterable[bytes], siz
 async def _answer(stream: asyncio.StreamReader | None) -> tuple[int, str]:
     """Return a command's exit code, and the first MAX_OUTPUT bytes that it wrote to a stream."""
     assert stream is not None
-    kept, tail = bytearray(), b""
+    kept = bytearray()
+    tail = b""
     while chunk := await stream.read(1 << 16):
         kept += chunk[: MAX_OUTPUT - len(kept)]
         if end := _END.search(tail := tail[-_END_SIZE:] + chunk):

@@ -27,10 +27,12 @@ async def bring_restic(machines: Sequence[Machine], config: ConfigFile, *, alway
 
     The machines do not know this machine's mirror, so with one they all get a copy.
     """
-    mirror, settings = os.environ.get("KAIROS_RESTIC_URL"), config.summary.settings.get("p2p.volumes")
+    mirror = os.environ.get("KAIROS_RESTIC_URL")
+    settings = config.summary.settings.get("p2p.volumes")
     if mirror == "off" or getattr(settings, "restic", None) or getattr(settings, "enable", None) is False:
         return
-    lock, downloads = asyncio.Lock(), dict[str, Path | DeployError]()
+    lock = asyncio.Lock()
+    downloads = dict[str, Path | DeployError]()
 
     async def download(arch: str) -> Path:
         cache = cache_directory() / "restic-releases"
@@ -64,7 +66,8 @@ async def _cannot_download(machine: Machine) -> bool:
 
 
 async def _copy(file: Path, machine: Machine) -> None:
-    target, digest = f"{DIRECTORY}/{file.name}", await asyncio.to_thread(sha256_of, file)
+    target = f"{DIRECTORY}/{file.name}"
+    digest = await asyncio.to_thread(sha256_of, file)
     if not Facts(await machine.ssh.step("begin_restic", target, digest)).has("restic"):
         machine.say(f"copying {file.name}")
         await machine.ssh.upload(file, f"{target}.new")

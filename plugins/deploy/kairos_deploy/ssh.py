@@ -80,8 +80,11 @@ class Connection:
     def __init__(self, destination: str, control_socket: Path | None) -> None:
         self.destination = checked_destination(destination)
         self.server_address = ""  # the address at which the machine received the login
-        self._socket, self._stack = control_socket, AsyncExitStack()
-        self._sudo, self._password, self._uid = "", b"", 0
+        self._socket = control_socket
+        self._stack = AsyncExitStack()
+        self._sudo = ""
+        self._password = b""
+        self._uid = 0
         self._target = _target_of(destination)
         self._shell: Process | None = None
         self._turn = asyncio.Lock()
@@ -191,7 +194,8 @@ class Connection:
 
     async def _as_root(self, command: str, source: Path | bytes, timeout: float | None) -> Output:
         size, chunks = _contents(source)
-        command, stdin = f"{self._sudo}{command}", chain([self._password], chunks)
+        command = f"{self._sudo}{command}"
+        stdin = chain([self._password], chunks)
         if self._socket:
             output = await run(self._ssh(_SHARED, command), stdin, timeout)
         else:

@@ -121,12 +121,15 @@ class AddressList:
 
     def read(self, item: Mapping[bytes, Value]) -> bool:
         """Merge an item from a DHT node into this address list. Return False if it was not written with the token."""
-        text, version = self._decrypt(item), item.get(b"seq")
+        text = self._decrypt(item)
+        version = item.get(b"seq")
         if text is None or not isinstance(version, int):
             return False
-        records, relays = list(_records(text)), _relays(text)
+        records = list(_records(text))
+        relays = _relays(text)
         if version > self.version:
-            self.version, self.item = version, item
+            self.version = version
+            self.item = item
             self._written = {record.who: record for record in records}, relays
         self.relays = max(self.relays, relays)
         self.add(*records)
@@ -188,7 +191,9 @@ class AddressList:
 
         Rejecting a forged item costs one signature check.
         """
-        value, version, signature = item.get(b"v"), item.get(b"seq"), item.get(b"sig")
+        value = item.get(b"v")
+        version = item.get(b"seq")
+        signature = item.get(b"sig")
         if not (isinstance(value, bytes) and isinstance(version, int) and isinstance(signature, bytes)):
             return None
         if len(value) != NONCE + MAX_RECORDS * _RECORD.size + TAG or not 0 <= version <= MAX_VERSION:

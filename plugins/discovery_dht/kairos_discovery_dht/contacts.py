@@ -142,7 +142,8 @@ def load_contacts(text: str, bootstrap: Iterable[str]) -> Contacts:
 
     Nodes saved with other bootstrap addresses are ignored: they belong to a DHT that is no longer configured.
     """
-    contacts, accepted = Contacts(), [sorted(bootstrap)]
+    contacts = Contacts()
+    accepted = [sorted(bootstrap)]
     if accepted == [sorted(ENTRIES)]:
         accepted.append(sorted(FORMER_ENTRIES))
     with suppress(ValueError, RecursionError):

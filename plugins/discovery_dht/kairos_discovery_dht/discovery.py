@@ -37,7 +37,8 @@ class DhtDiscovery(Discovery):
         self._reason = _reason_disabled(settings)
         self._policy = OWN if settings.bootstrap else PUBLIC
         self._bootstrap = settings.bootstrap or ENTRIES
-        self._haste, self._is_disabled = haste, False
+        self._haste = haste
+        self._is_disabled = False
         self._driver: DhtDriver | None = None
 
     async def run(self, beacon: DiscoveryHost) -> None:

@@ -50,7 +50,10 @@ class DhtDriver:
     """Runs the DHT node's state machine (`Rendezvous`) with a real socket, clock and disk."""
 
     def __init__(self, bootstrap: Sequence[str], beacon: DiscoveryHost, policy: Policy, haste: float) -> None:
-        self._bootstrap, self._host, self._policy, self._haste = bootstrap, beacon, policy, haste
+        self._bootstrap = bootstrap
+        self._host = beacon
+        self._policy = policy
+        self._haste = haste
         directory = beacon.state_directory
         self._file = directory / FILE if directory is not None else None
         self._contacts = load_contacts(read_or_empty(self._file) if self._file else "", bootstrap)
@@ -164,7 +167,8 @@ class DhtDriver:
         rendezvous = self._rendezvous
         while not rendezvous.has_departed:
             self._timer.clear()
-            rendezvous.is_lonely, rendezvous.mapped = self._is_searching, self._host.mapped
+            rendezvous.is_lonely = self._is_searching
+            rendezvous.mapped = self._host.mapped
             rendezvous.named_relays = self._host.relay_hints.named
             rendezvous.handle_timer(self._now(), time.time())
             self._flush()
@@ -175,7 +179,8 @@ class DhtDriver:
                     await self._timer.wait()
 
     async def _follow_names(self) -> None:
-        beacon, known = self._host, None
+        beacon = self._host
+        known = None
         while True:
             names = beacon.names()
             if names == known:

@@ -23,7 +23,8 @@ async def query_external_address(udp: socket.socket, nodes: Sequence[Address], a
 
     Other datagrams that arrive meanwhile are lost.
     """
-    loop, transaction = asyncio.get_running_loop(), secrets.token_bytes(4)
+    loop = asyncio.get_running_loop()
+    transaction = secrets.token_bytes(4)
     query = encode_query(transaction, secrets.token_bytes(ID), b"ping", {})
     reported: dict[str, Address] = {}
     was_blocking = udp.getblocking()

@@ -100,7 +100,8 @@ def decode_message(data: bytes) -> Message:
     except ValueError as error:
         raise ProtocolError(DhtDrop.MALFORMED, str(error)) from None
     if isinstance(message, dict):
-        transaction, kind = message.get(b"t"), message.get(b"y")
+        transaction = message.get(b"t")
+        kind = message.get(b"y")
         if isinstance(transaction, bytes) and len(transaction) <= MAX_TRANSACTION:
             read = _READERS.get(kind) if isinstance(kind, bytes) else None
             found = read(transaction, message) if read is not None else None
@@ -110,7 +111,8 @@ def decode_message(data: bytes) -> Message:
 
 
 def _query(transaction: bytes, message: Mapping[bytes, Value]) -> Query | None:
-    method, arguments = message.get(b"q"), message.get(b"a")
+    method = message.get(b"q")
+    arguments = message.get(b"a")
     if isinstance(method, bytes) and isinstance(arguments, dict) and is_id(arguments.get(b"id")):
         return Query(transaction, method, arguments)
     return None
@@ -121,7 +123,8 @@ def _reply(transaction: bytes, message: Mapping[bytes, Value]) -> Reply | None:
     node = body.get(b"id") if isinstance(body, dict) else None
     if not isinstance(body, dict) or not isinstance(node, bytes) or len(node) != ID:
         return None
-    token, values = body.get(b"token"), body.get(b"values")
+    token = body.get(b"token")
+    values = body.get(b"values")
     packed = values[:MAX_VALUES] if isinstance(values, list) else []
     addresses = (unpack(value) for value in packed if isinstance(value, bytes))
     return Reply(

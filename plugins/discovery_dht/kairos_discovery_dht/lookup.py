@@ -88,14 +88,17 @@ class Lookup:
         no other query and are awaited only briefly. With `needs_token`, a node that returns no write token does not
         count as closest, since it stores nothing.
         """
-        self.target, self.asked, self.entries = target, 0, entries
+        self.target = target
+        self.asked = 0
+        self.entries = entries
         self.has_item = False
         """True once a node has returned the item. The lookup then stops waiting for late nodes, since the responsive
         ones are those that the item's writer found."""
         self._goal = int.from_bytes(target)
         self._known = {contact.address: _Candidate(contact) for contact in first}
         self._networks: Counter[str] = Counter()
-        self._doubted, self._needs_token = doubted, needs_token
+        self._doubted = doubted
+        self._needs_token = needs_token
         self._slowest: list[float] = []  # the two longest reply times, the longest first
         self._end = float("inf")  # the deadline if no node replies
 
@@ -114,7 +117,9 @@ class Lookup:
         candidate = self._known.get(node.address)
         if candidate is None or candidate.asked is None or candidate.has_answered:
             return
-        candidate.contact, candidate.has_answered, candidate.token = node, True, token
+        candidate.contact = node
+        candidate.has_answered = True
+        candidate.token = token
         candidate.is_verified = has_valid_id(node)
         self._slowest = nlargest(2, [*self._slowest, now - candidate.asked])
         for contact in found:

@@ -69,7 +69,8 @@ class AddressReports:
 
     def finding(self, own_hosts: Container[str], port: int) -> Finding:
         """Return the `kairos doctor` finding about the NAT type. `port` is this node's UDP port."""
-        nat, seen = self.nat(own_hosts), self.address
+        nat = self.nat(own_hosts)
+        seen = self.address
         if seen is None:
             message = (
                 "no UDP replies from the Internet, so peers in other networks cannot be found: a firewall blocks UDP, "

@@ -21,7 +21,9 @@ class DatagramLimiter:
     """
 
     def __init__(self, each: int, whole: int) -> None:
-        self._each, self._whole, self._until = each, whole, float("-inf")
+        self._each = each
+        self._whole = whole
+        self._until = float("-inf")
 
     def spend(self, address: Address, now: float) -> bool:
         """Count an outgoing datagram against the rate limit. Return False if the datagram must not be sent."""

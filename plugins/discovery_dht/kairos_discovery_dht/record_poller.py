@@ -26,18 +26,22 @@ class RecordPoller:
 
     def __init__(self, page: AddressList, questions: PendingQueries, found: Callable[[Address, bool], None]) -> None:
         """Create a poller. The callback `found` gets each peer address, and a flag that says if it was signed."""
-        self.page, self.due, self.rounds = page, 0.0, 0
+        self.page = page
+        self.due = 0.0
+        self.rounds = 0
         """`due` is when the next lookup begins, `rounds` the number of lookups since our address last changed."""
         self.is_answered = False
         """Whether any node has replied in the last lookup."""
-        self._queries, self._found = questions, found
+        self._queries = questions
+        self._found = found
         self._lookup: Lookup | None = None
         self._closest: list[tuple[Contact, bytes | None]] = []  # from the last lookup; the next starts there
         self._silent: set[Address] = set()  # did not reply in the last lookup, so the next waits less for them
         self._announced = float("-inf")
         self._versions: dict[Address, int] = {}  # the sequence number that each node holds
         self._uses_announcements = False  # nodes replied, but none returned a write token
-        self._fallback, self._fallback_end = FALLBACK, 0.0
+        self._fallback = FALLBACK
+        self._fallback_end = 0.0
 
     @property
     def is_running(self) -> bool:
@@ -77,17 +81,23 @@ class RecordPoller:
         If no DHT node can store the list, fall back to plain BitTorrent peer announcements (BEP 5).
         """
         assert self._lookup is not None
-        lookup, self._lookup = self._lookup, None
-        closest, self._silent = lookup.closest(), lookup.silent()
-        self.rounds, self.is_answered = self.rounds + 1, lookup.has_node_answers
+        lookup = self._lookup
+        self._lookup = None
+        closest = lookup.closest()
+        self._silent = lookup.silent()
+        self.rounds = self.rounds + 1
+        self.is_answered = lookup.has_node_answers
         self._closest = [*closest] or self._closest
         if self._uses_announcements:
             self._announce(now)
             if now >= self._fallback_end:
-                self._uses_announcements, self._closest = False, []
+                self._uses_announcements = False
+                self._closest = []
         elif self.is_answered and not closest:
-            self._uses_announcements, self._closest = True, []
-            self._fallback_end, self._fallback = now + self._fallback, min(2 * self._fallback, MAX_FALLBACK)
+            self._uses_announcements = True
+            self._closest = []
+            self._fallback_end = now + self._fallback
+            self._fallback = min(2 * self._fallback, MAX_FALLBACK)
         else:
             self._fallback = FALLBACK
             self.write(now, random)

@@ -113,7 +113,9 @@ class Rendezvous:
         """The external address of the port mapping on our router, if any."""
         self.named_relays: tuple[str, ...] = ()
         """The relays that this node publishes: whenever it writes its record, and to lists that have no relays."""
-        self._secret, self._random, self._policy = secret, random, policy
+        self._secret = secret
+        self._random = random
+        self._policy = policy
         me = random.randbytes(ID)
         self._families = [
             Family(is_ipv6=is_ipv6, who=random.randbytes(WHO), questions=PendingQueries(me, random, policy.to_one))
@@ -127,7 +129,8 @@ class Rendezvous:
         self._announced: tuple[str, ...] = ()
         self._is_leaving = False
         self._found: dict[Address, None] = {}
-        self._unsigned, self._now = DatagramLimiter(UNSIGNED_PER_HOST, UNSIGNED_TOTAL), 0.0
+        self._unsigned = DatagramLimiter(UNSIGNED_PER_HOST, UNSIGNED_TOTAL)
+        self._now = 0.0
         self.enter(bootstrap, 0.0)
 
     @property
@@ -183,7 +186,8 @@ class Rendezvous:
         self._announced = names.announce
         order = [*names.announce, *sorted(names.accept - {*names.announce})]
         for family in self._families:
-            before, family.readings = family.readings, {}
+            before = family.readings
+            family.readings = {}
             was_here = self._policy.is_public or any(poller.rounds >= len(EARLY) for poller in before.values())
             is_settled = not self.is_lonely and was_here
             for place, name in enumerate(order):
@@ -203,7 +207,8 @@ class Rendezvous:
             addresses = [address for address in bootstrap if address.is_ipv6 is family.is_ipv6]
             if addresses and not family.bootstrap and not self.contacts.count(is_ipv6=family.is_ipv6):
                 for place, poller in enumerate(family.readings.values()):
-                    poller.due, poller.rounds = now + self._policy.stagger * place, 0
+                    poller.due = now + self._policy.stagger * place
+                    poller.rounds = 0
             family.bootstrap = addresses
             for poller in family.readings.values():
                 poller.add([Contact(poller.page.target, address) for address in addresses], self._entries(family))
@@ -233,7 +238,8 @@ class Rendezvous:
             self.contacts.set_own_id(family.questions.me, is_ipv6=family.is_ipv6)
         if before not in (None, outside):  # republish now, or peers would use the old address
             for poller in family.readings.values():
-                poller.rounds, poller.due = 0, now
+                poller.rounds = 0
+                poller.due = now
         self.handle_timer(now, unix_now)
 
     def handle_timer(self, now: float, unix_now: float) -> None:
@@ -260,7 +266,8 @@ class Rendezvous:
 
     def addresses_found(self) -> Iterable[Address]:
         """Return the members' addresses that were read from the DHT since the last call, without duplicates."""
-        found, self._found = self._found, {}
+        found = self._found
+        self._found = {}
         return found
 
     def depart(self, now: float) -> None:
@@ -321,7 +328,8 @@ class Rendezvous:
 
     def _update_record(self, family: Family, page: AddressList, unix_now: float, *, is_wanted: bool) -> None:
         """Write this node's external address into an address list, or mark this node as departed there."""
-        own, entrance = page.records.get(family.who), family.entrance(self.mapped)
+        own = page.records.get(family.who)
+        entrance = family.entrance(self.mapped)
         if entrance is None or not (is_wanted or own is not None):
             return
         address = None if self._is_leaving else entrance

@@ -47,7 +47,8 @@ class Refusal(Exception):
 
     def __init__(self, code: int, reason: str) -> None:
         super().__init__(reason)
-        self.code, self.reason = code, reason
+        self.code = code
+        self.reason = reason
 
 
 @dataclass(slots=True)
@@ -64,7 +65,9 @@ class Storage:
 
     def __init__(self, me: bytes, secret: bytes, closest: Callable[[bytes], Sequence[Contact]]) -> None:
         """Create an empty store. `secret` is the random key for DHT write tokens; it is new at each start."""
-        self._me, self._secret, self._closest = me, secret, closest
+        self._me = me
+        self._secret = secret
+        self._closest = closest
         self._places: dict[bytes, dict[Address | None, _Stored]] = {}  # an item is under None
         self._hosts: Counter[str] = Counter()
         self._tidied = float("-inf")
@@ -87,7 +90,8 @@ class Storage:
     def put(self, target: bytes, fields: Mapping[bytes, Value], host: str, now: float) -> bool:
         """Store a verified DHT item, and return True if it is new. Raises Refusal (code 302 if it is outdated)."""
         current = self.item(target, now)
-        before, version = current.get(b"seq"), fields[b"seq"]
+        before = current.get(b"seq")
+        version = fields[b"seq"]
         if isinstance(before, int) and isinstance(version, int) and version <= before and fields != current:
             raise Refusal(302, "a newer version is here")
         self._keep(target, None, _Stored(host, now + KEPT_ITEM, fields), now)

@@ -44,7 +44,9 @@ class Responder:
 
     def __init__(self, port: int, suffix: str, host: str) -> None:
         """Create an mDNS responder for `port`. `host` is a random host name; `suffix` ends each instance name."""
-        self._port, self._suffix, self._host = port, suffix, host
+        self._port = port
+        self._suffix = suffix
+        self._host = host
         self._ours: dict[str, AsyncServiceInfo] = {}
         self._lan = Lan()
         self._zeroconf: AsyncZeroconf | None = None
@@ -59,7 +61,8 @@ class Responder:
         `accept` returns the mDNS names of this network. `found` receives the address of each peer that announces such a
         name.
         """
-        self._accept, self._found = accept, found
+        self._accept = accept
+        self._found = found
 
     async def start(self, lan: Lan) -> None:
         """Open the sockets and browse for peers. Raises NetworkError."""
@@ -133,7 +136,8 @@ class Responder:
 
     def report_known(self) -> None:
         """Report all cached mDNS peers again, since the accepted names may have changed or addresses been lost."""
-        accept, pointers = self._accept(), self._engine.cache.async_all_by_details(SERVICE_TYPE, _PTR, _IN)
+        accept = self._accept()
+        pointers = self._engine.cache.async_all_by_details(SERVICE_TYPE, _PTR, _IN)
         names = (str(getattr(pointer, "alias", "")) for pointer in pointers)
         for name in islice((name for name in names if self._is_wanted(name, accept)), MAX_REPORTED):
             self._report(name)

@@ -50,10 +50,12 @@ class EpochClock:
 
     def is_reset(self, epoch: int, now: float) -> bool:
         """Record the router uptime from a response. Return True if the router has restarted since its last response."""
-        last, self._last = self._last, (epoch, now)
+        last = self._last
+        self._last = (epoch, now)
         if last is None:
             return False
-        theirs, ours = epoch - last[0], now - last[1]
+        theirs = epoch - last[0]
+        ours = now - last[1]
         # One second backwards can be rounding or reordered responses. The clock rates may differ by 1/16.
         return theirs < -1 or ours + 2 < theirs * 15 / 16 or theirs + 2 < ours * 15 / 16
 
@@ -89,11 +91,15 @@ class Client:
         """Whether the router responds, even if only with a refusal."""
         self.has_rested = False
         """Whether the client has backed off at least once since the router last responded."""
-        self._own, self._nonce, self._random = own, nonce, random
+        self._own = own
+        self._nonce = nonce
+        self._random = random
         self._uses_pcp = True
         self._mappings: dict[InternalPort, _Mapping] = {}
-        self._clock, self._host = EpochClock(), ""
-        self._backoff_until, self._backoff = 0.0, SHORTEST_REST
+        self._clock = EpochClock()
+        self._host = ""
+        self._backoff_until = 0.0
+        self._backoff = SHORTEST_REST
         self._unsent: list[bytes] = []
 
     def want(self, port: InternalPort, now: float) -> bool:
@@ -139,10 +145,14 @@ class Client:
             raise ProtocolError(PortmapDrop.UNASKED)
         if mapping is not None and is_pcp and response.nonce != self._nonce(mapping.port):
             raise ProtocolError(PortmapDrop.UNASKED, "nonce")
-        self._uses_pcp, self.is_answered, self.has_rested, self._backoff = is_pcp, True, False, SHORTEST_REST
+        self._uses_pcp = is_pcp
+        self.is_answered = True
+        self.has_rested = False
+        self._backoff = SHORTEST_REST
         if self._clock.is_reset(response.epoch, now):
             for each in self._mappings.values():
-                each.due, each.tries = now + self._random.uniform(0, RESPREAD), 0
+                each.due = now + self._random.uniform(0, RESPREAD)
+                each.tries = 0
         if mapping is not None:
             self._apply(mapping, response, now)
         elif response.host is not None:
@@ -154,7 +164,8 @@ class Client:
         """Drop expired mappings, and queue the requests that are due."""
         for mapping in list(self._mappings.values()):
             if now >= mapping.until:
-                mapping.number, mapping.until = 0, math.inf
+                mapping.number = 0
+                mapping.until = math.inf
             if now >= mapping.due and mapping.wanted + UNWANTED < now:
                 del self._mappings[mapping.port]
         if now < self._backoff_until:
@@ -168,7 +179,8 @@ class Client:
                     continue
                 self._give_up(now)
                 return
-            mapping.due, mapping.tries = now + FIRST_WAIT * 2**mapping.tries, mapping.tries + 1
+            mapping.due = now + FIRST_WAIT * 2**mapping.tries
+            mapping.tries = mapping.tries + 1
             self._queue_request(mapping, LIFETIME)
 
     def next_timer(self) -> float:
@@ -185,8 +197,10 @@ class Client:
     def rest(self, now: float) -> None:
         """Pause the requests with backoff, because the router's port is closed or the router does not respond."""
         self._use_protocol(is_pcp=True)
-        self.is_answered, self.has_rested = False, True
-        self._backoff_until, self._backoff = now + self._backoff, min(2 * self._backoff, LONGEST_REST)
+        self.is_answered = False
+        self.has_rested = True
+        self._backoff_until = now + self._backoff
+        self._backoff = min(2 * self._backoff, LONGEST_REST)
 
     def release(self) -> None:
         """Queue one delete request for each mapping. If a request is lost, the mapping expires by itself."""
@@ -207,15 +221,20 @@ class Client:
             mapping.number = 0
             self._postpone(mapping, response.refusal, response.lifetime, now)
             return
-        mapping.tries, mapping.refusal, mapping.refusals = 0, "", 0
-        mapping.number, mapping.host = response.external, response.host or self._host or None
+        mapping.tries = 0
+        mapping.refusal = ""
+        mapping.refusals = 0
+        mapping.number = response.external
+        mapping.host = response.host or self._host or None
         mapping.until = now + response.lifetime
         mapping.due = now + max(response.lifetime * self._random.uniform(0.5, 0.625), SHORTEST_REST)
 
     def _postpone(self, mapping: _Mapping, refusal: str, lifetime: int, now: float) -> None:
         """Delay the next request for one mapping, because the router refuses or ignores only that mapping."""
         rest = max(lifetime, SHORTEST_REST * 2 ** min(mapping.refusals, 16))
-        mapping.tries, mapping.refusal, mapping.refusals = 0, refusal, mapping.refusals + 1
+        mapping.tries = 0
+        mapping.refusal = refusal
+        mapping.refusals = mapping.refusals + 1
         mapping.due = now + min(rest, LONGEST_REST)
 
     def _give_up(self, now: float) -> None:
@@ -228,7 +247,8 @@ class Client:
     def _use_protocol(self, *, is_pcp: bool) -> None:
         self._uses_pcp = is_pcp
         for mapping in self._mappings.values():
-            mapping.due, mapping.tries = 0.0, 0
+            mapping.due = 0.0
+            mapping.tries = 0
 
     def _queue_request(self, mapping: _Mapping, lifetime: int) -> None:
         """Queue a request for a mapping; a lifetime of 0 deletes it."""

@@ -70,7 +70,8 @@ class PortmapDiscovery(Discovery):
 
 def _finding(session: Session) -> Finding:
     """Return a `kairos doctor` finding that says whether the router forwards ports, and from which addresses."""
-    router, client = session.gateway.address, session.client
+    router = session.gateway.address
+    client = session.client
     ports: dict[Address, list[str]] = {}
     for port, external in client.granted:
         ports.setdefault(external, []).append(port.protocol.name)

@@ -41,7 +41,8 @@ def decode_response(data: bytes) -> Response:
     version, opcode, result, epoch = _HEADER.unpack_from(data)
     if version != VERSION or not opcode & _RESPONSE:
         raise ProtocolError(PortmapDrop.MALFORMED, "no response")
-    refusal, body = RESULTS[result] if result < len(RESULTS) else f"result {result}", data[_HEADER.size :]
+    refusal = RESULTS[result] if result < len(RESULTS) else f"result {result}"
+    body = data[_HEADER.size :]
     protocol = _PROTOCOLS.get(opcode & ~_RESPONSE)
     if protocol is not None and len(body) >= _MAPPING.size:
         internal, external, lifetime = _MAPPING.unpack_from(body)

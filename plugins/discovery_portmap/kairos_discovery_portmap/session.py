@@ -21,8 +21,10 @@ class Session(asyncio.DatagramProtocol):
     """The port mapping session with one router. It ends when the default gateway changes."""
 
     def __init__(self, gateway: Gateway, beacon: DiscoveryHost) -> None:
-        self.gateway, self._beacon = gateway, beacon
-        secret, me = beacon.secret("portmap"), str(beacon.me)
+        self.gateway = gateway
+        self._beacon = beacon
+        secret = beacon.secret("portmap")
+        me = str(beacon.me)
 
         def nonce(port: InternalPort) -> bytes:
             return hashlib.blake2b(f"{me} {port}".encode(), key=secret, digest_size=12).digest()

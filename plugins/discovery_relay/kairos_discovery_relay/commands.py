@@ -112,7 +112,8 @@ def relay(
     """
     _log_to_stderr()
     tls = load_certificate(tls_cert, tls_key) if tls_cert and tls_key else None
-    rate, memory = limits.pop("rate") * 125e3, limits.pop("memory") * MIB
+    rate = limits.pop("rate") * 125e3
+    memory = limits.pop("memory") * MIB
     connections = allow_connections(limits.pop("connections"))
     bounds = Limits(connections=connections, rate=rate, memory=memory, **limits)
     dht = None if no_dht else load_dht_node()

@@ -119,7 +119,8 @@ class FrameReader:
 
     def feed(self, data: bytes) -> Iterator[Frame]:
         """Add received bytes, and yield the completed frames. Raises ProtocolError (relay_malformed)."""
-        buffer, at = self._buffer, 0
+        buffer = self._buffer
+        at = 0
         buffer += data
         while len(buffer) - at >= HEAD.size:
             kind, lane, size, length, member = HEAD.unpack_from(buffer, at)

@@ -41,7 +41,8 @@ KUBELET = "kubelet-extra-args"
 def _split(word: str) -> tuple[str, str, str]:
     if word.startswith("--"):
         return word[2:].partition("=")
-    letter, rest = word[1], word[2:]
+    letter = word[1]
+    rest = word[2:]
     name = SHORT.get(letter, letter)
     if name in SWITCHES or not rest:
         return name, "", ""

@@ -66,7 +66,8 @@ class K0sClusterSettings(NestedSettings):
 
     def __init__(self, disk: Disk, controller: Callable[[], ControllerSettings]) -> None:
         super().__init__(_DEFAULTS)
-        self._disk, self._controller = disk, controller
+        self._disk = disk
+        self._controller = controller
 
     def scope_of(self, name: str) -> SettingScope | None:
         key = name.removeprefix(_SPEC)
@@ -97,7 +98,8 @@ class K0sClusterSettings(NestedSettings):
 
     def of_controller(self) -> ControllerSettings:
         """Return this machine's settings together with the inherited ones. Raises EngineError."""
-        block, own = self._block(), self._tree()
+        block = self._block()
+        own = self._tree()
         whole = self.completed(own)
         if path := _own_file(block):
             for name in map(".".join, leaves_of(whole).keys() - leaves_of(own).keys()):

@@ -86,8 +86,10 @@ class Spec:
 
 def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
     """Build a `Spec` from k0s.yaml and the controller's arguments. Invalid values count as unset; k0s reports them."""
-    usual, spec = Spec(), value_at(config, "spec")
-    network, storage = value_at(spec, "network"), value_at(spec, "storage")
+    usual = Spec()
+    spec = value_at(config, "spec")
+    network = value_at(spec, "network")
+    storage = value_at(spec, "storage")
     disabled = ",".join(each.partition("=")[2] for each in arguments if each.startswith("--disable-components="))
     named = value_at(network, "provider") or usual.provider
     provider = "custom" if "network-provider" in disabled.split(",") else named

@@ -50,7 +50,10 @@ class K0sDatastore(Datastore):
     def __init__(
         self, disk: Disk, supervisor: Supervisor, changing: asyncio.Lock, prepare: Callable[[NodePlan], Launch]
     ) -> None:
-        self._disk, self._supervisor, self._changing, self._prepare = disk, supervisor, changing, prepare
+        self._disk = disk
+        self._supervisor = supervisor
+        self._changing = changing
+        self._prepare = prepare
 
     async def snapshot(self, directory: Path) -> Snapshot:
         data, name = self._controller()
@@ -159,7 +162,8 @@ class K0sDatastore(Datastore):
 
     def _controller(self) -> tuple[Path, str]:
         """Return this controller's data directory and node name. Raises EngineError."""
-        state, text = self._disk.state(), self._disk.read(CONTROLLER)
+        state = self._disk.state()
+        text = self._disk.read(CONTROLLER)
         if state.service != _SERVICE or text is None:
             raise EngineError("only a k0s controller has the cluster's data, and none is set up on this machine.")
         with datastore_errors(f"read {CONTROLLER}"):

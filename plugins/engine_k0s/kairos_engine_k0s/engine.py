@@ -81,11 +81,14 @@ class K0sEngine(Engine):
         root: Path = Path("/"),
         supervisor: Supervisor | None = None,
     ) -> None:
-        self._controller, self._worker = controller or ControllerSettings(), worker or WorkerSettings()
-        self._root, self._disk = root, Disk(HOME, root)
+        self._controller = controller or ControllerSettings()
+        self._worker = worker or WorkerSettings()
+        self._root = root
+        self._disk = Disk(HOME, root)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
         self._changing = asyncio.Lock()
-        self._health, self._issuer = HealthChecker(self._supervisor, self._disk), Issuer(self._disk)
+        self._health = HealthChecker(self._supervisor, self._disk)
+        self._issuer = Issuer(self._disk)
         self._applied: tuple[NodePlan, Launch] | None = None
         self._cluster = K0sClusterSettings(self._disk, lambda: self._controller)
         self._program = ""
@@ -154,7 +157,8 @@ class K0sEngine(Engine):
             for name in state.files:
                 await asyncio.to_thread(self._disk.remove, name)
             await asyncio.to_thread(self._remove_files, state)
-            self._applied, self._kubeconfig = None, (0, "")
+            self._applied = None
+            self._kubeconfig = (0, "")
 
     async def drainer(self) -> Kubectl:
         state = await asyncio.to_thread(self._disk.state)
@@ -210,7 +214,8 @@ class K0sEngine(Engine):
             found = Finding("k0s", Severity.WRONG, "k0s is not installed", "put the k0s binary into /usr/local/bin")
         else:
             found = Finding("k0s", Severity.OK, program or "will be installed at the first start")
-        launches, users = [], []
+        launches = []
+        users = []
         for plan in plans:
             with suppress(EngineError):  # an invalid plan has no requirements to check
                 launches.append(self._launch_of(showable(plan)))
@@ -220,7 +225,8 @@ class K0sEngine(Engine):
         return found, *users, *check_kernel(self._root, {}), examine_launches(self._disk, launches)
 
     def preview(self, plan: NodePlan) -> Preview:
-        program, launch = find_program(self._root) or PLACES[0], self._launch_of(showable(plan))
+        program = find_program(self._root) or PLACES[0]
+        launch = self._launch_of(showable(plan))
         files = self._supervisor.files(launch.definition, program)
         return preview_of(launch, (self._controller, self._worker), program, files)
 
@@ -339,7 +345,8 @@ class K0sEngine(Engine):
         host = plan.attachment.endpoint or plan.attachment.node_ip
         status = replace(status, kubeconfig=SecretStr(with_server(kubeconfig, host) if host else kubeconfig))
         await restart_kube_proxy(self._disk, self._program, launch, plan)
-        tokens, ranges = await self._issued_tokens(plan, launch), launch.spec.routed_ranges
+        tokens = await self._issued_tokens(plan, launch)
+        ranges = launch.spec.routed_ranges
         if not tokens:
             return status
         return replace(

@@ -38,8 +38,10 @@ class HealthChecker:
     """Reports the health of the k0s service."""
 
     def __init__(self, supervisor: Supervisor, disk: Disk) -> None:
-        self._supervisor, self._disk = supervisor, disk
-        self.node, self._elastic_ip = OwnNode(), ElasticIp()
+        self._supervisor = supervisor
+        self._disk = disk
+        self.node = OwnNode()
+        self._elastic_ip = ElasticIp()
         self._message = ""
 
     async def health(self, launch: Launch, endpoint: str | None = None) -> Health:

@@ -45,7 +45,8 @@ class Issuer:
             if not self._disk.path(TOKENS).exists():
                 await asyncio.to_thread(self._disk.write, File(TOKENS, "{}\n"))
             return {}
-        data, count = str(self._disk.path(launch.data_directory)), f"{plan.revocations}\n"
+        data = str(self._disk.path(launch.data_directory))
+        count = f"{plan.revocations}\n"
         is_revoked = plan.revocations and await asyncio.to_thread(self._disk.read, REVOCATIONS) != count
         if tokens and not is_revoked and await self._label(program, data, tokens, plan.node_name):
             return tokens

@@ -257,7 +257,8 @@ def _given_config(block: ServiceSettings) -> Mapping[str, Any]:
 
 def _manifests(plan: NodePlan, launch: Launch) -> tuple[File, ...]:
     """Convert the network plugins' manifests to files in the k0s manifest directory or the static pod directory."""
-    data, static_pods = launch.data_directory, kubelet_value(launch.arguments, "pod-manifest-path")
+    data = launch.data_directory
+    static_pods = kubelet_value(launch.arguments, "pod-manifest-path")
     files = []
     for manifest in plan.attachment.manifests if plan.role.is_master else ():
         if "/" in manifest.name or not manifest.name.endswith(".yaml"):

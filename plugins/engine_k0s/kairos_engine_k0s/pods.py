@@ -31,5 +31,6 @@ def pod_networks(launch: Launch, attachment: Attachment, assigned: Sequence[str]
 
 
 def _is_inside(own: str, whole: str) -> bool:
-    part, network = ip_network(own), ip_network(whole)
+    part = ip_network(own)
+    network = ip_network(whole)
     return part.network_address in network and part.prefixlen > network.prefixlen

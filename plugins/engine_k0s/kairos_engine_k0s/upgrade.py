@@ -25,7 +25,8 @@ class K0sUpgrader(BinaryUpgrader):
     cgroup_v1_fix = "add --kubelet-extra-args=--fail-cgroupv1=false to k0s.args and k0s-worker.args"
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
-        sums, suffix = f"{version}/sha256sums.txt", f"{version}-{architecture}"
+        sums = f"{version}/sha256sums.txt"
+        suffix = f"{version}-{architecture}"
         is_renamed = (version_numbers(version) or ()) >= _BUNDLE_RENAMED
         bundle = f"{version}-linux-{architecture}.tar" if is_renamed else suffix
         return (

@@ -63,7 +63,8 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
     An archive of the same name that the administrator put there is kept. Raises EngineError.
     """
     target = f"{data_directory}/agent/images/{archive.name}"
-    ours, path = disk.state().images, disk.path(target)
+    ours = disk.state().images
+    path = disk.path(target)
     draft = path.with_name(f".{path.name}.new")
     try:
         if path.exists() and (ours != target or _is_same(archive, path)):
@@ -84,7 +85,8 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
 
 def _is_same(archive: Path, copy: Path) -> bool:
     """Return True if two archives have the same size and mtime. k3s uses the same test to skip an import."""
-    one, other = archive.stat(), copy.stat()
+    one = archive.stat()
+    other = copy.stat()
     return (one.st_size, one.st_mtime_ns) == (other.st_size, other.st_mtime_ns)
 
 

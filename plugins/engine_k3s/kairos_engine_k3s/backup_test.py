@@ -41,7 +41,8 @@ class K3sBackupTest(BackupTest):
     ) -> str:
         if (found := find_program(self._disk.root)) is None:
             raise EngineError(MISSING)
-        files, program = await SnapshotFiles.verified(*backup), Path(found)
+        files = await SnapshotFiles.verified(*backup)
+        program = Path(found)
         files.require(REQUIRED)
         data = self._disk.state().data_directory or DATA_DIRECTORY
         server = sandbox.path(data) / "server"

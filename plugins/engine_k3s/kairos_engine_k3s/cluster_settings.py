@@ -81,7 +81,8 @@ class K3sClusterSettings(ClusterSettings):
     """The cluster's settings among k3s' flags. `server` returns the section `k3s` that is in use."""
 
     def __init__(self, disk: Disk, server: Callable[[], ServerSettings]) -> None:
-        self._disk, self._server = disk, server
+        self._disk = disk
+        self._server = server
         self._inherited: dict[str, list[Argument]] = {}
 
     def own(self) -> Sequence[ClusterSetting]:
@@ -204,11 +205,13 @@ def _by_name(arguments: Iterable[Argument]) -> dict[str, list[Argument]]:
     """Group flags by setting. Of a flag that takes one value, the last one counts."""
     found: dict[str, list[Argument]] = {}
     for argument in (part for each in arguments for part in _parts(each)):
-        name, is_repeatable = f"--{argument.name}", argument.name in _LISTS
+        name = f"--{argument.name}"
+        is_repeatable = argument.name in _LISTS
         if argument.name in _ITEMS:
             name = str(argument)
         elif argument.name.endswith("-arg"):
-            name, is_repeatable = f"{name}={_option(argument)[0]}", True
+            name = f"{name}={_option(argument)[0]}"
+            is_repeatable = True
         earlier = found.get(name, []) if is_repeatable else []
         found[name] = list(dict.fromkeys([*earlier, argument]))
     return found

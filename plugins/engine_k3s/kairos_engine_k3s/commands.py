@@ -65,7 +65,8 @@ def download(version: str, directory: Path, *, arch: str, url: str, check: bool,
 
     DIRECTORY (default: the current one) then works as k3s.install.source. An interrupted download resumes.
     """
-    assets, downloader = release.assets_of(arch.lower()), Downloader(threading.Event(), _QUICK if check else None)
+    assets = release.assets_of(arch.lower())
+    downloader = Downloader(threading.Event(), _QUICK if check else None)
     advice = f"Is there a {version} for {arch}? Check the version and the mirror."
     sums_url = release.asset_url(url or release.RELEASES, version, assets.sums)
     text = downloader.text(sums_url, advice)
@@ -79,7 +80,8 @@ def download(version: str, directory: Path, *, arch: str, url: str, check: bool,
         click.echo(file, err=as_json)
 
     def fetch(name: str) -> None:
-        file, draft = directory / name, directory / f".{name}.part"
+        file = directory / name
+        draft = directory / f".{name}.part"
         if not file.is_file() or file_digest(file) != sums[name]:
             downloader.file(release.asset_url(url or release.RELEASES, version, name), draft, sums[name], advice)
             draft.replace(file)

@@ -74,7 +74,8 @@ class K3sDatastore(Datastore):
     """The datastore of the k3s on this machine."""
 
     def __init__(self, parts: EngineParts) -> None:
-        self._parts, self._disk = parts, parts.disk
+        self._parts = parts
+        self._disk = parts.disk
 
     async def snapshot(self, directory: Path) -> Snapshot:
         launch, server = self._installed_server()
@@ -109,7 +110,8 @@ class K3sDatastore(Datastore):
     async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
         launch = self._parts.launch_of(plan)
         _check_is_ours(launch)
-        program, install = find_program(self._disk.root), self._parts.settings.install
+        program = find_program(self._disk.root)
+        install = self._parts.settings.install
         ordered = self._parts.installer.upgrader.ordered
         installed = await program_version(program) if program else None
         # After an upgrade, the installed binary stays. Before one, the configured version replaces it.
@@ -190,7 +192,8 @@ class K3sDatastore(Datastore):
 
     async def _convert(self, before: Snapshot, launch: Launch, server: ServerDirectory) -> None:
         """Convert SQLite to etcd in one run, since k3s would skip a failed conversion at its next start (k3s#3231)."""
-        k3s, scratch = self._isolated(launch), server.path / "converted"
+        k3s = self._isolated(launch)
+        scratch = server.path / "converted"
         await finish_in_thread(delete_expiring_keys, server.path / SQLITE)
         if not await k3s.run_until_ready(*NEW_ETCD, timeout=TIMEOUT):
             raise k3s.failure(f"k3s did not convert SQLite to etcd within {TIMEOUT:.0f} s")
@@ -223,7 +226,8 @@ class K3sDatastore(Datastore):
 
     def _installed_server(self) -> tuple[Launch, ServerDirectory]:
         """Return the saved start configuration and the directory of this machine's server. Raises EngineError."""
-        launch, arguments = launch_on(self._disk), self._disk.read(ARGUMENTS)
+        launch = launch_on(self._disk)
+        arguments = self._disk.read(ARGUMENTS)
         if launch is None or not launch.is_server:
             raise EngineError("only a k3s server has the cluster's data, and none is installed on this machine.")
         if arguments is None:

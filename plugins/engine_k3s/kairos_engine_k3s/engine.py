@@ -100,8 +100,10 @@ class K3sEngine(Engine):
         root: Path = Path("/"),
         supervisor: Supervisor | None = None,
     ) -> None:
-        self._server, self._agent = server or ServerSettings(), agent or AgentSettings()
-        self._root, self._disk = root, Disk(HOME, root)
+        self._server = server or ServerSettings()
+        self._agent = agent or AgentSettings()
+        self._root = root
+        self._disk = Disk(HOME, root)
         self._installer = Installer(self._server.install, self._disk)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
         self._health = HealthChecker(self._supervisor, self._disk)
@@ -131,7 +133,8 @@ class K3sEngine(Engine):
             was_server = state.service == "k3s" or ServerDirectory(self._disk, state.data_directory).kind
             if state.data_directory and was_server and not launch.is_server:
                 await asyncio.to_thread(self._retire_server, state.data_directory)
-            self._launch, self._host = launch, plan.attachment.endpoint or plan.attachment.node_ip
+            self._launch = launch
+            self._host = plan.attachment.endpoint or plan.attachment.node_ip
             emptied = emptied_files(state.files, launch.manifests, launch.data_directory) if launch.is_server else ()
             saved = (File(ARGUMENTS, json.dumps(launch.arguments)),) if launch.is_server else ()
             wanted = WantedService(
@@ -209,7 +212,9 @@ class K3sEngine(Engine):
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
         from kairos_engine_k3s.preflight import advise, examine  # noqa: PLC0415 - only `kairos doctor` needs them
 
-        install, program, launches = self._server.install, find_program(self._root), self._launches(plans)
+        install = self._server.install
+        program = find_program(self._root)
+        launches = self._launches(plans)
         found = examine(self._root, program, installs=install.source is not None or install.is_download)
         advice = advise(
             self._root, launches, lambda: install.version or (program_version_sync(program) if program else "")

@@ -75,10 +75,12 @@ def carrier_of(launch: Launch, attachment: Attachment) -> str:
 def parse_subnets(text: str, interface: str) -> PodNetworks:
     """Parse the pod networks in flannel's subnet file. Skip a network that does not contain this node's subnet."""
     values = _variables(text[:_LONGEST])
-    own, ranges = [], []
+    own = []
+    ranges = []
     for wide, narrow in _FAMILIES:
         with suppress(KeyError, ValueError, TypeError):  # TypeError: they are of two families
-            whole, share = ip_network(values[wide]), ip_interface(values[narrow]).network
+            whole = ip_network(values[wide])
+            share = ip_interface(values[narrow]).network
             if share != whole and share.subnet_of(whole):  # type: ignore[arg-type]
                 own.append(str(share))
                 ranges.append(str(whole))

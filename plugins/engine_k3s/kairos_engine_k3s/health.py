@@ -63,7 +63,8 @@ class CrashLoop:
         """Record that the process has exited without being stopped on purpose."""
         if self._began is None:
             return
-        length, self._began = now - self._began, None
+        length = now - self._began
+        self._began = None
         if length < STEADY:
             self._short.append(length)
         else:
@@ -86,8 +87,11 @@ class HealthChecker:
     """
 
     def __init__(self, supervisor: Supervisor, disk: Disk, clock: Callable[[], float] = time.monotonic) -> None:
-        self._supervisor, self._disk, self._clock = supervisor, disk, clock
-        self.node, self._elastic = OwnNode(clock, restart_proxy="kairos engine restart"), ElasticIp()
+        self._supervisor = supervisor
+        self._disk = disk
+        self._clock = clock
+        self.node = OwnNode(clock, restart_proxy="kairos engine restart")
+        self._elastic = ElasticIp()
         self._loop = CrashLoop()
         self._log_at_ready = ""
         """The end of the log at the time when k3s became ready."""
@@ -195,7 +199,8 @@ def address_change_advice(complaint: str, launch: Launch) -> str:
         return ""
     members = dict(member.partition("=")[::2] for member in match[1].split())
     name, _, url = match[2].partition("=")
-    old, now = _host(members.get(name, "")), _host(url)
+    old = _host(members.get(name, ""))
+    now = _host(url)
     what = f"etcd knows this master by its old address {old}, and now it has {now}. Give it the old one again, or "
     if not old:
         return f"this machine is no longer a member of the etcd cluster on its disk: see {_PAGE}"

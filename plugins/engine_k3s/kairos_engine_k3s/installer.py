@@ -55,7 +55,8 @@ class Installer:
     """
 
     def __init__(self, install: Install, disk: Disk) -> None:
-        self._install, self._disk = install, disk
+        self._install = install
+        self._disk = disk
         self.upgrader = K3sUpgrader(disk, HOME)
         self._machine = platform.machine()
         self._assets = assets_of(self._machine)
@@ -72,7 +73,8 @@ class Installer:
             if found is None:
                 await self.upgrader.switch(ordered)
             return found or str(self._disk.path(PROGRAM))
-        pinned, of_masters = version_numbers(install.version), version_numbers(self.upgrader.cluster_version)
+        pinned = version_numbers(install.version)
+        of_masters = version_numbers(self.upgrader.cluster_version)
         if pinned and of_masters and pinned[:2] > of_masters[:2]:
             raise EngineError(
                 f"k3s.install.version is {install.version}, which is newer than the masters' version. Change it to "
@@ -94,7 +96,8 @@ class Installer:
 
     async def provide_images(self, data_directory: str) -> None:
         """Copy the container images from the air-gap directory to k3s' import directory. Raises EngineError."""
-        disk, assets = self._disk, self._assets
+        disk = self._disk
+        assets = self._assets
         await asyncio.to_thread(self.upgrader.provide_images, f"{data_directory}/agent/images")
         archive = await asyncio.to_thread(images_in, self._install.source, assets)
         if archive is not None:

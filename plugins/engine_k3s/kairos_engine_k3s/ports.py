@@ -39,7 +39,8 @@ def ports_of(launch: Launch) -> Iterator[Port]:
 
 def _server_ports(launch: Launch) -> Iterator[Port]:
     """Yield the ports of the API and the supervisor. Source: k3s-io/k3s, pkg/daemons/control/server.go (defaults)."""
-    api, remedy = launch.api_port, "set --{} in k3s.args of all masters"
+    api = launch.api_port
+    remedy = "set --{} in k3s.args of all masters"
     yield Port("tcp", api, "the Kubernetes API", remedy.format("https-listen-port"))
     if launch.port != api:
         yield Port("tcp", launch.port, "joining nodes", remedy.format("supervisor-port"))

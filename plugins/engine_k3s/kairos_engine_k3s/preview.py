@@ -75,7 +75,8 @@ def _why(text: str, plan: NodePlan) -> str:
 
 
 def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, AgentSettings]) -> Iterator[Step]:
-    block, section = block_of(plan, *settings), _section(plan)
+    block = block_of(plan, *settings)
+    section = _section(plan)
     _, secrets = take_secrets(parse_arguments(block.args))
     _, inherited = take_secrets(parse_arguments(map(shlex.quote, launch.inherited)))
     ours = {

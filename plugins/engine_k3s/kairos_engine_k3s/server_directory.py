@@ -26,8 +26,10 @@ class ServerDirectory:
     """The directory `server` in k3s' data directory. Stop k3s before changing it."""
 
     def __init__(self, disk: Disk, data_directory: str) -> None:
-        self._disk, self._name = disk, f"{data_directory}/server"
-        self.path, self._previous = disk.path(self._name), disk.path(f"{self._name}.previous")
+        self._disk = disk
+        self._name = f"{data_directory}/server"
+        self.path = disk.path(self._name)
+        self._previous = disk.path(f"{self._name}.previous")
 
     @property
     def kind(self) -> str | None:

@@ -41,10 +41,12 @@ class KubeadmBackupTest(BackupTest):
         self, sandbox: Sandbox, backup: tuple[Path, Snapshot], plan: NodePlan, settings: Mapping[str, SecretStr]
     ) -> str:
         etcd, server = [await asyncio.to_thread(running_program, self._disk, n) for n in ("etcd", "kube-apiserver")]
-        files, cluster = await SnapshotFiles.verified(*backup), KubeadmClusterSettings(KubeadmSettings)
+        files = await SnapshotFiles.verified(*backup)
+        cluster = KubeadmClusterSettings(KubeadmSettings)
         files.require((*KEYS, "token.json"))
         cluster.inherit(settings)
-        theirs, address = cluster.of_master(), sandbox.addresses[0]
+        theirs = cluster.of_master()
+        address = sandbox.addresses[0]
         plan = replace(plan, attachment=replace(plan.attachment, node_ip=address))
         secrets = JoinSecrets.parse(json.loads(files.read("token.json"))["token"])
         sandbox.path(_CONFIG).write_text(init_config(plan, theirs, secrets, api_server_version(self._disk)))
@@ -58,7 +60,8 @@ class KubeadmBackupTest(BackupTest):
             await sandbox.run(kubeadm, ("kubeadm", "init", "phase", *phase, f"--config={_CONFIG}"))
 
         tool = etcd.with_name("etcdutl" if etcd.with_name("etcdutl").exists() else "etcdctl")
-        name, peer = plan.node_name, f"https://{address}:2380"
+        name = plan.node_name
+        peer = f"https://{address}:2380"
         member = (f"--name={name}", f"--initial-cluster={name}={peer}", f"--initial-advertise-peer-urls={peer}")
         await sandbox.run(tool, (tool.name, "snapshot", "restore", _SNAPSHOT, *member, f"--data-dir={_DATA}"))
         sandbox.path(_SNAPSHOT).unlink()

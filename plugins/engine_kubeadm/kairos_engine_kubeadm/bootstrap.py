@@ -31,7 +31,8 @@ class Bootstrap:
     """Runs kubeadm init, join and reset on this machine. Its methods raise EngineError."""
 
     def __init__(self, disk: Disk, settings: KubeadmSettings) -> None:
-        self._disk, self._settings = disk, settings
+        self._disk = disk
+        self._settings = settings
         self._etcd_data = f"{settings.etcd_directory}/member"
 
     def record(self) -> Membership | None:
@@ -189,7 +190,8 @@ class Bootstrap:
 
         kubeadm refuses the name of a ready Node. Deleting the Node would lose its labels and its pod subnet.
         """
-        kubectl, node = kubectl_command(self._disk), f"node/{node_name}"
+        kubectl = kubectl_command(self._disk)
+        node = f"node/{node_name}"
         if (await run_program(*kubectl, "get", node, "--ignore-not-found", "--output=name"))[1].strip():
             ready = {"type": "Ready", "status": "False", "reason": "Rejoining", "message": "joining as a master"}
             patch = json.dumps({"status": {"conditions": [ready]}})

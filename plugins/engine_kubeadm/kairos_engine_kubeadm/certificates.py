@@ -41,7 +41,8 @@ class KubeadmCertificates(Certificates):
     """The certificates in /etc/kubernetes. A worker has only the certificate authority there."""
 
     def __init__(self, disk: Disk, supervisor: Supervisor) -> None:
-        self._disk, self._supervisor = disk, supervisor
+        self._disk = disk
+        self._supervisor = supervisor
 
     async def read(self) -> Sequence[Certificate]:
         return await asyncio.to_thread(read_certificates, self._disk, _FILES)
@@ -57,7 +58,8 @@ class KubeletCredentials:
     """Keeps a bootstrap token on the disk exactly while the kubelet's certificate is expired."""
 
     def __init__(self, disk: Disk, supervisor: Supervisor) -> None:
-        self._disk, self._supervisor = disk, supervisor
+        self._disk = disk
+        self._supervisor = supervisor
         self._valid_until = 0.0
 
     async def converge(self, token: str) -> None:

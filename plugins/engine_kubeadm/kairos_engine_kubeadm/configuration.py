@@ -37,7 +37,8 @@ def init_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets,
     if plan.role is not Role.MASTER and "leader-elect" not in str(settings.cluster.get("controllerManager")):
         ours["controllerManager"] = {"extraArgs": [{"name": k, "value": v} for k, v in CONTROLLER_LEASE.items()]}
     proxy = {"apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration", "mode": "nftables"}
-    cluster, proxy_config = _merge(ours, settings.cluster), _merge(proxy, settings.proxy)
+    cluster = _merge(ours, settings.cluster)
+    proxy_config = _merge(proxy, settings.proxy)
     if proxy_config["mode"] == "nftables":
         # This mode opens NodePorts only on the node's own address, which is in the VPN. k3s and k0s open them on all.
         # Source: kubernetes.io, reference/networking/virtual-ips, "Migrating from iptables mode to nftables".

@@ -47,7 +47,8 @@ async def restart_control_plane(disk: Disk) -> None:
 
     Raises EngineError.
     """
-    proc, programs = disk.path("/proc"), (*_API, "kube-controller-manager", "kube-scheduler")
+    proc = disk.path("/proc")
+    programs = (*_API, "kube-controller-manager", "kube-scheduler")
     await _end(proc, programs, signal.SIGKILL)
     if not await _end(proc, ("etcd",), signal.SIGTERM):
         await _end(proc, ("etcd",), signal.SIGKILL)

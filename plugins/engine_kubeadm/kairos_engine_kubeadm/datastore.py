@@ -40,8 +40,12 @@ class KubeadmDatastore(Datastore):
     def __init__(
         self, disk: Disk, settings: KubeadmSettings, supervisor: Supervisor, stop_work: Callable[[], Awaitable[None]]
     ) -> None:
-        self._disk, self._settings, self._supervisor, self._stop_work = disk, settings, supervisor, stop_work
-        self._bootstrap, self._member = Bootstrap(disk, settings), f"{settings.etcd_directory}/member"
+        self._disk = disk
+        self._settings = settings
+        self._supervisor = supervisor
+        self._stop_work = stop_work
+        self._bootstrap = Bootstrap(disk, settings)
+        self._member = f"{settings.etcd_directory}/member"
 
     async def snapshot(self, directory: Path) -> Snapshot:
         record = self._master()
@@ -75,7 +79,8 @@ class KubeadmDatastore(Datastore):
 
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
         await self.check(snapshot, plan)
-        files, etcd = await SnapshotFiles.verified(directory, snapshot), EtcdRestore(self._disk, self._settings, plan)
+        files = await SnapshotFiles.verified(directory, snapshot)
+        etcd = EtcdRestore(self._disk, self._settings, plan)
         try:
             with datastore_errors("restore this backup"):
                 files.require((*KEYS, _TOKEN))

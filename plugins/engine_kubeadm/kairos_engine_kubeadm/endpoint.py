@@ -51,7 +51,8 @@ class ApiEndpoint:
     """The control plane endpoint of this machine. Its methods raise EngineError."""
 
     def __init__(self, disk: Disk, kernel: KernelReconciler | None = None) -> None:
-        self._disk, self._kernel = disk, kernel or KernelReconciler()
+        self._disk = disk
+        self._kernel = kernel or KernelReconciler()
         self._missed = 0
 
     @property

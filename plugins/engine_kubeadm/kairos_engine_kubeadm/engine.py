@@ -66,7 +66,8 @@ class KubeadmEngine(Engine):
     def __init__(
         self, settings: KubeadmSettings | None = None, *, root: Path = Path("/"), supervisor: Supervisor | None = None
     ) -> None:
-        self._own, self._disk = settings or KubeadmSettings(), Disk(HOME, root)
+        self._own = settings or KubeadmSettings()
+        self._disk = Disk(HOME, root)
         self._settings = self._own  # on a master, `apply` adds the inherited ones
         self._cluster = KubeadmClusterSettings(lambda: self._own)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
@@ -87,13 +88,17 @@ class KubeadmEngine(Engine):
         secrets = self._secrets(plan)
         for name in PROGRAMS:
             require(name, self._disk.root)
-        work, self._settings = self._work, self._settings_for(plan)
+        work = self._work
+        self._settings = self._settings_for(plan)
         if work is None or _identity(work.plan, work.secrets, work.settings) != _identity(
             plan, secrets, self._settings
         ):
             await self._stop_work()
             work = Reconciler(plan, secrets, self._settings, self._disk, self._supervisor)
-        work.plan, work.secrets, work.servers, work.settings = plan, secrets, self._servers, self._settings
+        work.plan = plan
+        work.secrets = secrets
+        work.servers = self._servers
+        work.settings = self._settings
         if not work.activity:  # else kubeadm is running, and manages the kubelet
             self._bootstrap.next_action(plan, secrets)  # a refused plan changes nothing
             await work.converge_kubelet()
@@ -233,7 +238,9 @@ class KubeadmEngine(Engine):
         return self._work.pod_network.report(self._work.plan) if self._work else None
 
     async def _stop_work(self) -> None:
-        task, self._work, self._task = self._task, None, None
+        task = self._task
+        self._work = None
+        self._task = None
         if task is not None:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)

@@ -44,7 +44,9 @@ class EtcdRestore:
     """One restore of etcd's data on this machine. Its methods raise EngineError, OSError and ValueError."""
 
     def __init__(self, disk: Disk, settings: KubeadmSettings, plan: NodePlan) -> None:
-        self._disk, self._settings, self._plan = disk, settings, plan
+        self._disk = disk
+        self._settings = settings
+        self._plan = plan
         self._directory = f"{settings.etcd_directory}/kairos-restore"
         self._name = f"etcd-restore-{token_hex(4)}"
         self._snapshot_version: tuple[int, ...] = ()
@@ -83,7 +85,8 @@ class EtcdRestore:
         await finish_in_thread(shutil.rmtree, self._disk.path(self._directory), ignore_errors=True)
 
     def _move_into_place(self) -> None:
-        member, target = self._disk.path(f"{self._directory}/data/member"), self._disk.path(self._directory).parent
+        member = self._disk.path(f"{self._directory}/data/member")
+        target = self._disk.path(self._directory).parent
         sync_to_disk(*member.rglob("*"), member)
         member.rename(target / "member")
         sync_to_disk(target)
@@ -98,7 +101,8 @@ class EtcdRestore:
 
         The image has no shell, so a separate container, `done`, signals that the restore succeeded.
         """
-        name, peer = self._plan.node_name, f"https://{self._plan.attachment.node_ip}:2380"
+        name = self._plan.node_name
+        peer = f"https://{self._plan.attachment.node_ip}:2380"
         flags = [f"--name={name}", f"--initial-cluster={name}={peer}", f"--initial-advertise-peer-urls={peer}"]
         # A new token gives a new etcd cluster ID, so the members of the old cluster cannot talk to this one.
         flags += [f"--initial-cluster-token={self._name}", "--data-dir=/restore/data"]

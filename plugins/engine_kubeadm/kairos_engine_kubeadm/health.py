@@ -21,8 +21,10 @@ class Health:
     """Reports the engine's status. A message that changes only in its numbers, such as a port, is not updated."""
 
     def __init__(self, disk: Disk, supervisor: Supervisor) -> None:
-        self._disk, self._supervisor = disk, supervisor
-        self.node, self._elastic_ip = OwnNode(), ElasticIp()
+        self._disk = disk
+        self._supervisor = supervisor
+        self.node = OwnNode()
+        self._elastic_ip = ElasticIp()
         self._message = ""
 
     async def status(self, record: Membership | None, work: Reconciler | None) -> EngineStatus:

@@ -33,7 +33,8 @@ class KubeletConfig:
     """The kubelet's configuration on this machine. Its methods raise EngineError."""
 
     def __init__(self, disk: Disk, settings: KubeadmSettings) -> None:
-        self._disk, self._settings = disk, settings
+        self._disk = disk
+        self._settings = settings
         self._wanted = {path: value for path, value in leaves_of(settings.kubelet).items() if path not in _HEADER}
 
     def drop_in(self) -> File | None:
@@ -68,7 +69,8 @@ class KubeletConfig:
 
     def without_removed(self, text: str) -> str:
         """Return a KubeletConfiguration in which the removed keys have their defaults, or "" if they already do."""
-        config, defaults = _parsed(text), self._defaults()
+        config = _parsed(text)
+        defaults = self._defaults()
         present = leaves_of(config)
         stale = [path for path in self.removed() if path in present and present[path] != defaults.get(path)]
         for path in stale:

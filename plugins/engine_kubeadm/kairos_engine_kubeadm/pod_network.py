@@ -67,7 +67,9 @@ class NodeWatch:
 
     def __init__(self, disk: Disk, changed: Callable[[], None]) -> None:
         self.subnets: Mapping[str, PodSubnet] | None = None
-        self._disk, self._changed, self._watch = disk, changed, Watch("Node", parse_node)
+        self._disk = disk
+        self._changed = changed
+        self._watch = Watch("Node", parse_node)
 
     async def run(self) -> None:
         """Watch the cluster's nodes until cancelled. The node's status reports a silent API server."""
@@ -105,7 +107,9 @@ class PodNetwork:
     """The pod network of this node. Its methods raise EngineError."""
 
     def __init__(self, disk: Disk, pod_range: str, kernel: KernelReconciler | None = None) -> None:
-        self._disk, self._range, self._kernel = disk, pod_range, kernel or KernelReconciler()
+        self._disk = disk
+        self._range = pod_range
+        self._kernel = kernel or KernelReconciler()
         self.warning = ""
         """Why the pods of some node cannot be reached; empty if all can."""
 
@@ -117,7 +121,8 @@ class PodNetwork:
 
     def report(self, plan: NodePlan) -> PodNetworks | None:
         """Return the pod networks for the VPN; None while this node has no subnet."""
-        subnet, interface = self.subnet, plan.attachment.interface or ""
+        subnet = self.subnet
+        interface = plan.attachment.interface or ""
         return PodNetworks(interface, (subnet,), (self._range,), has_fallback=False) if subnet else None
 
     async def converge(self, plan: NodePlan, subnets: Mapping[str, PodSubnet] | None) -> None:

@@ -57,7 +57,8 @@ class Reconciler:
     def __init__(
         self, plan: NodePlan, secrets: JoinSecrets, settings: KubeadmSettings, disk: Disk, supervisor: Supervisor
     ) -> None:
-        self.plan, self.secrets = plan, secrets
+        self.plan = plan
+        self.secrets = secrets
         self.servers: Sequence[Address] = ()
         self.settings = settings
         """May be replaced by settings that differ only for the kubelet."""
@@ -65,7 +66,8 @@ class Reconciler:
         self.errors: dict[str, str] = {}
         self._kernel = KernelReconciler(is_paused=self._is_paused)
         self.pod_network = PodNetwork(disk, settings.pod_range, self._kernel)
-        self._disk, self._supervisor = disk, supervisor
+        self._disk = disk
+        self._supervisor = supervisor
         self._endpoint = ApiEndpoint(disk, self._kernel)
         self._credentials = KubeletCredentials(disk, supervisor)
         self._nodes = NodeWatch(disk, self.wake)
@@ -111,7 +113,8 @@ class Reconciler:
         await self._endpoint.point_at(None)
 
     async def _repeat(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
-        waker, delay = asyncio.Event(), RETRY_DELAYS[0]
+        waker = asyncio.Event()
+        delay = RETRY_DELAYS[0]
         self._wakers.append(waker)
         while True:
             waker.clear()
@@ -204,7 +207,8 @@ class Reconciler:
             hosts = [each.host for each in self._masters()]
             await self._bootstrap.leave_etcd_after_failed_join(self.plan, self.secrets, hosts)
         await self._reset()
-        self._addons, self._nodes.subnets = (None, 0.0), None
+        self._addons = (None, 0.0)
+        self._nodes.subnets = None
         masters = [] if is_init else self._masters()
         if not is_init and not masters:
             raise EngineError("no master has an IPv4 address, which the kubeadm engine needs. Turn on the VPN.")
@@ -239,7 +243,9 @@ class Reconciler:
             await self.pod_network.converge(self.plan, self._nodes.subnets)
 
     async def _keep_addons(self) -> None:
-        plan, settings, record = replace(self.plan, rejoin=None), self.settings, self._bootstrap.record()
+        plan = replace(self.plan, rejoin=None)
+        settings = self.settings
+        record = self._bootstrap.record()
         is_current = self._addons[0] == (plan, settings) and time.monotonic() < self._addons[1]
         if is_current or not self._is_member.is_set() or record is None or not record.is_master:
             return

@@ -58,7 +58,8 @@ class KubeadmUpgrader(BinaryUpgrader):
 
     def __init__(self, disk: Disk, settings: KubeadmSettings, node_name: Callable[[], str]) -> None:
         super().__init__(disk, paths.HOME)
-        self._settings, self._node_name = settings, node_name
+        self._settings = settings
+        self._node_name = node_name
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         places = {name: f"{version}/bin/linux/{architecture}/{name}" for name in self.programs}

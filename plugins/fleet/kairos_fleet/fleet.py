@@ -46,8 +46,10 @@ class Fleet:
     def __init__(self, host: JobHost, settings: FleetSettings, backup: BackupSettings) -> None:
         # A machine that is moved to another cluster, even by mistake, keeps the backups of the previous one.
         scope = hashlib.sha256(host.network_secret("fleet scope") + host.me.cluster.encode()).hexdigest()[:16]
-        self.host, self.directory = host, host.state_directory / "fleet" / scope
-        self.settings, self.loaded_settings = settings, b""
+        self.host = host
+        self.directory = host.state_directory / "fleet" / scope
+        self.settings = settings
+        self.loaded_settings = b""
         with suppress(OSError):  # what this agent has started with; the file may be edited later
             self.loaded_settings = (host.state_directory / APPLIED_SETTINGS).read_bytes()
         self.inventory = Inventory(host, holds_backups=backup.hold, accepts=settings.accepts)

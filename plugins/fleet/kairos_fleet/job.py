@@ -31,7 +31,8 @@ class FleetJob(Job):
     """Publishes this machine's inventory, takes backups on a master, and keeps copies of other masters' backups."""
 
     def __init__(self, settings: FleetSettings, backup: BackupSettings) -> None:
-        self._settings, self._backup = settings, backup
+        self._settings = settings
+        self._backup = backup
         self._host: JobHost | None = None
         self._fleet: Fleet | None = None
         self._opened = asyncio.Event()
@@ -89,7 +90,8 @@ class FleetJob(Job):
         """Whether an unfinished rollout may still fetch its files from this machine, which keeps a bridge running."""
         if self._fleet is None or self._host is None:
             return False
-        rollouts, me = self._fleet.rollouts, str(self._host.me.peer)
+        rollouts = self._fleet.rollouts
+        me = str(self._host.me.peer)
         own = {order.id for order in rollouts.orders().values() if order.source == me}
         return bool(own) and any(
             each.id in own and each.status not in ("aborted", "complete") for each in rollouts.summaries()

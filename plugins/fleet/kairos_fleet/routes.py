@@ -33,7 +33,8 @@ async def _list(call: Call) -> Response:
 
 
 async def _create(call: Call) -> Response:
-    fleet, body = await fleet_of(call.control), _body(call, operation=str, after=int, signature=str)
+    fleet = await fleet_of(call.control)
+    body = _body(call, operation=str, after=int, signature=str)
 
     async def create() -> str:
         return (await fleet.backups.request(body["after"], body["signature"])).id
@@ -42,7 +43,8 @@ async def _create(call: Call) -> Response:
 
 
 async def _fetch(call: Call) -> Response:
-    fleet, body = await fleet_of(call.control), _body(call, operation=str)
+    fleet = await fleet_of(call.control)
+    body = _body(call, operation=str)
 
     async def fetch() -> None:
         listed = await _find(call)
@@ -52,7 +54,8 @@ async def _fetch(call: Call) -> Response:
 
 
 async def _verify(call: Call) -> Response:
-    fleet, body = await fleet_of(call.control), _body(call, operation=str)
+    fleet = await fleet_of(call.control)
+    body = _body(call, operation=str)
 
     async def verify() -> list[tuple[str, str]]:
         return await fleet.backups.check_copies(await _find(call))
@@ -72,7 +75,8 @@ async def _download(call: Call) -> Response:
 
 
 async def _upload(call: Call) -> Response:
-    fleet, body = await fleet_of(call.control), _body(call, size=int, offset=int, data=str)
+    fleet = await fleet_of(call.control)
+    body = _body(call, size=int, offset=int, data=str)
     try:
         data = b64decode(body["data"], validate=True)
     except ValueError:
@@ -82,7 +86,8 @@ async def _upload(call: Call) -> Response:
 
 
 async def _fetch_blob(call: Call) -> Response:
-    fleet, blob = await fleet_of(call.control), _blob(call, _body(call, size=int)["size"])
+    fleet = await fleet_of(call.control)
+    blob = _blob(call, _body(call, size=int)["size"])
 
     async def fetch() -> str:
         try:
@@ -138,7 +143,8 @@ async def _close_remote(call: Call) -> Response:
 
 async def _rollouts(call: Call) -> Response:
     fleet = await fleet_of(call.control)
-    view, inventories = fleet.rollouts.view(), fleet.inventory.machines()
+    view = fleet.rollouts.view()
+    inventories = fleet.inventory.machines()
     sites = {each.peer: each.site for each in fleet.host.members()}
     reports = fleet.host.published("reports")
     machines = [
@@ -168,9 +174,11 @@ async def _rollouts(call: Call) -> Response:
 
 
 async def _plan_drain(call: Call) -> Response:
-    fleet, body = await fleet_of(call.control), read_body(call)
+    fleet = await fleet_of(call.control)
+    body = read_body(call)
     try:
-        name, peers = f"drain plan {body['operation']}", [PeerId.parse(each) for each in body["peers"]]
+        name = f"drain plan {body['operation']}"
+        peers = [PeerId.parse(each) for each in body["peers"]]
     except (KeyError, TypeError, ValueError, AttributeError):
         raise Refusal(400, "bad_body", "expected a JSON object with: operation (str), peers (list of IDs)") from None
     return json_response(await fleet.poll(name, lambda: fleet.drain_losses.describe(peers)))
@@ -182,7 +190,8 @@ async def _masters(call: Call) -> Response:
         raise Refusal(409, "no_job", "this agent does not run the job 'fleet-restore'. See: p2p.plugins.jobs")
     if (cluster := host.cluster) is None:
         raise Refusal(409, "no_cluster", "this node does not know its cluster yet. See: kairos status")
-    sites, published = {member.peer: member.site for member in host.members()}, host.published(TOPIC)
+    sites = {member.peer: member.site for member in host.members()}
+    published = host.published(TOPIC)
     machines = [
         {
             "peer": str(each.peer),

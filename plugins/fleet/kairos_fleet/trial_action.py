@@ -55,7 +55,8 @@ class TrialAction(Action):
     """Makes a change and restarts the agent. Rolls back unless the peers are still reachable and Kubernetes works."""
 
     def __init__(self, fleet: Fleet) -> None:
-        self._fleet, self._host = fleet, fleet.host
+        self._fleet = fleet
+        self._host = fleet.host
         self._trial = Trial(self._host.state_directory)
         self._is_outdated = False  # this process was started before the change
 

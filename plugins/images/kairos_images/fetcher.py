@@ -30,7 +30,9 @@ class Fetcher:
     """The store of one machine. `files` has the images of each signed file; no other file is fetched or served."""
 
     def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, quota: int, placement: Callable[[], Placement]) -> None:
-        self._host, self._tasks, self._placement = host, tasks, placement
+        self._host = host
+        self._tasks = tasks
+        self._placement = placement
         self.files: dict[Blob, list[Image]] = {}
         self.store = BlobStore(
             host.files_directory / NAME, quota, host.engine, setting="p2p.images.quota_mb", is_bridge=host.is_bridge
@@ -62,7 +64,8 @@ class Fetcher:
         return {}
 
     def _upstream(self, peer: PeerId, blob: Blob) -> PeerId | None:
-        placement, images = self._placement(), self.files.get(blob)
+        placement = self._placement()
+        images = self.files.get(blob)
         member = placement.members.get(peer)
         return placement.upstream(images[0], member) if member and images else None
 

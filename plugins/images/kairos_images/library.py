@@ -95,7 +95,8 @@ class Library:
         yield from pull_findings(self._host, self._images)
         placement = self._placement()
         for image in (each for each in self._images if each.state == CURRENT):
-            holders, push = placement.holders(image), f"kairos image push {image.name}"
+            holders = placement.holders(image)
+            push = f"kairos image push {image.name}"
             problems = _describe(image, placement)["problems"]
             if not any(image.id in node.held for node in placement.nodes):
                 yield Finding(NAME, Severity.WRONG, f"no node holds the image {image.name}", push)
@@ -107,7 +108,8 @@ class Library:
 
     def metrics(self) -> Sequence[Metric]:
         """Return the gauges of the plugin."""
-        placement, current = self._placement(), [image for image in self._images if image.state == CURRENT]
+        placement = self._placement()
+        current = [image for image in self._images if image.state == CURRENT]
         lost = sum(not placement.holders(image) for image in current)
         return (
             Metric("images", "Pushed images in the cluster", len(current)),

@@ -55,7 +55,8 @@ class Placement:
         """
         source = self.members.get(image.source)
         home = source.site if source else None
-        chosen, rest = list[Node](), list(self.online)
+        chosen = list[Node]()
+        rest = list(self.online)
 
         def cost(node: Node) -> tuple[bool, ...]:
             shares_site = any(each.site == node.site for each in chosen)
@@ -70,7 +71,8 @@ class Placement:
 
     def should_hold(self, image: Image, peer: PeerId) -> bool:
         """Return True for a chosen node, and for a former holder until its replacement has the image."""
-        chosen, holders = self.chosen(image), self.holders(image)
+        chosen = self.chosen(image)
+        holders = self.holders(image)
         is_replaced = all(node in holders for node in chosen)
         return any(node.peer == peer for node in (chosen if is_replaced else chosen + holders))
 
@@ -86,7 +88,8 @@ class Placement:
 
 
 def _read(member: Member, entry: Mapping[str, Any]) -> Node:
-    held, problems = entry.get("held"), entry.get("problems")
+    held = entry.get("held")
+    problems = entry.get("problems")
     return Node(
         peer=member.peer,
         name=safe_name(member.name, member.peer),

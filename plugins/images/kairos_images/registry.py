@@ -35,7 +35,8 @@ class Registry:
     """Serves the files that signed tags name. `problem` says why it cannot listen."""
 
     def __init__(self, fetcher: Fetcher) -> None:
-        self._fetcher, self.problem = fetcher, ""
+        self._fetcher = fetcher
+        self.problem = ""
         routes = [Route("/v2/", lambda _: JSONResponse({})), Route("/v2/{name:path}/{kind}/{reference}", self._pull)]
         only_local = Middleware(TrustedHostMiddleware, allowed_hosts=["localhost", "127.0.0.1"])  # DNS rebinding
         self.app = Starlette(routes=routes, middleware=[only_local])
@@ -62,7 +63,8 @@ class Registry:
         """Return the file of a tag or digest in a repository, and whether it is an index."""
         for blob, images in self._fetcher.files.items():
             for image in images:
-                is_index, (repository, _, tag) = blob == image.files[0], image.name.partition(":")
+                is_index = blob == image.files[0]
+                (repository, _, tag) = image.name.partition(":")
                 is_tagged = is_index and image.state == CURRENT and reference == tag
                 if name == repository and (is_tagged or reference == f"sha256:{blob.digest}"):
                     return blob, is_index

@@ -37,7 +37,8 @@ async def _upload(call: Call) -> Response:
     from kairos_sdk.blobs.store import Blob  # noqa: PLC0415 - keeps the agent's start fast
 
     try:
-        blob, offset = Blob(call.parameters["sha256"], int(call.parameters["size"])), int(call.parameters["offset"])
+        blob = Blob(call.parameters["sha256"], int(call.parameters["size"]))
+        offset = int(call.parameters["offset"])
     except (ProtocolError, ValueError):
         raise Refusal(400, "bad_request", "expected a SHA-256, a size and an offset") from None
     blobs = images_job(call.control.job(NAME)).library().fetcher.blobs

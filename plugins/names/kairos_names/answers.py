@@ -46,7 +46,8 @@ class Resolver:
     async def _resolve(self, query: message.Message, reply: message.Message) -> rcode.Rcode:
         if query.opcode() != opcode.QUERY or len(query.question) != 1 or query.question[0].rdclass != rdataclass.IN:
             return rcode.NOTIMP
-        owner, kind = query.question[0].name, query.question[0].rdtype
+        owner = query.question[0].name
+        kind = query.question[0].rdtype
         with suppress(OSError, EOFError, DNSException):  # a slow pattern, malformed data, a silent upstream
             for _ in range(MAX_ALIASES):
                 found = self._find(owner)

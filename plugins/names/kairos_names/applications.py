@@ -32,6 +32,7 @@ def application_records(host: JobHost) -> dict[str, object]:
 
 def _reachable(addresses: Sequence[str], members: Sequence[Member]) -> list[str]:
     """Prefer the addresses of live members, then unknown ones such as a load balancer's, to those of dead members."""
-    alive, known = {each.address for each in members if each.alive}, {each.address for each in members}
+    alive = {each.address for each in members if each.alive}
+    known = {each.address for each in members}
     best = [each for each in addresses if each in alive] or [each for each in addresses if each not in known]
     return list(best or addresses)[:MAX_ADDRESSES]

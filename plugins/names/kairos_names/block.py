@@ -17,7 +17,8 @@ def with_block(text: str, lines: Sequence[str]) -> str:
     """Replace or append Kairos' marked block of lines in a text. If `lines` is empty, remove the block."""
     present: list[str] = re.findall(r"[^\n]*\n|[^\n]+", text)
     start = next((number for number, line in enumerate(present) if _is_marked(line)), len(present))
-    before, after = "".join(present[:start]), "".join(line for line in present[start:] if not _is_marked(line))
+    before = "".join(present[:start])
+    after = "".join(line for line in present[start:] if not _is_marked(line))
     if not after and f"{_ADDED_BREAK}{MARK}\n" in present:
         before = before.removesuffix("\n")
     if not lines:

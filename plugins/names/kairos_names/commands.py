@@ -43,7 +43,8 @@ def list_names(api: str | None, as_json: bool) -> None:
 @api_option
 def add_name(name: str, addresses: tuple[str, ...], api: str | None) -> None:
     """Point NAME.kairos to ADDRESSES, replacing its current addresses. NAME may be a wildcard: '*.apps'."""
-    client, name = ApiClient(api), _relative(name)
+    client = ApiClient(api)
+    name = _relative(name)
     try:
         addresses = parse_record(name, addresses)
     except ValueError as error:

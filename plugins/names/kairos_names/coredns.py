@@ -38,7 +38,8 @@ def server_block(zone: Zone, servers: Sequence[Address]) -> list[str]:
 async def configure(cluster: ClusterObjects, block: Sequence[str]) -> None:
     """Write a server block into CoreDNS' configuration, or remove it if the block is empty. Raises EngineError."""
     main, custom = [await cluster.get("ConfigMap", _NAMESPACE, name) for name in ("coredns", _CUSTOM)]
-    corefile, files = _files(main).get("Corefile", ""), _files(custom)
+    corefile = _files(main).get("Corefile", "")
+    files = _files(custom)
     if main is None or not corefile:
         if block:
             raise EngineError(f"the cluster has no ConfigMap {_NAMESPACE}/coredns with a Corefile")

@@ -32,7 +32,8 @@ class HostsFile:
     """
 
     def __init__(self, root: Path) -> None:
-        self.path, self._lock_path = root / "etc/hosts", root / "run/kairos-names.lock"
+        self.path = root / "etc/hosts"
+        self._lock_path = root / "run/kairos-names.lock"
         self._lock: int | None = None
 
     def write(self, lines: Sequence[str]) -> None:

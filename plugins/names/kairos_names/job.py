@@ -19,7 +19,9 @@ class Names(Job):
     """Publishes the network's names in the hosts file, a DNS server and CoreDNS. Paths are relative to `root`."""
 
     def __init__(self, switch: Switch, settings: NamesSettings, root: Path = Path("/")) -> None:
-        self._is_on, self._settings, self._root = switch.dns, settings, root
+        self._is_on = switch.dns
+        self._settings = settings
+        self._root = root
         self._findings: dict[str, Finding] = {}
 
     async def run(self, host: JobHost) -> None:

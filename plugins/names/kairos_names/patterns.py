@@ -44,7 +44,8 @@ class Patterns:
     def update(self, stored: Mapping[str, object]) -> None:
         """Load the DNS records from the ledger. Only new regular expressions are compiled."""
         records = {text: value for text, value in stored.items() if isinstance(value, Mapping)}
-        self._records, self._count = {text: records[text] for text in sorted(records)[:MAX_PATTERNS]}, len(records)
+        self._records = {text: records[text] for text in sorted(records)[:MAX_PATTERNS]}
+        self._count = len(records)
         self._compiled = {text: self._compiled.get(text) or _compile(text) for text in self._records}
 
     def find(self, name: str) -> dict[str, str]:

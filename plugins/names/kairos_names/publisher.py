@@ -45,12 +45,18 @@ class Publisher:
     """Publishes the DNS names while the job runs. The attribute `findings` holds its results for `kairos doctor`."""
 
     def __init__(self, host: JobHost, settings: NamesSettings, root: Path, findings: dict[str, Finding]) -> None:
-        self._host, self._settings, self._root, self._findings = host, settings, root, findings
-        self._hosts, self._zone, self._patterns = HostsFile(root), Zone(), Patterns()
+        self._host = host
+        self._settings = settings
+        self._root = root
+        self._findings = findings
+        self._hosts = HostsFile(root)
+        self._zone = Zone()
+        self._patterns = Patterns()
         self._servers: list[Address] = []
         self._listening = AsyncExitStack()
         self._bound: tuple[Address, int] | None = None  # with the index of the interface
-        self._interface, self._redirect = "", PortRedirect(root)
+        self._interface = ""
+        self._redirect = PortRedirect(root)
         self._upstream: Address | None = None
         self._serves_guests = False
         self._changed = asyncio.Event()
@@ -91,10 +97,13 @@ class Publisher:
                 return
 
     async def _follow(self) -> None:
-        host, before = self._host, None
+        host = self._host
+        before = None
         async for _ in host.changes():
-            me, members = host.me, host.members()
-            signed, applications = host.signed_values(RECORDS), application_records(host)
+            me = host.me
+            members = host.members()
+            signed = host.signed_values(RECORDS)
+            applications = application_records(host)
             self._zone = make_zone(members, host.values(RECORDS), me.cluster, signed=signed, applications=applications)
             self._servers = self._find_servers(members)
             self._patterns.update(host.values(PATTERNS))
@@ -105,7 +114,8 @@ class Publisher:
 
     def _find_servers(self, members: Sequence[Member]) -> list[Address]:
         """Return the DNS servers for pods: those of the masters, and then of the workers if there are applications."""
-        host, cluster = self._host, self._host.cluster
+        host = self._host
+        cluster = self._host.cluster
         nodes = [each for each in members if each.is_in_vpn and each.cluster == host.me.cluster and each.role]
         if self._zone.applications and cluster:
             nodes.sort(key=lambda each: each.peer not in cluster.masters)
@@ -154,7 +164,8 @@ class Publisher:
 
     async def _listen(self) -> None:
         """Bind the DNS server to this node's VPN address, and rebind it when the address or interface is replaced."""
-        me, port = self._host.me, self._settings.port
+        me = self._host.me
+        port = self._settings.port
         interface = next((each.interface for each in interface_addresses() if str(each.own.ip) == me.address), "")
         index = next((index for index, name in socket.if_nameindex() if name == interface), 0)
         wanted = (Address(str(me.address), port), index) if port and index and me.is_in_vpn else None
@@ -165,13 +176,15 @@ class Publisher:
                 if wanted is not None:
                     await self._listening.enter_async_context(DnsServer(self._answer).listening(wanted[0]))
                     await self._listening.enter_async_context(routing_domain(self._root, interface, wanted[0]))
-                self._bound, self._interface = wanted, interface
+                self._bound = wanted
+                self._interface = interface
                 self._notify()
         finally:
             self._announce()
 
     async def _redirect_port(self) -> None:
-        server, serves_guests = self._bound[0] if self._bound else None, False
+        server = self._bound[0] if self._bound else None
+        serves_guests = False
         self._upstream = find_upstream(
             self._settings.upstream, self._root, {each.address for each in self._host.members()}
         )

@@ -27,7 +27,8 @@ class PortRedirect:
     """The nftables table that redirects port 53. Paths are relative to `root`."""
 
     def __init__(self, root: Path) -> None:
-        self._root, self._kernel = root, KernelReconciler()
+        self._root = root
+        self._kernel = KernelReconciler()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:

@@ -14,7 +14,8 @@ async def _names(call: Call) -> Any:
     host = call.control.job_host()
     if host is None:
         return json_response([])
-    signed, applications = host.signed_values(RECORDS), application_records(host)
+    signed = host.signed_values(RECORDS)
+    applications = application_records(host)
     return json_response(describe_names(host.members(), host.me.cluster, host.values(""), signed, applications)[0])
 
 

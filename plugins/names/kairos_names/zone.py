@@ -65,7 +65,8 @@ def make_zone(
     applications: Mapping[str, object] | None = None,
 ) -> Zone:
     """Build a cluster's DNS zone. In a conflict, signed records win, then machines, applications and other records."""
-    zone, signed = Zone(), signed or {}
+    zone = Zone()
+    signed = signed or {}
     _add_machines(zone, members, cluster)
     machines = set(zone.names)
     _add_records(zone, applications or {})

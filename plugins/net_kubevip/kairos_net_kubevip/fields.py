@@ -137,7 +137,8 @@ def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
     for path, value in _leaves(config):
         if path.lower() != KUBECONFIG.lower():
             name = _variable(path)
-            variables[name], paths[name] = _format(path, value), path
+            variables[name] = _format(path, value)
+            paths[name] = path
     for name in sorted(_ALWAYS_ON - (_OFF_WHEN_ROUTED if is_routed(variables) else set())):
         if variables.get(name, "true") != "true":
             raise ConfigError(

@@ -64,7 +64,8 @@ def _workload(settings: KubeVipSettings, interface: str | None) -> Manifest:
 
 def rbac_documents() -> list[dict[str, Any]]:
     """Return kube-vip's ServiceAccount, ClusterRole and ClusterRoleBinding."""
-    role, account = "system:kube-vip-role", {"name": "kube-vip", "namespace": _NAMESPACE}
+    role = "system:kube-vip-role"
+    account = {"name": "kube-vip", "namespace": _NAMESPACE}
     api = "rbac.authorization.k8s.io"
     return [
         {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": account},

@@ -33,7 +33,8 @@ class KubeVip(Network):
             interface, own = carrier_of(settings.addresses[0], settings.interface)
             node_ip = str(own.ip) if own else None
         except NetworkError:  # the configured interface is missing here, but the plan may be for another machine
-            interface, node_ip = settings.interface, f"<the address of {settings.interface}>"
+            interface = settings.interface
+            node_ip = f"<the address of {settings.interface}>"
         downloaded = f"# from {settings.manifest_url.partition('?')[0]}\n" if settings.manifest_url else None
         manifests = manifests_of(settings, named_interface(settings, interface, default_interface()), downloaded)
         return Attachment(interface, node_ip, str(settings.addresses[0]), manifests)

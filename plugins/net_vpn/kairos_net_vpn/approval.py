@@ -60,7 +60,8 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
 @api_option
 def approve_routes(node: str, routes: tuple[str, ...], api: str | None) -> None:
     """Sign an approval of exactly these routes of a node. `p2p.vpn.accept_routes: approved` requires this approval."""
-    signer, networks = Signer.require(ApiClient(api), "approve routes"), _networks(routes)
+    signer = Signer.require(ApiClient(api), "approve routes")
+    networks = _networks(routes)
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(ROUTES, peer, {"routes": networks}))
     click.echo(f"The node {node} may advertise {', '.join(networks) or 'no routes'}.")

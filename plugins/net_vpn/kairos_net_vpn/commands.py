@@ -101,7 +101,8 @@ def choose_exit(node: str | None, api: str | None, as_json: bool) -> None:
     """Route internet traffic through NODE, or stop with `off`. Without NODE, list the exit nodes."""
     order = {"exit": None if node == "off" else node}
     state = _state(api) if node is None else ApiClient(api).post(order, "networks", "vpn")
-    chosen, offers = state.get("exit"), state.get("exit_nodes", [])
+    chosen = state.get("exit")
+    offers = state.get("exit_nodes", [])
     if as_json:
         print_json({"exit": chosen, "exit_nodes": offers})
         return

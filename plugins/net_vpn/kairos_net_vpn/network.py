@@ -150,7 +150,8 @@ class VpnNetwork(Network):
         await GuestFilter.remove(state_directory)
 
     def _device(self, host: NetworkHost, address: IPv4Address, lan: Lan) -> TunDevice:
-        settings, ipv6 = self._settings, None
+        settings = self._settings
+        ipv6 = None
         if settings.ipv6:
             subnet = ula_subnet(host.secret(ULA_PURPOSE))
             ipv6 = IPv6Interface((ula_address(subnet, address), subnet.prefixlen))
@@ -219,7 +220,8 @@ class _AttachedNode:
         )
         self.outside = OutsideEndpoints()
         self._awaited: dict[bytes, float] = {}  # when each live peer was first seen
-        self._dead_peers, self._drops = DeadPeerDetection(), RecentDrops(DROP_WINDOW)
+        self._dead_peers = DeadPeerDetection()
+        self._drops = RecentDrops(DROP_WINDOW)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -302,7 +304,8 @@ class _AttachedNode:
                     self._device.name,
                 )
                 self._host.renew()
-            before, self._lan = self._lan, self._lan_cache.get()
+            before = self._lan
+            self._lan = self._lan_cache.get()
             if self._lan.hosts != before.hosts:
                 self._supervisor.report_address_change()
                 self._publish()
@@ -327,7 +330,8 @@ class _AttachedNode:
     def _refresh(self) -> None:
         """Rebuild the peers and routes from the ledger, and pass them to the data plane and the kernel."""
         self._publish_seen()
-        host, links = self._host, self._host.links()
+        host = self._host
+        links = self._host.links()
         pods_changed = self._pods.refresh(self._lan.networks)
         if pods_changed:
             self._supervisor.set_pods(map(str, self._pods.pods.own))
@@ -392,7 +396,8 @@ class _AttachedNode:
 
     def examine(self) -> Iterator[Finding]:
         """Yield the health findings for the running VPN, its exit node and the firewall for WireGuard guests."""
-        supervisor, now = self._supervisor, asyncio.get_running_loop().time()
+        supervisor = self._supervisor
+        now = asyncio.get_running_loop().time()
         condition = Condition(
             report=self.state(),
             is_up=is_up(self._device.name),

@@ -123,7 +123,8 @@ class Interface:
 
     def _open(self, *, is_new: bool) -> None:
         """Set the interface's private key and listening port, then bring the interface up, which opens the UDP port."""
-        name, ports = self._settings.name, self._settings.ports
+        name = self._settings.name
+        ports = self._settings.ports
         key = base64.b64encode(clamped(self._settings.private_key)).decode()
         with WireGuard() as device:
             device.set(name, private_key=key)
@@ -192,5 +193,6 @@ def _creation_error(name: str, error: NetlinkError | OSError) -> NetworkError:
         reason = "this process may not configure networks"
         advice = "Run as root or grant CAP_NET_ADMIN, or set p2p.vpn.create: false."
     else:
-        reason, advice = os.strerror(code), "Set p2p.vpn.create: false to run without a VPN."
+        reason = os.strerror(code)
+        advice = "Set p2p.vpn.create: false to run without a VPN."
     return NetworkError(f"cannot create the tunnel {name!r}: {reason}. {advice}")

@@ -104,7 +104,8 @@ class EndpointSelection:
         self._peers = {key: self._peers.get(key, _Peer()) for key in wanted}
         chosen = {}
         for key, peer in wanted.items():
-            memory, known = self._peers[key], state.peers.get(key, KernelPeer(key))
+            memory = self._peers[key]
+            known = state.peers.get(key, KernelPeer(key))
             self._note(memory, known, now)
             is_responsive = memory.received_at is not None and now < memory.received_at + SILENT_AFTER
             if peer.endpoints and not is_responsive:
@@ -121,10 +122,12 @@ class EndpointSelection:
     @staticmethod
     def _next(memory: _Peer, endpoints: tuple[Address, ...], now: float) -> Address:
         if memory.tried not in endpoints:
-            memory.tried, memory.tried_at = endpoints[0], now
+            memory.tried = endpoints[0]
+            memory.tried_at = now
         elif now >= memory.tried_at + ATTEMPT:
             following = (endpoints.index(memory.tried) + 1) % len(endpoints)
-            memory.tried, memory.tried_at = endpoints[following], now
+            memory.tried = endpoints[following]
+            memory.tried_at = now
         assert memory.tried is not None
         return memory.tried
 
@@ -147,7 +150,8 @@ def read_state(messages: Iterable[Any]) -> KernelState:
 
 
 def _read_peer(peer: Any) -> KernelPeer:
-    endpoint, handshake = peer.get_attr("WGPEER_A_ENDPOINT"), peer.get_attr("WGPEER_A_LAST_HANDSHAKE_TIME")
+    endpoint = peer.get_attr("WGPEER_A_ENDPOINT")
+    handshake = peer.get_attr("WGPEER_A_LAST_HANDSHAKE_TIME")
     psk = base64.b64decode(peer.get_attr("WGPEER_A_PRESHARED_KEY") or b"")
     return KernelPeer(
         key=base64.b64decode(peer.get_attr("WGPEER_A_PUBLIC_KEY")),

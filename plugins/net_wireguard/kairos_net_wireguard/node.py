@@ -62,8 +62,11 @@ class AttachedNode:
     def __init__(
         self, host: NetworkHost, settings: VpnSettings, place: Place, interface: Interface, thread: Executor
     ) -> None:
-        self._host, self._settings, self._place = host, settings, place
-        self._interface, self._thread = interface, thread
+        self._host = host
+        self._settings = settings
+        self._place = place
+        self._interface = interface
+        self._thread = thread
         self._key = host.identity.exchange_key("vpn").public_key().public_bytes_raw()
         self._lan = read_lan(settings.interface)
         self._pods = LocalPods(host, settings.interface, partial(want_loose_reverse_path, interface.kernel))
@@ -166,7 +169,8 @@ class AttachedNode:
 
     def _read_ledger(self) -> Mapping[bytes, WantedPeer]:
         """Read the nodes and guest devices from the ledger, and return the WireGuard peers for the kernel."""
-        view, before = self._view(), self._roster
+        view = self._view()
+        before = self._roster
         node_keys = [entry.get("key") for entry in view.entries.values()]
         self._admitted, _ = admitted_guests(self._host.published(GUESTS_TOPIC), view.leases, node_keys)
         roster = make_roster(add_to_view(view, self._admitted), self._host.current_secret(PSK_PURPOSE))
@@ -181,7 +185,8 @@ class AttachedNode:
         return {prefix: sources.get(prefix.version) for prefix in self._roster.pods} if self._pods.may_route else {}
 
     def _view(self) -> RosterView:
-        host, settings = self._host, self._settings
+        host = self._host
+        settings = self._settings
         sizes = {own.num_addresses for own in self._pods.pods.own}
         return RosterView(
             me=host.identity.peer_id,

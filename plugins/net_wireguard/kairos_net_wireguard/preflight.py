@@ -25,7 +25,8 @@ def examine(settings: VpnSettings, root: Path = Path("/")) -> Iterator[Finding]:
 
 def _module(root: Path) -> Finding:
     """Check that the WireGuard kernel module is loaded, built in or installed. The kernel loads it on demand."""
-    release, modules = platform.release(), installed_modules(root)
+    release = platform.release()
+    modules = installed_modules(root)
     if _MODULE in modules or (root / "sys/module" / _MODULE).exists():
         return Finding("WireGuard", Severity.OK, f"Linux {release} supports WireGuard")
     remedy = "install the distribution's full kernel (Linux 5.6 or later), or set p2p.plugins.networks: [vpn]"

@@ -65,7 +65,8 @@ def _make_peer(peer: VpnPeer, topology: Topology, psk: bytes) -> WantedPeer:
 
 def _endpoints(peer: VpnPeer, topology: Topology) -> Iterator[Address]:
     """Yield a peer's endpoints in the order to try them: gossip address, LAN addresses, then external endpoints."""
-    entry, gossip = peer.entry, [peer.gossip_address.host] if peer.gossip_address is not None else []
+    entry = peer.entry
+    gossip = [peer.gossip_address.host] if peer.gossip_address is not None else []
     if entry.port is None:
         return
     for endpoint in (*(Address(host, entry.port) for host in (*gossip, *entry.hosts)), *entry.seen):

@@ -61,7 +61,8 @@ class RoleStages(Job):
             return
         async for _ in host.changes():
             if self._role is not None and host.engine_state is EngineState.READY:
-                role, self._role = self._role, None
+                role = self._role
+                self._role = None
                 await self._run_once("after", role)
 
     def examine(self) -> Sequence[Finding]:

@@ -94,7 +94,8 @@ def _ports(listed: object) -> tuple[SharedPort, ...]:
     if not isinstance(listed, list) or len(listed) > MAX_PORTS or not all(map(_is_port, listed)):
         return ()
     ports = tuple(SharedPort(*each) for each in listed)
-    names, numbers = {each.name for each in ports}, {(each.protocol, each.port) for each in ports}
+    names = {each.name for each in ports}
+    numbers = {(each.protocol, each.port) for each in ports}
     is_distinct = len(names) == len(numbers) == len(ports)
     return ports if is_distinct and (len(ports) == 1 or "" not in names) else ()
 

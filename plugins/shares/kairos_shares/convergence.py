@@ -60,7 +60,8 @@ class Convergence:
 
     def _obstacle(self, service: Object) -> tuple[str, str] | None:
         """Return the reason why a Service cannot be shared and a suggested fix, or None if it can be shared."""
-        key, spec = Key.of(service), service["spec"]
+        key = Key.of(service)
+        spec = service["spec"]
         if key.name in self.exported:
             return "an older Service in another namespace is shared under this name", "Share it under another name"
         if not 0 < len(spec.get("ports", ())) <= MAX_PORTS:

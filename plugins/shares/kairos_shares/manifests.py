@@ -47,7 +47,8 @@ def node_port_service(service: Object) -> Object:
 
     The name includes a hash of the selector: a merge patch would add a new selector to the old one.
     """
-    metadata, spec = service["metadata"], service["spec"]
+    metadata = service["metadata"]
+    spec = service["spec"]
     digest = hashlib.sha256(json.dumps([metadata["name"], spec["selector"]], sort_keys=True).encode()).hexdigest()
     fields = ("name", "protocol", "port", "targetPort")
     return {

@@ -23,7 +23,8 @@ class ShareSync:
     """Syncs shared Services on one master, and keeps the state between syncs."""
 
     def __init__(self, host: JobHost, pool: IPv4Network) -> None:
-        self._host, self._pool = host, pool
+        self._host = host
+        self._pool = pool
         self._last: Convergence | None = None
         self._inputs: object = None
         self._due = 0.0
@@ -42,7 +43,8 @@ class ShareSync:
 
     async def _converge(self, cluster: KubernetesClient) -> Sequence[Finding]:
         labelled = await cluster.list("Service", LABEL)
-        me, members = self._host.me, self._host.members()
+        me = self._host.me
+        members = self._host.members()
         shares = read_shares(self._host.published(TOPIC), members, me.cluster, self._pool) if me.is_in_vpn else []
         obstacles = _obstacles(me) if labelled else []
         inputs = (() if obstacles else labelled, shares)
@@ -50,7 +52,9 @@ class ShareSync:
         if last is None or last.has_failed or inputs != self._inputs or time.monotonic() >= self._due:
             self._last, last = None, Convergence(cluster)
             await last.run(*inputs)
-            self._last, self._inputs, self._due = last, inputs, time.monotonic() + RESYNC
+            self._last = last
+            self._inputs = inputs
+            self._due = time.monotonic() + RESYNC
         self._publish(last.exported, [each for each in members if each.cluster == me.cluster and each.peer != me.peer])
         summary = f"services shared with other clusters: {len(last.exported)}, by other clusters: {last.imported}"
         return [Finding(TOPIC, Severity.OK, summary), *obstacles, *last.findings]

@@ -23,7 +23,8 @@ class JournalFile:
     """An open journal file. `content` holds the ledger entries that are stored in it."""
 
     def __init__(self, path: Path, handle: int, content: Journal) -> None:
-        self.path, self.content = path, content
+        self.path = path
+        self.content = content
         self.torn = 0  # bytes of an incomplete last record that were truncated
         self._handle = handle
         self._replace_at = max(MIN_LOG + content.snapshot, 2 * content.snapshot)

@@ -41,7 +41,8 @@ class Admission:
     """Accepts TLS connections and passes the authenticated streams to the node. Owns the listening sockets."""
 
     def __init__(self, host: TransportHost, contexts: Contexts) -> None:
-        self._host, self._contexts = host, contexts
+        self._host = host
+        self._contexts = contexts
         self._inbound: set[TlsStream] = set()
         self._handshakes: dict[asyncio.Task[TlsStream | None], None] = {}  # oldest first
         self._listening: list[asyncio.Task[None]] = []

@@ -116,7 +116,8 @@ def peer_of(leaf: bytes | None) -> PeerId:
     The signature is not checked here: TLS has verified the chain before.
     """
     leaf = leaf or b""
-    public_key, issuer_key_id = leaf[_KEY_AT : _KEY_AT + 32], leaf[_ISSUER_AT : _ISSUER_AT + 20]
+    public_key = leaf[_KEY_AT : _KEY_AT + 32]
+    issuer_key_id = leaf[_ISSUER_AT : _ISSUER_AT + 20]
     if leaf != _certificate(_leaf_body(public_key, issuer_key_id), leaf[-SIGNATURE:]):
         raise ProtocolError(Drop.STRANGER, "the peer's certificate is not a Kairos node certificate")
     return PeerId(public_key)

@@ -112,7 +112,8 @@ class Contexts:
             if server is None:
                 entrance.outcome = Drop.UNKNOWN_KEY
                 return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
-            entrance.outcome, entrance.name = TlsDrop.ABANDONED, name
+            entrance.outcome = TlsDrop.ABANDONED
+            entrance.name = name
             tls.context = server
             return None
 

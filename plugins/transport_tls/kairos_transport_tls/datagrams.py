@@ -40,7 +40,8 @@ class DatagramSockets:
     def __init__(
         self, sockets: Sequence[socket.socket], host: TransportHost, pipes: Callable[[bytes, Address], None]
     ) -> None:
-        self._host, self._receive_reliable = host, pipes
+        self._host = host
+        self._receive_reliable = pipes
         self._loop = asyncio.get_running_loop()
         self._sockets = tuple(sockets)
         for each in self._sockets:

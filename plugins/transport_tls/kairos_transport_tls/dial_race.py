@@ -40,7 +40,9 @@ class DialRace:
     and closes the connection on failure."""
 
     def __init__(self, targets: Sequence[SocketAddress], secure: Secure, exchange: Callable[[], UdpEndpoint]) -> None:
-        self._targets, self._secure, self._exchange = targets, secure, exchange
+        self._targets = targets
+        self._secure = secure
+        self._exchange = exchange
         self._tcp_connect_done = asyncio.Event()
 
     async def run(self, seconds: float, head_start: float) -> Reached:

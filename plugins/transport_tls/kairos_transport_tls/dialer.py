@@ -36,7 +36,9 @@ class Dialer:
 
         The callback `exchange` returns the reliable UDP endpoint, which is the fallback for TCP.
         """
-        self._host, self._contexts, self._exchange = host, contexts, exchange
+        self._host = host
+        self._contexts = contexts
+        self._exchange = exchange
         self._without_tcp: dict[Address, None] = {}  # last reached by reliable UDP
         self._dials: set[asyncio.Task[TlsStream]] = set()
         self._outbound: set[TlsStream] = set()

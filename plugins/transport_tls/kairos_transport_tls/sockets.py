@@ -55,7 +55,8 @@ def bind(settings: TlsSettings) -> Sockets:
 
 
 def _explain(error: OSError, settings: TlsSettings, port: int) -> TransportError:
-    where, why = f"port {port} (TCP and UDP) of {', '.join(settings.listen)}", error.strerror or error
+    where = f"port {port} (TCP and UDP) of {', '.join(settings.listen)}"
+    why = error.strerror or error
     if error.errno == errno.EADDRNOTAVAIL:
         advice = "List only addresses that this machine has in p2p.transport.listen"
     elif error.errno == errno.EACCES:
@@ -136,7 +137,8 @@ def to_kernel(ip: IPv4Address | IPv6Address, port: int) -> tuple[str, int] | tup
 
 def from_kernel(name: tuple[str, int] | tuple[str, int, int, int]) -> Address:
     """Convert a socket address to an `Address`. IPv4-mapped IPs become IPv4; link-local IPs keep their `%zone`."""
-    host, port = name[0].partition("%")[0], name[1]
+    host = name[0].partition("%")[0]
+    port = name[1]
     if host.startswith("::ffff:") and "." in host:
         return Address(host.removeprefix("::ffff:"), port)
     if len(name) == 4 and name[3]:

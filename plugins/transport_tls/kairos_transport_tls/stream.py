@@ -27,8 +27,11 @@ class TlsStream(Stream):
 
     def __init__(self, lane: TlsConnection, address: Address) -> None:
         """Wrap an established TLS connection. Raises ProtocolError for a wrong certificate or ALPN protocol."""
-        self.address, self.takes_datagrams = address, lane.is_over_datagrams
-        self._tls, self._reader, self._writer = lane, lane.reader, lane.writer
+        self.address = address
+        self.takes_datagrams = lane.is_over_datagrams
+        self._tls = lane
+        self._reader = lane.reader
+        self._writer = lane.writer
         self._decoder = FrameDecoder(MAX_GREETING)
         self._is_broken = False
         tls = self._writer.get_extra_info("ssl_object")

@@ -59,7 +59,8 @@ class TlsTransport(Transport):
         return await self._dialer.connect(address)
 
     async def close(self) -> None:
-        dialer, self._dialer = self._dialer, None
+        dialer = self._dialer
+        self._dialer = None
         if dialer is not None:
             await dialer.close()
         if self._admission is not None:

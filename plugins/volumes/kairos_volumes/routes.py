@@ -65,7 +65,8 @@ async def _hand_over(call: Call) -> Response:
 async def _fetch(call: Call) -> Response:
     from kairos_volumes.record import read_peers  # noqa: PLC0415 - keeps the agent's start fast
 
-    parts, blob = parts_of(call.control.job(NAME)), _blob(call)
+    parts = parts_of(call.control.job(NAME))
+    blob = _blob(call)
     try:
         async with asyncio.timeout(FETCH_TIME):
             if not any([await each.store.is_intact(blob) for each in tuple(parts.stores)]):
@@ -78,7 +79,8 @@ async def _fetch(call: Call) -> Response:
 
 
 async def _download(call: Call) -> Response:
-    blob, own = _blob(call), _transfers(call).blobs.store
+    blob = _blob(call)
+    own = _transfers(call).blobs.store
     for each in parts_of(call.control.job(NAME)).stores:
         if each.store.has(blob):
             return FileResponse(each.store.path(blob), media_type=_BYTES, background=BackgroundTask(own.remove, blob))
@@ -87,7 +89,8 @@ async def _download(call: Call) -> Response:
 
 async def _upload(call: Call) -> Response:
     try:
-        offset, data = int(_body(call)["offset"]), b64decode(_body(call)["data"], validate=True)
+        offset = int(_body(call)["offset"])
+        data = b64decode(_body(call)["data"], validate=True)
     except (ValueError, LookupError, TypeError, OverflowError):
         raise Refusal(400, "bad_body", "expected an offset, and data in base64") from None
     return json_response({"offset": await _transfers(call).blobs.upload(_blob(call), offset, data)})

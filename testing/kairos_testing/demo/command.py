@@ -272,7 +272,8 @@ async def _keep(lab: Lab, result: DemoResult) -> None:
 
 async def _wait_for_enter() -> None:
     """Wait for a line on standard input. No thread is used, so that Ctrl-C ends the wait immediately."""
-    loop, pressed = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    pressed = asyncio.Event()
     try:
         loop.add_reader(sys.stdin, pressed.set)
     except PermissionError:

@@ -62,7 +62,8 @@ class RealK3s(DemoEngine):
     name = "k3s"
 
     def __init__(self, program: Path) -> None:
-        self._program, self.title = program, f"k3s {_k3s_version(program)}".strip()
+        self._program = program
+        self.title = f"k3s {_k3s_version(program)}".strip()
         self._images = image_archive(busybox_files(fetch_busybox()), BASE_IMAGES)
 
     async def install(self, lab: Lab, nodes: Sequence[Machine]) -> None:
@@ -85,7 +86,8 @@ class UpstreamKubernetes(DemoEngine):
     name, plugin, has_dns = "kubeadm", "kubeadm", True
 
     def __init__(self, distribution: Distribution) -> None:
-        self._distribution, self.title = distribution, f"Kubernetes {distribution.version} (kubeadm)"
+        self._distribution = distribution
+        self.title = f"Kubernetes {distribution.version} (kubeadm)"
 
     async def install(self, lab: Lab, nodes: Sequence[Machine]) -> None:
         (lab.programs / "kubectl").symlink_to(self._distribution.kubectl)

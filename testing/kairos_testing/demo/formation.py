@@ -71,8 +71,12 @@ class Demo:
         *,
         engine: DemoEngine | None = None,
     ) -> None:
-        self._lab, self._machines, self._network, self._report = lab, tuple(machines), network, report
-        self._public, self._engine = public, engine or installed_engine()
+        self._lab = lab
+        self._machines = tuple(machines)
+        self._network = network
+        self._report = report
+        self._public = public
+        self._engine = engine or installed_engine()
         self._mesh = Mesh()
         self._agents: list[Agent] = []
         self._seconds: dict[str, float] = {}
@@ -167,7 +171,8 @@ class Demo:
     async def _connect_laptop(self) -> tuple[Machine, str]:
         """Add the administrator's laptop, and return it with its kubeconfig. With --sites, its router blocks UDP."""
         if self._public is None:
-            laptop, options = await self._lab.add(LAPTOP), []
+            laptop = await self._lab.add(LAPTOP)
+            options = []
         else:
             router = f"{LAPTOP}-router"
             await add_site(self._lab, router, delay=SITE_DELAY, router=Router.NO_UDP)

@@ -24,10 +24,13 @@ async def make_sites(lab: Lab, count: int, kinds: Mapping[str, Router] = SITES) 
 
     The router of `home-1` and `home-2` is the machine `home-1-router`.
     """
-    public, machines, names = await lab.add("public"), [], list(kinds)
+    public = await lab.add("public")
+    machines = []
+    names = list(kinds)
     await public.start("kairos", "relay", log="relay")
     for number in range(count):
-        kind, first = names[number % len(names)], 2 * (number // len(names)) + 1
+        kind = names[number % len(names)]
+        first = 2 * (number // len(names)) + 1
         router = f"{kind}-{first}-router"
         # The machine that add_site returns is only a network namespace, which cannot run a kubelet.
         await add_site(lab, router, delay=SITE_DELAY, router=kinds[kind])

@@ -26,7 +26,8 @@ OBJECTS = ("controlnode.autopilot.k0sproject.io",)
 
 
 def main(argv: list[str]) -> int:
-    command, rest = (argv[:1] or ["help"])[0], argv[1:]
+    command = (argv[:1] or ["help"])[0]
+    rest = argv[1:]
     if command == "version":
         print(VERSION)
         return 0

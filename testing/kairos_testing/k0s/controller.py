@@ -45,11 +45,13 @@ class _Controller(Server):
 
     def __init__(self, options: Options, places: K0sPlaces, network: dict[str, Any] | None = None) -> None:
         super().__init__(options, {"KAIROS_STAND_IN_ROOT": str(places.inside)})
-        self._front, self._network = places, network or {}
+        self._front = places
+        self._network = network or {}
 
     def _write_credentials(self) -> None:
         super()._write_credentials()
-        front, authority = self._front, (self._tls / "server-ca.crt").read_text()
+        front = self._front
+        authority = (self._tls / "server-ca.crt").read_text()
         for name in ("ca.key", "ca.crt"):
             write_private(front.pki / name, (self._tls / f"server-{name}").read_text())
         if self._kind == "etcd":
@@ -166,7 +168,8 @@ def inner_arguments(options: K0sOptions) -> list[str]:
 
 
 def _arguments(options: K0sOptions, places: K0sPlaces, spec: dict[str, Any]) -> list[str]:
-    api, storage = spec.get("api", {}), spec.get("storage", {})
+    api = spec.get("api", {})
+    storage = spec.get("storage", {})
     argv = [f"--data-dir={places.inside}", f"--write-kubeconfig={places.inside}/admin.yaml", *inner_arguments(options)]
     argv += [f"--https-listen-port={api.get('port', 6443)}"]
     argv += [f"--tls-san={name}" for name in (*api.get("sans", ()), api.get("address")) if name]

@@ -102,7 +102,8 @@ _FALSE = ("0", "f", "F", "false", "FALSE", "False")
 
 def parse(command: str, argv: Sequence[str]) -> K0sOptions:
     """Parse a command line. Raises K0sUsageError."""
-    options, rest = K0sOptions(), list(argv)
+    options = K0sOptions()
+    rest = list(argv)
     while rest:
         word = rest.pop(0)
         if not word.startswith("-") or word == "-":
@@ -128,7 +129,8 @@ def _found(flags: dict[str, K0sFlag], word: str) -> tuple[K0sFlag, str, str | No
         if name not in flags:
             raise K0sUsageError(f"unknown flag: --{name}")
         return flags[name], f"--{name}", value if equals else None
-    letter, value = word[1], word[2:].removeprefix("=")
+    letter = word[1]
+    value = word[2:].removeprefix("=")
     for flag in flags.values():
         if flag.short == letter:
             return flag, f"'{letter}' in -{letter}", value or None

@@ -61,7 +61,8 @@ def open_token(text: str, role: str) -> K0sToken:
         document = yaml.safe_load(gzip.decompress(base64.b64decode(text)))
     except (OSError, EOFError, zlib.error, binascii.Error, yaml.YAMLError) as error:
         raise Refused(f"failed to decode join token: {error}") from None
-    cluster, user = document["clusters"][0]["cluster"], document["users"][0]
+    cluster = document["clusters"][0]["cluster"]
+    user = document["users"][0]
     if user["name"] != USERS[role]:
         raise Refused(f"wrong token type {user['name']}, expected type: {USERS[role]}")
     authority = base64.b64decode(cluster["certificate-authority-data"]).decode()
@@ -71,7 +72,8 @@ def open_token(text: str, role: str) -> K0sToken:
 
 def create_token(options: K0sOptions) -> int:
     """Print a new, unique token for a running controller."""
-    places, role = K0sPlaces.of(options), options.value("role", "worker")
+    places = K0sPlaces.of(options)
+    role = options.value("role", "worker")
     if role not in USERS:
         raise Refused(f'unsupported role "{role}"; supported roles are "controller" and "worker"')
     try:

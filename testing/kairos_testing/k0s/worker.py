@@ -25,7 +25,8 @@ from kairos_testing.k3s.pair import write_private
 def run_worker(options: K0sOptions, stop: threading.Event) -> None:
     """Run the fake k0s worker until `stop` is set. Raises Refused."""
     places = K0sPlaces.of(options)
-    kept, balanced = places.inside / "joined-token", places.inside / "load-balanced"
+    kept = places.inside / "joined-token"
+    balanced = places.inside / "load-balanced"
     has_joined = kept.exists()  # a worker that has joined ignores a new token
     text = kept.read_text() if has_joined else token_text(options, places)
     if not text:

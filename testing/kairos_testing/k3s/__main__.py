@@ -31,7 +31,8 @@ VERSION:
 
 
 def main() -> int:
-    command, argv = (sys.argv[1:2] or ["help"])[0], sys.argv[2:]
+    command = (sys.argv[1:2] or ["help"])[0]
+    argv = sys.argv[2:]
     if command in ("--version", "-v"):
         print(
             f"{os.environ.get('KAIROS_STAND_IN_NAME', 'k3s')} version {VERSION}"
@@ -40,7 +41,8 @@ def main() -> int:
     if command == "kubectl" or [command, *argv[:1]] == ["etcd-snapshot", "save"]:
         return _run_client(command, argv)
     if [command, *argv[:1]] == ["token", "rotate"]:
-        command, argv = "rotate", argv[1:]
+        command = "rotate"
+        argv = argv[1:]
     elif command not in ("server", "agent"):
         print(_USAGE)
         return 0 if command in ("help", "--help", "-h") else 1

@@ -65,8 +65,12 @@ class Access:
         parts = urlsplit(url)
         if parts.scheme != "https" or not parts.hostname:
             raise JoinRefusal(f"only https:// URLs are supported, invalid scheme: {url}")
-        self.url, self.authority, self._user, self._password = url.rstrip("/"), authority, user, password
-        self._host, self._port = parts.hostname, parts.port or 443
+        self.url = url.rstrip("/")
+        self.authority = authority
+        self._user = user
+        self._password = password
+        self._host = parts.hostname
+        self._port = parts.port or 443
         self._login = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
         self._context = ssl.create_default_context(cadata=authority) if authority else _unverified()
 
@@ -132,7 +136,8 @@ class Access:
 
     def _exchange(self, request: tuple[Any, ...]) -> tuple[http.client.HTTPResponse, bytes]:
         """Return the answer to a request. Raises OSError or HTTPException."""
-        connection, self._open = self._open, None
+        connection = self._open
+        self._open = None
         if connection is not None:
             try:
                 return self._exchange_on(connection, request)

@@ -43,7 +43,8 @@ class ErrorAnswer(Exception):
 
     def __init__(self, status: HTTPStatus, text: str = "") -> None:
         super().__init__(text)
-        self.status, self.text = status, text
+        self.status = status
+        self.text = text
 
 
 class Api:
@@ -51,8 +52,11 @@ class Api:
 
     def __init__(self, store: Store, name: str, passwords: tuple[str, str], *, grace: float) -> None:
         """Set up the handlers. `name` is the node name. `passwords` holds the server and agent join passwords."""
-        self.store, self._name, self._grace = store, name, grace
-        self.is_member, self.members_are_nodes = True, True
+        self.store = store
+        self._name = name
+        self._grace = grace
+        self.is_member = True
+        self.members_are_nodes = True
         self.rotate: Callable[[str], None] = lambda new: None  # raises ErrorAnswer
         self._passwords = {"server": passwords[:1], "node": passwords[1:]}
         self.critical: Mapping[str, str] = {}
@@ -101,7 +105,8 @@ class Api:
 
     def endpoints(self) -> dict[str, Any]:
         """Return the Endpoints of the Service `kubernetes`: the leases in this datastore, and the other servers."""
-        recent, members = time.monotonic() - SILENT, self.store.members()
+        recent = time.monotonic() - SILENT
+        members = self.store.members()
         others = {str(urlsplit(url).hostname) for name, url in members.items() if self.heard.get(name, recent) > recent}
         addresses = [{"ip": address} for address in sorted({*self.store.leases(), *others})]
         return {"kind": "Endpoints", "subsets": [{"addresses": addresses, "ports": [{"port": self.port}]}]}
@@ -133,7 +138,8 @@ class Api:
         """
         if not self.has_quorum():
             raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, "etcdserver: no leader")
-        name, password = headers.get("k3s-node-name", ""), headers.get("k3s-node-password", "")
+        name = headers.get("k3s-node-name", "")
+        password = headers.get("k3s-node-password", "")
         try:
             labels = tuple(str(label) for label in body["labels"])
             beat = Heartbeat(name, password, str(body["ip"]), (), labels)

@@ -29,7 +29,8 @@ _NO_BUCKET = "failed to initialize S3 client: the fake k3s has no bucket"
 
 def prepare_database(options: Options, directory: Path) -> Path:
     """Return the fake server's database file, after any restore or conversion that its flags request. Raises Fatal."""
-    sqlite, etcd = directory / SQLITE, directory / ETCD
+    sqlite = directory / SQLITE
+    etcd = directory / ETCD
     if snapshot := options.value("cluster-reset-restore-path"):
         if options.is_set("etcd-s3"):
             raise Fatal(_NO_BUCKET)
@@ -51,7 +52,8 @@ def save_snapshot(argv: Sequence[str], root: Path) -> int:
     parser.add_argument("--etcd-server", default="https://127.0.0.1:6443")
     configured = configured_arguments("server", (), os.environ)
     argv = [*(each for each in configured if each.startswith(_LONG_NAMES)), *argv]
-    given, names = parser.parse_args(argv), {each.partition("=")[0] for each in argv}
+    given = parser.parse_args(argv)
+    names = {each.partition("=")[0] for each in argv}
     for short, long in (("dir", "etcd-snapshot-dir"), ("s3", "etcd-s3")):
         if {f"--{short}", f"--{long}"} <= names:
             log("fatal", f"Cannot use two forms of the same flag: {long} {short}")
@@ -82,7 +84,8 @@ def save_snapshot(argv: Sequence[str], root: Path) -> int:
 
 
 def _restore(snapshot: Path, directory: Path) -> None:
-    content, etcd = snapshot.read_bytes(), directory / ETCD
+    content = snapshot.read_bytes()
+    etcd = directory / ETCD
     if hashlib.sha256(content[:-_DIGEST]).digest() != content[-_DIGEST:]:
         raise Fatal("starting kubernetes: preparing server: start managed database: snapshot has the wrong sha256")
     if etcd.exists():

@@ -32,7 +32,8 @@ class Deployer:
     """Deploys the manifests of one server."""
 
     def __init__(self, store: Store, directory: Path) -> None:
-        self._store, self._directory = store, directory
+        self._store = store
+        self._directory = directory
         self._seen: dict[Path, int] = {}
         self._is_first = True
 
@@ -57,7 +58,8 @@ class Deployer:
         if self._seen.get(file) == changed:
             return
         content = file.read_bytes()
-        name, checksum = file.name.partition(".")[0], hashlib.sha256(content).hexdigest()
+        name = file.name.partition(".")[0]
+        checksum = hashlib.sha256(content).hexdigest()
         if self._is_first or self._store.checksum(name) != checksum:
             self._store.deploy(name, checksum, tuple(_objects(content)))
         self._seen[file] = changed

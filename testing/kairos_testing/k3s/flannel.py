@@ -96,7 +96,8 @@ class Flannel:
     @classmethod
     def asked_for(cls, options: Options, environment: Mapping[str, str], root: Path, address: str) -> Flannel | None:
         """Create the fake flannel network if an environment variable enables it and the k3s flags allow it."""
-        interface, backend = options.value("flannel-iface"), options.value("flannel-backend", "vxlan")
+        interface = options.value("flannel-iface")
+        backend = options.value("flannel-backend", "vxlan")
         if not environment.get(ASKED_FOR) or not interface or backend != "vxlan":
             return None
         return cls(Node(address), interface, root / "run/flannel/subnet.env")

@@ -18,7 +18,8 @@ from kairos_testing.k3s.store import Store
 def api_server(directory: Path) -> Iterator[str]:
     """Serve an empty cluster on a free port of loopback, and yield the administrator's kubeconfig."""
     api = Api(Store(directory / "state.json", shared=False), "master", ("", ""), grace=1.0)
-    servers, clients = new_authority("server"), new_authority("client")
+    servers = new_authority("server")
+    clients = new_authority("client")
     servers.save(directory, "server-ca")
     clients.save(directory, "client-ca")
     issue(servers, "k3s", "k3s", ["127.0.0.1"]).save(directory, "serving-kube-apiserver")

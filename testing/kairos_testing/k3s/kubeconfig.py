@@ -61,7 +61,8 @@ class Administrator:
         import yaml  # imported here: servers and agents start without it
 
         document = yaml.safe_load(file.read_text())
-        cluster, user = document["clusters"][0]["cluster"], document["users"][0]["user"]
+        cluster = document["clusters"][0]["cluster"]
+        user = document["users"][0]["user"]
         if "exec" in user:
             client = _run_credential_plugin(user["exec"])
         else:

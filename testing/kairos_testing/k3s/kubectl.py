@@ -85,7 +85,8 @@ def kubectl(argv: Sequence[str], default: Path, *, others: Sequence[str] = ()) -
 
 def parse(argv: Sequence[str]) -> _Line:
     """Read a command line as spf13/pflag does. Raises KubectlError."""
-    line, rest = _Line(), list(argv)
+    line = _Line()
+    rest = list(argv)
     while rest:
         word = rest.pop(0)
         if not word.startswith("-"):
@@ -134,7 +135,8 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:
         case ["get"] if "raw" in line.flags:
             print(cluster.ask("GET", line.flags["raw"]))
         case ["get", kind] if kind in NODES:
-            nodes, label = json.loads(cluster.ask("GET", "/api/v1/nodes")), line.flags.get("selector")
+            nodes = json.loads(cluster.ask("GET", "/api/v1/nodes"))
+            label = line.flags.get("selector")
             nodes["items"] = [node for node in nodes["items"] if not label or label in node["metadata"]["labels"]]
             _print_nodes(nodes, line.flags.get("output", ""))
         case ["patch", kind, name] if kind in NODES and line.flags.get("type") == "merge":
@@ -175,7 +177,8 @@ def _create(line: _Line, cluster: Cluster) -> None:
 
 def _act_on_object(line: _Line, cluster: Cluster) -> None:
     """Get, label, annotate or delete an object, and print it as JSON."""
-    verb, kind = line.words[0], _OBJECTS[line.words[1]]
+    verb = line.words[0]
+    kind = _OBJECTS[line.words[1]]
     path = path_of(kind, line.namespace_of(kind), *line.words[2:3])
     if line.words == ["get", "pods"] and line.is_on("all-namespaces") and "field-selector" in line.flags:
         stored = json.loads(cluster.ask("GET", f"{path_of('Pod')}?fieldSelector={line.flags['field-selector']}"))
@@ -238,7 +241,8 @@ def _what_holds(line: _Line, node: Mapping[str, Any]) -> str:
         return "cannot delete Pods with local storage (use --delete-emptydir-data to override): kube-system/metrics"
     if not line.is_on("force"):
         return "cannot delete Pods that declare no controller (use --force to override): default/shell"
-    budget, time = node["metadata"]["labels"].get(BUDGET), line.flags.get("timeout", "0s")
+    budget = node["metadata"]["labels"].get(BUDGET)
+    time = line.flags.get("timeout", "0s")
     if budget and not line.is_on("disable-eviction"):
         evicting = f'error when evicting pods/"{budget}" -n "default"'
         why = "Cannot evict pod as it would violate the pod's disruption budget."

@@ -43,7 +43,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
 
     def _answer(self) -> None:
         try:
-            text, status = self._route(self.path.partition("?")[0]), HTTPStatus.OK
+            text = self._route(self.path.partition("?")[0])
+            status = HTTPStatus.OK
             if re.search("[?&]watch=(1|true)", self.path):
                 self._watch()
                 return
@@ -116,7 +117,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         if self.command == "PATCH" and body == {"spec": {"unschedulable": True}}:
             self.api.store.cordon(name)
         elif self.command == "PATCH":
-            spec, labels = {**found[0]["spec"], **body.get("spec", {})}, body.get("metadata", {}).get("labels", {})
+            spec = {**found[0]["spec"], **body.get("spec", {})}
+            labels = body.get("metadata", {}).get("labels", {})
             self.api.store.patch(name, is_cordoned=spec.get("unschedulable") is True, labels=labels)
             self.api.store.taint(name, spec.get("taints") or [])
         return json.dumps({"kind": "Node", "apiVersion": "v1", **found[0]})  # only the items of a list lack these
@@ -129,7 +131,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         return json.dumps(self.api.store.members())
 
     def _supervisor(self, path: str, body: Mapping[str, Any]) -> str:
-        user, name = "node" if path == "node" else "server", self.headers.get("k3s-Node-Name", "")
+        user = "node" if path == "node" else "server"
+        name = self.headers.get("k3s-Node-Name", "")
         if not self.api.is_admitted(user, self.headers.get("Authorization", ""), name):
             log(
                 "error",

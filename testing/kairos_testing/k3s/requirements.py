@@ -26,7 +26,8 @@ def etcd_of(version: str) -> str:
 
 def check_etcd_step(before: str, *, is_restore: bool) -> None:
     """Raise Fatal unless this k3s can use etcd data from the k3s version `before`. A restore takes any older data."""
-    old, new = etcd_of(before), etcd_of(VERSION)
+    old = etcd_of(before)
+    new = etcd_of(VERSION)
     if old == new or not (_numbers(before) and _numbers(VERSION)):
         return
     if old > new or (not is_restore and _numbers(before) < _ETCD_STEPS[new]):

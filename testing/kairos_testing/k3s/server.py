@@ -85,7 +85,8 @@ class Server:
         passwords = self._password, agent_password(self._options) or self._password
         api = Api(self._store, self._me.name, passwords, grace=grace_of(self._options))
         api.members_are_nodes = self.MEMBERS_ARE_NODES
-        api.rotate, api.port = self._rotate, self._port
+        api.rotate = self._rotate
+        api.port = self._port
         api.critical = critical_settings(self._options)
         listener = listen(self._options.value("bind-address"), self._port, api, self._tls)
         threading.Thread(target=listener.serve_forever, daemon=True).start()
@@ -329,7 +330,8 @@ class Server:
 
     def _write_agent_token(self, authority: str) -> None:
         """Write the agent token file. If there is no separate agent token, link the file to the server token."""
-        file, password = self._directory / "agent-token", agent_password(self._options)
+        file = self._directory / "agent-token"
+        password = agent_password(self._options)
         file.unlink(missing_ok=True)
         if password:
             write_private(file, f"K10{authority_hash(authority)}::node:{password}\n")
@@ -342,7 +344,8 @@ class Server:
 
     def _be_node(self, api: Api, stop: threading.Event) -> None:
         """Run the k3s agent that is built into every server, unless it is disabled."""
-        is_node, flannel = not self._options.is_set("disable-agent"), self._flannel
+        is_node = not self._options.is_set("disable-agent")
+        flannel = self._flannel
         if is_node:
             self._beat(is_first=True)
             authority = (self._tls / "server-ca.crt").read_text()

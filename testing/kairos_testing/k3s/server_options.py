@@ -12,7 +12,8 @@ from kairos_testing.k3s.store import Store
 
 def check(options: Options) -> None:
     """Raise Fatal for an invalid combination of flags."""
-    joins, resets = bool(options.value("server")), options.is_set("cluster-reset")
+    joins = bool(options.value("server"))
+    resets = options.is_set("cluster-reset")
     if joins and options.is_set("cluster-init"):
         # Stricter than k3s, which silently joins: a plan with both flags contradicts itself.
         raise Fatal("invalid flag use; --cluster-init cannot be used with --server")

@@ -43,16 +43,20 @@ class Store:
     """The state of a cluster as one server holds it. Safe to call from several threads."""
 
     def __init__(self, path: Path, *, shared: bool, clock: Callable[[], float] = time.monotonic) -> None:
-        self._path, self.shared, self._clock = path, shared, clock
+        self._path = path
+        self.shared = shared
+        self._clock = clock
         self._has_real_format = not shared and path.suffix != ".json"
         self._lock = threading.RLock()
-        self.writes, self._written = 0, threading.Condition(self._lock)
+        self.writes = 0
+        self._written = threading.Condition(self._lock)
         self._advanced: dict[str, float] = {}
         self.histories: dict[str, Any] = {}  # of each resource, for watches; a restart loses them
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._state = self._read()
         self._leases = read_leases(path) if self._has_real_format and path.exists() else {}
-        self._opened, self._address = clock(), ""
+        self._opened = clock()
+        self._address = ""
         self._ages = {name: _age(node) for name, node in self._state["nodes"].items()}
 
     @property
@@ -91,13 +95,15 @@ class Store:
     def serve(self, version: str, address: str) -> None:
         """Record the version of this server, and take the lease for the address that it advertises."""
         with self._transaction() as state:
-            state["version"], self._address = version, address
+            state["version"] = version
+            self._address = address
             self._leases[address] = LEASE
             self._write()
 
     def leases(self) -> dict[str, int]:
         """Return this server's lease, and those from the datastore that have not expired, with their lifetimes."""
-        age, found = self._clock() - self._opened, self._leases.items()
+        age = self._clock() - self._opened
+        found = self._leases.items()
         return {address: seconds for address, seconds in found if address == self._address or not 0 < seconds < age}
 
     def rotate(self, old: str, new: str) -> None:
@@ -352,7 +358,8 @@ def _digest(secret: str) -> str:
 
 
 def _patched(state: Mapping[str, Any], name: str) -> dict[str, Any]:
-    node, (_, is_cordoned, labels) = state["nodes"][name], state.get("patches", {}).get(name, (0, False, []))
+    node = state["nodes"][name]
+    (_, is_cordoned, labels) = state.get("patches", {}).get(name, (0, False, []))
     is_drained = state["cordons"].get(name) == node["life"]
     taints = json.loads(state.get("taints", {}).get(name, (0, "[]"))[1])
     return {**node, "unschedulable": is_cordoned or is_drained, "labels": [*node["labels"], *labels], "taints": taints}

@@ -37,7 +37,8 @@ def install_packages(
     if find_spec("rattler") is None:
         raise LabError(f"downloading Kubernetes needs py-rattler. Run: {sys.executable} -m pip install py-rattler")
     command = [sys.executable, "-c", f"from {__name__} import main; main()", str(prefix), channel, platform, *specs]
-    pipe, reason = subprocess.PIPE, ""
+    pipe = subprocess.PIPE
+    reason = ""
     with subprocess.Popen(
         command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True, start_new_session=True
     ) as child:
@@ -77,7 +78,8 @@ async def _install(prefix: Path, channel: str, platform: str, specs: Sequence[st
     downloads = prefix.with_name("downloads")
     gateway = Gateway(cache_dir=downloads / "index")
     target = Platform(platform) if platform else Platform.current()
-    platforms, host = [target, Platform("noarch")], [] if platform else VirtualPackage.detect()
+    platforms = [target, Platform("noarch")]
+    host = [] if platform else VirtualPackage.detect()
     records = await solve([channel], specs, gateway=gateway, platforms=platforms, virtual_packages=host)
     total = sum(record.size or 0 for record in records)
     received: dict[int, int] = {}

@@ -53,7 +53,9 @@ class Workload:
     """A DaemonSet and a Service in the default namespace. Turn off `dns` for a cluster without a DNS server."""
 
     def __init__(self, kubectl: Kubectl, name: str = "web", *, dns: bool = True) -> None:
-        self.kubectl, self.name, self._dns = kubectl, name, dns
+        self.kubectl = kubectl
+        self.name = name
+        self._dns = dns
 
     async def deploy(self) -> None:
         """Create the DaemonSet and the Service, without waiting for the pods. Raises LabError."""
@@ -80,7 +82,8 @@ class Workload:
 
     async def probe(self, nodes: Collection[str]) -> Answers:
         """Check once what the pods on these nodes can reach. Raises LabError if one of them has no ready pod."""
-        pods, address = await self._pods_on(nodes), await self._address(self.name)
+        pods = await self._pods_on(nodes)
+        address = await self._address(self.name)
         checks = [f'[ "$(fetch {pod.address})" = {node} ] && echo pod/{node}' for node, pod in pods.items()]
         checks.append(f'[ -n "$(fetch {address})" ] && echo service')
         if self._dns:

@@ -18,7 +18,8 @@ _TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000  # linux/if_tun.h
 
 def main() -> None:
     """Create the device and forward its packets until killed."""
-    device, seconds = sys.argv[1], float(sys.argv[2])
+    device = sys.argv[1]
+    seconds = float(sys.argv[2])
     tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH22x", device.encode(), _IFF_TUN | _IFF_NO_PI))
     held: deque[tuple[float, bytes]] = deque()

@@ -44,7 +44,8 @@ class Fork:
 
         `told` is the pipe with the fork server's messages. The pipe closes when the process exits.
         """
-        self._told, self._words = told, b""
+        self._told = told
+        self._words = b""
         self.returncode: int | None = None
 
     def fileno(self) -> int:
@@ -100,8 +101,10 @@ class Followed:
     """A forked process whose exit the asyncio event loop watches. It implements `process.Started`."""
 
     def __init__(self, fork: Fork) -> None:
-        self._fork, self._loop = fork, asyncio.get_running_loop()
-        self._begun, self._ended = asyncio.Event(), asyncio.Event()
+        self._fork = fork
+        self._loop = asyncio.get_running_loop()
+        self._begun = asyncio.Event()
+        self._ended = asyncio.Event()
         self._loop.add_reader(fork.fileno(), self._hear, fork.fileno())
 
     @property
@@ -149,7 +152,9 @@ class ForkServer:
     """
 
     def __init__(self, programs: Mapping[str, str], preload: Sequence[str], path: Sequence[Path] = ()) -> None:
-        self.programs, self._preload, self._path = dict(programs), preload, path
+        self.programs = dict(programs)
+        self._preload = preload
+        self._path = path
 
     def __enter__(self) -> ForkServer:
         self._orders, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)

@@ -102,7 +102,8 @@ def _become(order: Order, stdout: int, stderr: int) -> NoReturn:
             os.close(descriptor)
         os.environ.clear()
         os.environ.update(order.environment)
-        sys.argv, sys.orig_argv = [*order.argv], [sys.executable, *order.argv]
+        sys.argv = [*order.argv]
+        sys.orig_argv = [sys.executable, *order.argv]
         _show(sys.orig_argv)
         code = _outcome(order.entry)
         atexit._run_exitfuncs()

@@ -51,7 +51,9 @@ class Lab:
         systemd: bool = False,
     ) -> None:
         self.machines: list[Machine] = []
-        self._wanted, self._tunnel, self._forks = machines, tunnel, forks
+        self._wanted = machines
+        self._tunnel = tunnel
+        self._forks = forks
         self.rootless = os.geteuid() != 0 if rootless is None else rootless
         self._needs_cgroups = containers or systemd
         has_k3s = not self.rootless and shutil.which("k3s") is not None
@@ -100,7 +102,8 @@ class Lab:
 
     async def partition(self, one: Iterable[Machine], other: Iterable[Machine]) -> None:
         """Block all traffic between two sets of machines. This replaces an earlier partition of these machines."""
-        one, other = list(one), list(other)
+        one = list(one)
+        other = list(other)
         for group, hidden in ((one, other), (other, one)):
             hosts = [machine.link.host for machine in hidden]
             await asyncio.gather(*[machine.link.block(hosts) for machine in group])

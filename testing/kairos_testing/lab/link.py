@@ -41,7 +41,9 @@ class Link:
 
     async def wire(self, machine: Namespaces) -> None:
         """Connect a newly started machine to the lab's Linux bridge as `eth0`, and assign its addresses."""
-        self._machine, self._blocked, self._loss = machine, frozenset(), 0
+        self._machine = machine
+        self._blocked = frozenset()
+        self._loss = 0
         # A new name each time: the kernel takes a while to remove the port of a machine that lost power.
         self._boots += 1
         self._port = f"v{self.host}.{self._boots}"

@@ -54,10 +54,14 @@ class Machine:
         self.kind = kind
         self.before_init: list[Callable[[Machine], Awaitable[None]]] = []
         self.on_boot: list[Callable[[Machine], Awaitable[None]]] = []
-        self.name, self.link, self.directory = name, link, directory
-        self.ipv4, self.ipv6 = ipv4_of(link.host), ipv6_of(link.host)
+        self.name = name
+        self.link = link
+        self.directory = directory
+        self.ipv4 = ipv4_of(link.host)
+        self.ipv6 = ipv6_of(link.host)
         self.machine_id = secrets.token_hex(16)
-        self._environment, self._forks = dict(environment), forks
+        self._environment = dict(environment)
+        self._forks = forks
         self._namespaces: Namespaces | None = None
         self.has_cgroups = False
         self._within: tuple[str, ...] = ()
@@ -151,7 +155,8 @@ class Machine:
     async def start(self, *command: str, env: Mapping[str, str] | None = None, log: str = "") -> Process:
         """Start a command. `log` is the name of its log file, and defaults to the name of the executable."""
         command = (*self._within, *command)
-        name, variables = Path(command[len(self._within)]).name, {**self._environment, **(env or {})}
+        name = Path(command[len(self._within)]).name
+        variables = {**self._environment, **(env or {})}
         file = self.directory / "log" / f"{log or name}.log"
         if forks := self._forks_of(command):
             with file.open("ab") as output:
@@ -165,7 +170,8 @@ class Machine:
         self, *command: str, check: bool = True, env: Mapping[str, str] | None = None, timeout: float = 30.0
     ) -> Output:
         """Run a command to completion. Raises LabError on a timeout, or if `check` is set and the command fails."""
-        variables, command = {**self._environment, **(env or {})}, (*self._within, *command)
+        variables = {**self._environment, **(env or {})}
+        command = (*self._within, *command)
         if forks := self._forks_of(command):
             output = await forks.run(self._places, command, variables, timeout)
         else:

@@ -53,7 +53,9 @@ class PortControl:
 
     def __init__(self, outside: str, began: float, *, only_nat_pmp: bool = False) -> None:
         self.mappings: dict[Inside, Mapping] = {}
-        self._outside, self._began, self._only_nat_pmp = outside, began, only_nat_pmp
+        self._outside = outside
+        self._began = began
+        self._only_nat_pmp = only_nat_pmp
 
     def respond(self, data: bytes, client: str, now: float) -> bytes:
         """Return the response to a PCP or NAT-PMP request, or b"" if the request gets no response."""

@@ -52,7 +52,9 @@ class Process:
     """A running process and its log. Created by `Machine.start`."""
 
     def __init__(self, name: str, log: Path, started: Started) -> None:
-        self.name, self.log, self._started = name, log, started
+        self.name = name
+        self.log = log
+        self._started = started
 
     @classmethod
     async def spawn(cls, enter: Sequence[str], command: Sequence[str], log: Path, env: Mapping[str, str]) -> Process:

@@ -36,7 +36,8 @@ def write_tree(tree: Path, build: str) -> None:
 
 def write_archive(directory: Path, build: str) -> Path:
     """Write an archive and its SHA256SUMS into a new directory, and return the archive."""
-    tree, file = directory / "kairos", directory / f"kairos-{build}.tar.gz"
+    tree = directory / "kairos"
+    file = directory / f"kairos-{build}.tar.gz"
     write_tree(tree, build)
     with tarfile.open(file, "w:gz") as archive:
         archive.add(tree, tree.name)

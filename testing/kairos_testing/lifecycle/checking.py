@@ -28,10 +28,12 @@ _NO_REPAIRS = ("status", "doctor", "logs", "rollout status", "rollout resume", "
 
 async def check(world: World) -> None:
     """Wait until all invariants hold. Raises Violation if the cluster makes no progress, or takes too long."""
-    model, patience = world.model, world.engine.patience
+    model = world.model
+    patience = world.engine.patience
     began = progressed = time.monotonic()
     history: list[list[str]] = []
-    repairs, volume_repairs = MAX_REPAIRS if model.may_need_repair else 0, MAX_REPAIRS
+    repairs = MAX_REPAIRS if model.may_need_repair else 0
+    volume_repairs = MAX_REPAIRS
     while True:
         asked = time.monotonic()
         seen = await world.observe()
@@ -46,12 +48,17 @@ async def check(world: World) -> None:
         is_idle = all(each["status"] != "running" for each in seen.rollouts)
         is_about_volumes = is_steady and any("the volume " in each for each in problems)
         if volume_repairs and is_about_volumes and is_idle and await repair_volumes(world):
-            volume_repairs, history, began = volume_repairs - 1, [], time.monotonic()
+            volume_repairs = volume_repairs - 1
+            history = []
+            began = time.monotonic()
         elif is_steady and any("the image " in each for each in problems) and await repair_images(world):
-            history, began = [], time.monotonic()
+            history = []
+            began = time.monotonic()
         elif repairs and is_steady and is_idle and (advice := next(advised_commands(seen.complaints), None)):
             await _follow(world, advice)
-            repairs, history, began = repairs - 1, [], time.monotonic()
+            repairs = repairs - 1
+            history = []
+            began = time.monotonic()
         elif problems and (now - progressed > patience or now - began > world.engine.longest_wait):
             raise Violation("\n".join(problems))
         await asyncio.sleep(min(max(POLL, REST * (now - asked)), 5 * POLL))  # less often on a busy host

@@ -16,7 +16,8 @@ RETRY = 5.0
 
 async def attempt(world: World, *words: str, seconds: float, needs: Collection[Host] = ()) -> Outcome:
     """Run a command that may fail. The step's fault strikes within `seconds`, and destroys no machine in `needs`."""
-    fault, world.fault = world.fault, None
+    fault = world.fault
+    world.fault = None
     if fault is None:
         return await world.terminal.attempt(*words)
     bystanders = [host for host in await world.workers() if host not in needs]

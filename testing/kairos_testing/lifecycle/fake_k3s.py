@@ -73,7 +73,8 @@ def _write_program(directory: Path, version: str) -> Path:
 
 def _recorded(machine: Machine) -> list[tuple[str, KubernetesProcess]]:
     """Return the pid and the settings of each start."""
-    file, found = machine.path(_STARTS), []
+    file = machine.path(_STARTS)
+    found = []
     for line in file.read_text().splitlines() if file.exists() else ():
         pid, version, command, *flags = line.split()
         process = KubernetesProcess(

@@ -38,7 +38,9 @@ class Host:
     """
 
     def __init__(self, machine: Machine, command: str = "start") -> None:
-        self.machine, self.name, self._command = machine, machine.name, command
+        self.machine = machine
+        self.name = machine.name
+        self._command = command
         self.is_on = False
         self.installed_with = ""  # a version of Kubernetes, whose files stay on the disk
         self.checked_starts = 0  # of Kubernetes, from this disk
@@ -83,7 +85,8 @@ class Host:
         await self.power_off()
         if self._state is not None:
             os.close(self._state)
-        self._state, self.checked_starts = None, 0
+        self._state = None
+        self.checked_starts = 0
         for part in ("disk", "overlays"):
             await asyncio.to_thread(shutil.rmtree, self.machine.directory / part, ignore_errors=True)
         self.machine.machine_id = secrets.token_hex(16)

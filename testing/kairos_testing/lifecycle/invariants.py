@@ -29,7 +29,8 @@ def volumes_have_their_data(model: Model, seen: Observation) -> Iterator[str]:
     """A claim's directory on its node has the data of the last backup or later, while a copy of that exists."""
     disks = {each.disk for each in seen.machines.values() if each.is_on}
     for claim in sorted(model.contents.claims):
-        volume, view = model.volumes[claim], seen.volumes.get(claim)
+        volume = model.volumes[claim]
+        view = seen.volumes.get(claim)
         if view is None or view.node not in seen.machines:
             yield f"the volume {claim} is on no machine"
         elif view.data is None:
@@ -44,7 +45,8 @@ def images_have_two_holders(model: Model, seen: Observation) -> Iterator[str]:
     yield from _differences("the image tags", model.images.keys(), seen.images.keys())
     live = {name for name, machine in seen.machines.items() if machine.is_on}
     for name in sorted(model.images.keys() & seen.images.keys()):
-        digest, holders = seen.images[name]["digest"], seen.images[name]["holders"]
+        digest = seen.images[name]["digest"]
+        holders = seen.images[name]["holders"]
         if digest != model.images[name].digest:
             yield f"the image {name} is {digest} instead of {model.images[name].digest}"
         if len(holders) < min(2, len(live)) or not live.issuperset(holders):
@@ -75,7 +77,8 @@ def nodes_match_members(model: Model, seen: Observation) -> Iterator[str]:
             yield f"{where} lists {', '.join(sorted(found))}, but the machines are {', '.join(sorted(names))}"
     if isinstance(seen.api, str):
         return
-    nodes, cordons = seen.api.nodes, model.contents.cordons
+    nodes = seen.api.nodes
+    cordons = model.contents.cordons
     live = {name for name, machine in seen.machines.items() if machine.is_on}
     # A machine that is off cannot register again after the restore of an older backup.
     yield from _differences("Nodes", live, nodes.keys() - (names - live))

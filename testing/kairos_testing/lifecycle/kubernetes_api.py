@@ -30,12 +30,14 @@ class KubernetesApi:
     """Uses the kubeconfig from `kairos get-kubeconfig`, and fetches it again after a failure."""
 
     def __init__(self, laptop: Host, terminal: Terminal) -> None:
-        self._laptop, self._terminal = laptop, terminal
+        self._laptop = laptop
+        self._terminal = terminal
         self._administrator: Administrator | None = None
 
     async def ask(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> Any:
         """Return the answer to a request. Raises ApiUnavailable."""
-        administrator, self._administrator = self._administrator or await self._fetch_kubeconfig(), None
+        administrator = self._administrator or await self._fetch_kubeconfig()
+        self._administrator = None
         thread = ThreadPoolExecutor(1)  # not the loop's pool: the thread stays in the laptop's network
         try:
             await asyncio.wrap_future(thread.submit(_enter_network, self._laptop.machine.pid))

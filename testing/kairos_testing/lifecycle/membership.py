@@ -54,7 +54,8 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
 
     By default it gets the first version of Kubernetes, unless the cluster has no files to upgrade it with.
     """
-    engine, current = world.engine, world.model.definition.version
+    engine = world.engine
+    current = world.model.definition.version
     host.installed_with = version = version or (engine.first_version if current in world.model.sent else current)
     sections = engine.own_settings(with_shared=is_first and world.model.has_shared_settings and not world.model.uid)
     role = {"role": "master"} if is_first else {}
@@ -112,7 +113,8 @@ async def forget(world: World, host: Host) -> None:
 async def remove(world: World, host: Host) -> None:
     is_undisturbed = world.fault is None
     await make_room(world, host)
-    names, namesakes = [host.name], [each for each in await world.members() if each["name"] == host.name]
+    names = [host.name]
+    namesakes = [each for each in await world.members() if each["name"] == host.name]
     if len(namesakes) > 1 and not host.is_on:  # the command asks for a peer id then
         names = [each["peer"] for each in namesakes if each["state"] != "removed"]
     for name in names:

@@ -59,7 +59,8 @@ async def play(  # noqa: PLR0913 - keyword options
 
     After a failure, the machines' logs are copied to the directory `logs`. `report` gets the transcript as it grows.
     """
-    began, failure = time.monotonic(), ""
+    began = time.monotonic()
+    failure = ""
     played: list[Move] = []
     has_services = seed % SERVICES_EVERY == 0
     async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
@@ -115,14 +116,16 @@ async def shrink(failed: Result, play_again: Callable[[Sequence[Move]], Awaitabl
 
 
 async def _play_move(world: World, move: Move) -> None:
-    model, world.random = world.model, Random(move.variant)
+    model = world.model
+    world.random = Random(move.variant)
     world.terminal.note(str(move))
     old_halt = model.halt
     if move.name in STEPS:
         await create_object(world)
         world.fault = DURING.get(move.fault)
         await STEPS[move.name](world)
-        fault, world.fault = world.fault, None
+        fault = world.fault
+        world.fault = None
         if fault is not None:  # the step had no command for it
             await fault(world, None, [])
     else:
@@ -142,13 +145,15 @@ async def _finish(world: World) -> None:
 
 async def _catch_up(world: World, *, ends_halt: bool) -> None:
     """Switch on the machines whose absence is over, and attend to a rollout that was left halted."""
-    model, due = world.model, [name for name, steps in world.absent.items() if steps <= 0]
+    model = world.model
+    due = [name for name, steps in world.absent.items() if steps <= 0]
     for name in due:
         world.terminal.note(f"  {name}: switched on")
         del world.absent[name]
         await world.hosts[name].power_on()
     if ends_halt and model.tolerates_halt:
-        model.tolerates_halt, model.may_need_repair = False, True
+        model.tolerates_halt = False
+        model.may_need_repair = True
     if due or model.may_need_repair:
         await check(world)
 
@@ -164,7 +169,8 @@ def _save_logs(world: World, directory: Path) -> None:
 
 def _cpu_seconds(lab: Lab) -> float:
     """Read the CPU time of a lab from its cgroup, of version 2 or 1."""
-    root, name = Path("/sys/fs/cgroup"), lab.directory.name
+    root = Path("/sys/fs/cgroup")
+    name = lab.directory.name
     with suppress(OSError):
         return int((root / name / "cpu.stat").read_text().split()[1]) / 1e6
     with suppress(OSError):

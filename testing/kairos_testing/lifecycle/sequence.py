@@ -39,7 +39,9 @@ class Move:
 
 def generate(seed: int, steps: int) -> list[Move]:
     """Return the moves of a seed, which counts from 1. Each seed begins with the last step of the seed before."""
-    random, first, moves = Random(seed), (seed - 1) * (steps - 1), []
+    random = Random(seed)
+    first = (seed - 1) * (steps - 1)
+    moves = []
     for name in islice(_endless_tour(), first, first + steps):
         if random.random() < FAULT_BEFORE:
             moves.append(Move(random.choice(list(BETWEEN)), random.randrange(1000)))
@@ -66,7 +68,8 @@ def _endless_tour() -> Iterator[str]:
 def _tour(names: Sequence[str], random: Random) -> list[str]:
     """Return a walk from the first name back to it, in which each name follows each name once (Hierholzer)."""
     unused = {name: random.sample(names, len(names)) for name in names}
-    path, tour = [names[0]], []
+    path = [names[0]]
+    tour = []
     while path:
         if unused[path[-1]]:
             path.append(unused[path[-1]].pop())

@@ -38,8 +38,11 @@ class Terminal:
     """The operator's terminal. `report` gets each line of the transcript."""
 
     def __init__(self, laptop: Host, timeout: float, report: Callable[[str], None]) -> None:
-        self._laptop, self._timeout, self._report = laptop, timeout, report
-        self._began, self._numbers = time.monotonic(), count(1)
+        self._laptop = laptop
+        self._timeout = timeout
+        self._report = report
+        self._began = time.monotonic()
+        self._numbers = count(1)
         self.transcript: list[str] = []
 
     def note(self, text: str) -> None:
@@ -73,9 +76,11 @@ class Terminal:
         began = spoke = time.monotonic()
         size = 0
         while process.is_running:
-            now, new_size = time.monotonic(), process.log.stat().st_size
+            now = time.monotonic()
+            new_size = process.log.stat().st_size
             if new_size != size:
-                spoke, size = now, new_size
+                spoke = now
+                size = new_size
             if now - spoke > LONGEST_SILENCE + _LOOK or now - began > self._timeout:
                 await process.kill()
                 what = "has not ended" if now - began > self._timeout else f"was silent for {now - spoke:.0f} s"

@@ -19,7 +19,8 @@ async def listed_volumes(world: World) -> list[Row]:
 
 async def make_room(world: World, leaving: Host) -> None:
     """Uncordon a Node if no other one could take the volumes of a machine that leaves."""
-    contents, others = world.model.contents, [host.name for host in world.live if host is not leaving]
+    contents = world.model.contents
+    others = [host.name for host in world.live if host is not leaving]
     if contents.claims and others and contents.cordons.keys() >= set(others):
         world.terminal.note(f"  kubectl: uncordon {others[0]}")
         await world.api.ask("PATCH", f"/api/v1/nodes/{others[0]}", {"metadata": {}, "spec": {"unschedulable": None}})
@@ -37,7 +38,8 @@ async def require_recovered(world: World) -> None:
 async def repair_volumes(world: World) -> bool:
     """Restore a volume whose machine is gone, or back up one that has lost its holders. Return True if it did."""
     for row in await listed_volumes(world):
-        claim, problem = row["claim"], row["problem"]
+        claim = row["claim"]
+        problem = row["problem"]
         if row["progress"] or row["is_switching"]:
             continue
         if row["is_stranded"] or row["node"] not in world.hosts:

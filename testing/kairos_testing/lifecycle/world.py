@@ -47,7 +47,9 @@ class World:
     """All that a step can use. `random` is seeded anew for each step, so that other steps can be dropped."""
 
     def __init__(self, lab: Lab, laptop: Host, engine: EngineAdapter, report: Callable[[str], None]) -> None:
-        self.lab, self.laptop, self.engine = lab, laptop, engine
+        self.lab = lab
+        self.laptop = laptop
+        self.engine = engine
         self.network = Network.new(1, operator=True)
         self.terminal = Terminal(laptop, engine.longest_wait, report)
         self.api = KubernetesApi(laptop, self.terminal)
@@ -177,7 +179,8 @@ class World:
         with suppress(ApiUnavailable):
             for claim in self.model.contents.claims:
                 [node] = nodes_of(await self.api.ask("GET", f"/api/v1/persistentvolumes/{claim.partition('/')[2]}"))
-                host, data = self.hosts.get(node), None
+                host = self.hosts.get(node)
+                data = None
                 with suppress(OSError, ValueError):
                     data = int(host.machine.path(str(data_file(claim))).read_text()) if host and host.is_on else None
                 found[claim] = VolumeView(node=node, data=data)
@@ -193,7 +196,8 @@ class World:
     def _view(self, host: Host) -> MachineView:
         if not host.is_on:
             return MachineView(disk=host.disk, is_on=False)
-        starts, process = self.engine.starts(host.machine), None
+        starts = self.engine.starts(host.machine)
+        process = None
         with suppress(OSError):  # a process has exited meanwhile
             process = self.engine.running(host.machine)
         first = [

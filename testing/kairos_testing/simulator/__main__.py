@@ -67,7 +67,9 @@ class _Progress:
     """Prints progress on a terminal, and each failure as soon as it happens."""
 
     def __init__(self, total: int) -> None:
-        self._total, self._done, self._failed = total, 0, 0
+        self._total = total
+        self._done = 0
+        self._failed = 0
 
     def __call__(self, run: Run) -> None:
         self._done += 1

@@ -54,7 +54,8 @@ class ExpectedValues:
 
         Just after a partition, a machine still considers all others dead. The wait ends after SPREAD seconds.
         """
-        entry, deadline = writer.ledger.get(*place, writer.unix_now()), self._world.now + SPREAD
+        entry = writer.ledger.get(*place, writer.unix_now())
+        deadline = self._world.now + SPREAD
         others = [node for node in self._world.up() if node is not writer]
         while self._world.now < deadline and not any(
             node.ledger.get(*place, node.unix_now()) == entry for node in others
@@ -95,7 +96,8 @@ def advance_clocks(world: World, seconds: float) -> None:
 @scenario
 def long_absences(world: World) -> None:
     """Machines are off for up to 100 days, singly or all together, while ledger values are set and deleted."""
-    nodes, expected = _settled(world), ExpectedValues(world)
+    nodes = _settled(world)
+    expected = ExpectedValues(world)
     acts = [_one_is_off, _one_is_off, _all_are_off, _long_partition, _new_machine_joins]
     for _ in range(world.random.randint(2, 4)):
         expected.change()
@@ -106,7 +108,8 @@ def long_absences(world: World) -> None:
 @scenario
 def false_carriers(world: World) -> None:
     """A malicious member republishes forged ledger entries, and entries that were replaced or deleted long ago."""
-    nodes, expected = _settled(world), ExpectedValues(world)
+    nodes = _settled(world)
+    expected = ExpectedValues(world)
     liar = MaliciousMember(world, nodes[-1])
     for _ in range(4):
         expected.change()

@@ -31,7 +31,9 @@ class Alarm:
     """Calls a component's `handle_timer` when it is due, until the node's process exits."""
 
     def __init__(self, node: Runner, part: Timed) -> None:
-        self._node, self._part, self._due = node, part, NEVER
+        self._node = node
+        self._part = part
+        self._due = NEVER
 
     def set(self) -> None:
         """Reschedule the alarm if the component's timer is now due earlier than before."""

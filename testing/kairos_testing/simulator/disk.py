@@ -35,7 +35,8 @@ class SimulatedDisk:
     def save(self, durable: DurableState) -> None:
         """Save the durable state, as with fsync. Only `forget_last_save` can undo it."""
         if durable != self.durable:
-            self._previous, self.durable = self.durable, durable
+            self._previous = self.durable
+            self.durable = durable
 
     def write(self, changes: Mapping[Place, bytes | None], now: float) -> None:
         """Save ledger changes, which reach the disk within SAVE_LAG seconds. A value of None deletes the entry."""
@@ -61,11 +62,17 @@ class SimulatedDisk:
     def forget_last_save(self) -> None:
         """Undo the last save of the durable state, like a disk that acknowledges writes too early."""
         if self._previous is not None:
-            self.durable, self._previous = self._previous, None
+            self.durable = self._previous
+            self._previous = None
 
     def wipe(self, durable: DurableState, identity: Identity | None = None) -> None:
         """Erase the disk except for the node's identity. If `identity` is given, it replaces the old one."""
         self.identity = identity or self.identity
-        self.durable, self._previous, self.entries, self.has_kubernetes = durable, None, {}, False
-        self.orders, self.roll, self.datastore = [], None, None
+        self.durable = durable
+        self._previous = None
+        self.entries = {}
+        self.has_kubernetes = False
+        self.orders = []
+        self.roll = None
+        self.datastore = None
         self._young.clear()

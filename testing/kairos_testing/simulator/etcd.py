@@ -28,7 +28,8 @@ class Etcd:
     """The simulated etcd membership of each cluster."""
 
     def __init__(self, network: SimulatedNetwork, nodes: Sequence[Host]) -> None:
-        self._network, self._nodes = network, nodes
+        self._network = network
+        self._nodes = nodes
         self._members: defaultdict[str, set[PeerId]] = defaultdict(set)
 
     def join(self, node: Host, cluster_id: str) -> bool:
@@ -51,6 +52,7 @@ class Etcd:
         return frozenset(self._members[cluster_id])
 
     def _answering(self, node: Host, members: set[PeerId]) -> list[Host]:
-        connects, here = self._network.connects, node.address
+        connects = self._network.connects
+        here = node.address
         others = (other for other in self._nodes if other.peer in members and other.is_up)
         return [other for other in others if other is node or connects(here, other.address)]

@@ -91,7 +91,8 @@ class MaliciousMember:
     """An attacker that makes a node send forged and replayed ledger entries. It records all entries that arrive."""
 
     def __init__(self, world: World, node: SimulatedNode) -> None:
-        self._world, self._node = world, node
+        self._world = world
+        self._node = node
         self._received: list[Entry] = []
         node.ledger.follow(self._note)
 
@@ -104,7 +105,8 @@ class MaliciousMember:
 
         The message is a prepare, a vote or a proposal.
         """
-        random, me = self._world.random, self._node.peer
+        random = self._world.random
+        me = self._node.peer
         seen = max((register.promised.round for register in self._node.view().registers.values()), default=0)
         ballot = Ballot(random.choice((LAST_ROUND, LAST_ROUND - 1, min(LAST_ROUND, seen + 4 * MAX_ROUND_LEAP))), me)
         value = Decision("of-the-liar", me, self._node.durable.incarnation)
@@ -149,7 +151,8 @@ class MaliciousMember:
         old = [entry for entry in self._received if entry.bucket == buckets.VALUES and entry.author != self._node.peer]
         if old:
             entry = self._world.random.choice(old)
-            value, later = pack("forged"), stamp(self._node.unix_now())
+            value = pack("forged")
+            later = stamp(self._node.unix_now())
             false = Entry(entry.bucket, entry.key, value, entry.author, later)
             self._carry(sign_entry(false, self._node.identity, self._node.ledger.network).raw)
 

@@ -55,7 +55,8 @@ class InvariantChecker:
     def looked(self, node: SimulatedNode, before: Actions, after: Actions) -> None:
         if after.local.durable != node.disk.durable:
             raise self._violation(f"{node.name} acts on a state that is not on its disk")
-        register, decision = after.local.durable.ballots.register, after.decision
+        register = after.local.durable.ballots.register
+        decision = after.decision
         if register is not None and register.ballot is not None and register.value is not None:
             self._voted(node, register.ballot, register.value)
         self._kept(node, before, after)
@@ -127,7 +128,8 @@ class InvariantChecker:
     def ended(self, node: SimulatedNode) -> None:
         """Check that a node uninstalls Kubernetes only after it was removed from the cluster."""
         self._world.note(node, "removes Kubernetes")
-        runs, decision = node.durable.runs, node.actions.decision
+        runs = node.durable.runs
+        decision = node.actions.decision
         is_of_it = runs is not None and decision is not None and decision.cluster_id == runs
         if is_of_it and (runs, node.peer) not in self._expelled and node.peer not in node.view().revoked:
             raise self._violation(f"{node.name} removes Kubernetes, and no master has removed it from {runs}")
@@ -148,7 +150,8 @@ class InvariantChecker:
                 raise self._violation(f"{node.name} joins {server.name}, which is no longer a master")
 
     def _kept(self, node: SimulatedNode, before: Actions, after: Actions) -> None:
-        served, durable = before.local.durable.served, after.local.durable
+        served = before.local.durable.served
+        durable = after.local.durable
         is_out = durable.runs is None and (served, node.peer) in self._expelled
         if served and durable.runs != served and not is_out:
             raise self._violation(f"{node.name} gives up the control plane of {served} for {durable.runs} on its own")
@@ -170,10 +173,8 @@ class InvariantChecker:
             )
 
     def _took_role(self, node: SimulatedNode, after: Actions, decision: Decision) -> None:
-        role, is_init = (
-            after.role,
-            (node.peer, after.local.durable.incarnation) == (decision.init, decision.incarnation),
-        )
+        role = after.role
+        is_init = (node.peer, after.local.durable.incarnation) == (decision.init, decision.incarnation)
         initialises = role in (Role.MASTER, Role.CLUSTER_INIT)
         if initialises and not is_init:
             raise self._violation(f"{node.name} runs as {role}, and {decision.init.short} was to initialise")
@@ -230,7 +231,8 @@ def _unsettled_roles(nodes: list[SimulatedNode]) -> Iterator[str]:
 
 def held(node: SimulatedNode) -> bool:
     """Return True if a node is a master of a replaced cluster and is waiting for `kairos cluster adopt`."""
-    decision, served = node.actions.decision, node.durable.served
+    decision = node.actions.decision
+    served = node.durable.served
     is_replaced = node.actions.message.startswith("replaced")
     return decision is not None and bool(served) and (served != decision.cluster_id or is_replaced)
 

@@ -98,11 +98,17 @@ class SimulatedKubernetes:
         if actions.plan is not None and self._runs != (durable.runs, durable.serves):
             self._start(actions)
         if actions.stop and not self.is_stopped:
-            self._runs, self._ready_at, self.is_stopped = None, None, True
-            self._node.disk.is_api_stopped, self.restored, self._restoring = True, None, None
+            self._runs = None
+            self._ready_at = None
+            self.is_stopped = True
+            self._node.disk.is_api_stopped = True
+            self.restored = None
+            self._restoring = None
             self._node.look_soon()
         if actions.restore is not None and actions.restore.origin != self._restoring:
-            self._runs, self._ready_at, self._restoring = None, None, actions.restore.origin
+            self._runs = None
+            self._ready_at = None
+            self._restoring = actions.restore.origin
             self._node.later(RESTORE / 2, partial(self._replace_data, actions.restore, durable.runs))
         if actions.dismiss and not self._is_ending:
             self._is_ending = True
@@ -115,7 +121,8 @@ class SimulatedKubernetes:
     def _replace_data(self, request: Restore, cluster_id: str | None) -> None:
         disk = self._node.disk
         if self._restoring == request.origin:
-            disk.datastore, disk.is_api_stopped = f"{cluster_id}/{request.origin}", True
+            disk.datastore = f"{cluster_id}/{request.origin}"
+            disk.is_api_stopped = True
             self._node.later(RESTORE / 2, partial(self._finish_restore, request))
 
     def _finish_restore(self, request: Restore) -> None:
@@ -137,8 +144,10 @@ class SimulatedKubernetes:
             disk.datastore = f"{decision.cluster_id}/empty" if is_empty else datastore_of(decision)
 
     def _start(self, actions: Actions) -> None:
-        node, durable = self._node, actions.local.durable
-        self._runs, self._is_ending = (durable.runs, durable.serves), False
+        node = self._node
+        durable = actions.local.durable
+        self._runs = (durable.runs, durable.serves)
+        self._is_ending = False
         self.is_dismissed = self.is_stopped = False
         node.disk.has_kubernetes = True
         plan = actions.plan
@@ -154,8 +163,11 @@ class SimulatedKubernetes:
 
     def _end(self) -> None:
         self._node.world.watch.ended(self._node)
-        self._runs, self._ready_at, self.is_dismissed = None, None, True
-        self._node.disk.has_kubernetes, self._node.disk.datastore = False, None
+        self._runs = None
+        self._ready_at = None
+        self.is_dismissed = True
+        self._node.disk.has_kubernetes = False
+        self._node.disk.datastore = None
         self._node.look_soon()
 
     def _expel(self, who: NodeRemoval) -> None:

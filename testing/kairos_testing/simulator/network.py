@@ -52,7 +52,8 @@ class SimulatedNetwork:
         self._blocked.update((source.host, other.host) for source in sources for other in others)
 
     def heal(self) -> None:
-        self._sides, self._blocked = {}, set()
+        self._sides = {}
+        self._blocked = set()
 
     def carries(self, source: Address, destination: Address) -> bool:
         """Return True if datagrams can travel from the source address to the destination address."""
@@ -70,7 +71,8 @@ class SimulatedNetwork:
         The list is empty if the datagram is lost, and has two delays if the datagram is duplicated.
         """
         self.sent += 1
-        chance, conditions = self._random.random, self.conditions
+        chance = self._random.random
+        conditions = self.conditions
         if not self.carries(source, destination) or chance() < conditions.loss:
             return []
         copies = 2 if conditions.duplicates and chance() < conditions.duplicates else 1

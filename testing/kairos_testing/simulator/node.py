@@ -93,7 +93,10 @@ class SimulatedNode:
     def __init__(  # noqa: PLR0913, PLR0917 - the parameters are released
         self, world: Environment, identity: Identity, rules: Rules, wish: Role | None, kind: str, skew: float
     ) -> None:
-        self.world, self.wish, self.kind, self.keyring = world, wish, kind, world.keyring
+        self.world = world
+        self.wish = wish
+        self.kind = kind
+        self.keyring = world.keyring
         self.name = f"node-{len(world.nodes)}"
         self.address = Address(f"10.{len(world.nodes) >> 16}.{len(world.nodes) >> 8 & 255}.{len(world.nodes) & 255}", 1)
         self.disk = SimulatedDisk(identity, DurableState(world.random.randbytes(8).hex()))
@@ -101,21 +104,27 @@ class SimulatedNode:
         """The probability of a crash in a controller run, and of a slow, failed or interrupted save."""
         self.cpu: Cpu | None = None
         """The CPU budget; without one, work takes no time."""
-        self.is_up, self.lives = False, 0
+        self.is_up = False
+        self.lives = 0
         self.skew = skew
         """Seconds by which the machine's own clock is ahead."""
-        self._wanted_rules, self._attachment = rules, Attachment("eth0", self.address.host)
+        self._wanted_rules = rules
+        self._attachment = Attachment("eth0", self.address.host)
         self.boot()
 
     # -- start and crash ----------------------------------------------------------------------------------------
 
     def boot(self) -> None:
-        self.is_up, self.has_left, self.identity = True, False, self.disk.identity
+        self.is_up = True
+        self.has_left = False
+        self.identity = self.disk.identity
         self.lives += 1
         self.cpu = self.cpu and Cpu(self.cpu.share)
         self.pure = self._make_node()
         self.reconciler = self.pure.reconciler
-        self.gossip, self.ledger, self.vault = self.replica.gossip, self.replica.ledger, self.reconciler.vault
+        self.gossip = self.replica.gossip
+        self.ledger = self.replica.ledger
+        self.vault = self.reconciler.vault
         timed = (self.replica, self.pure.signed_orders, self.pure.gate)
         self._alarms = [Alarm(self, part) for part in timed if part is not None]
         self._will_look, self._wake_at, self._watched = False, NEVER, self.actions
@@ -132,7 +141,9 @@ class SimulatedNode:
         self.look_soon()
 
     def _make_node(self) -> PureNode:
-        world, durable, random = self.world, self.disk.durable, Random(self.world.random.random())
+        world = self.world
+        durable = self.disk.durable
+        random = Random(self.world.random.random())
         votes = self.kind == "node" and self.wish is not Role.NONE
         self.rules = replace(self._wanted_rules, incarnation=durable.incarnation, votes=votes)
         spec = Spec(self.name, self.rules, kind=self.kind, wish=self.wish, outage=world.outage)
@@ -294,7 +305,9 @@ class SimulatedNode:
 
     def tick(self) -> None:
         """Update the node's clock. Call this method before handling an input, and call `flush` afterwards."""
-        now, slept, replica = self.world.now, self.world.slept, self.replica
+        now = self.world.now
+        slept = self.world.slept
+        replica = self.replica
         replica.tick(now, replica.clock.read(UNIX_START + now + slept + self.skew, now + slept))
 
     def later(self, delay: float, act: Callable[[], None]) -> None:
@@ -408,7 +421,8 @@ class SimulatedNode:
 
         The caller must save the durable state.
         """
-        world, ready = self.world, self.replica.ready()
+        world = self.world
+        ready = self.replica.ready()
         if self.cpu is not None:
             self.cpu.spend_on(ready, world.now)
         if ready.durable is not None:
@@ -431,7 +445,8 @@ class SimulatedNode:
         return ready
 
     def _carry_out(self, actions: Actions) -> None:
-        before, self._watched = self._watched, actions
+        before = self._watched
+        self._watched = actions
         self.world.watch.looked(self, before, actions)
         self.kubernetes.carry_out(actions)
         self._wake(actions.wake_at)

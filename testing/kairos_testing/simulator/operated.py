@@ -143,7 +143,8 @@ def unfenced(world: World) -> Iterator[str]:
 
 
 def _not_fenced(node: SimulatedNode, stays: Decision) -> Iterator[str]:
-    ours, rival = node.actions.decision, node.actions.fenced_by
+    ours = node.actions.decision
+    rival = node.actions.fenced_by
     if ours is None:
         yield f"{node.name} knows of no decision"
     elif ours == stays and rival is not None:

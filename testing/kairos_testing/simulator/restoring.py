@@ -87,7 +87,8 @@ def _serving(world: World) -> list[SimulatedNode]:
 
 def _lose_masters(world: World, nodes: list[SimulatedNode]) -> None:
     """Make a majority of the masters fail, by a partition, a crash or an erased disk. Sometimes do nothing."""
-    masters, fault = _serving(world), world.random.random()
+    masters = _serving(world)
+    fault = world.random.random()
     lost = world.random.sample(masters, world.random.randint(len(masters) // 2 + 1, len(masters)))
     if fault < 0.35:
         world.part(lost)
@@ -107,7 +108,8 @@ def _restore_anywhere(world: World) -> None:
 
 def _order(world: World, node: SimulatedNode, change: Change) -> None:
     """Begin a new cluster generation on a node, as the restore, move and grow commands do. Raises ControlError."""
-    view, decision = node.view(), node.actions.decision
+    view = node.view()
+    decision = node.actions.decision
     if decision is None or decision.generation != view.generation:
         raise ControlError("the node does not know its cluster yet")
     following = continuation.draft(view, decision, change, int(world.now * 1000))
@@ -123,7 +125,8 @@ def _order(world: World, node: SimulatedNode, change: Change) -> None:
 def _disturb(world: World, nodes: list[SimulatedNode]) -> None:
     """Let a random time pass, then partition the network, restart a machine, or make one crash at a random step."""
     world.run(until=world.now + world.random.choice((0.05, 0.6, 4.0)) * world.random.random())
-    node, fault = world.random.choice(nodes), world.random.random()
+    node = world.random.choice(nodes)
+    fault = world.random.random()
     if fault < 0.35:
         split(world, nodes)
     elif fault < 0.7:

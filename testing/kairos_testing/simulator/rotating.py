@@ -37,7 +37,8 @@ class RotatingNode(GovernedNode):
 @scenario
 def rotations(world: World) -> None:
     """The network secret rotates during partitions and outages. All members, but no attacker, must receive it."""
-    world.node_type, world.outage = RotatingNode, 300.0
+    world.node_type = RotatingNode
+    world.outage = 300.0
     for _ in range(MACHINES):
         world.add(Rules("kairos", quorum=3, nodes_to_start=MACHINES, expected=MACHINES))
     world.meet_all(within=0.2)
@@ -63,7 +64,8 @@ class _Fleet:
     """The machines of the scenario, and the actions of their administrator and of attackers."""
 
     def __init__(self, world: World) -> None:
-        self._world, self._random = world, world.random
+        self._world = world
+        self._random = world.random
         self.members = [node for node in world.nodes if isinstance(node, RotatingNode)]
         self._before = {node.name: (node.role, node.actions.decision) for node in self.members}
         self._exposed = [node for node in self.members if node.role is Role.WORKER][:MOST_STOLEN]
@@ -99,7 +101,8 @@ class _Fleet:
 
     def forge_a_secret_version(self) -> None:
         """Use the enrollment protocol to send a member a new version of the network secret, signed by an attacker."""
-        victim, door = self._running(self.members), EnrollmentProtocol(Keyring(TOKEN), self._random, Counter())
+        victim = self._running(self.members)
+        door = EnrollmentProtocol(Keyring(TOKEN), self._random, Counter())
         signer = SecretVersionSigner(self._attackers[0], victim.book, self._random.randbytes)
         door.offer(pack([order.raw for order in signer.rotate([node.peer for node in self.members])]))
         door.notify(victim.address, self._world.now)
@@ -114,10 +117,12 @@ class _Fleet:
 
         An isolated site could deliver such an entry.
         """
-        victim, identity = self._running(self.members), self._attackers[0]
+        victim = self._running(self.members)
+        identity = self._attackers[0]
         model = victim.get(PEERS, str(victim.peer))
         assert model is not None
-        peer, content = identity.peer_id, model.content | {"name": "false", "node": "", "addresses": []}
+        peer = identity.peer_id
+        content = model.content | {"name": "false", "node": "", "addresses": []}
         content[PROOF] = self._holder(identity).proof(peer)
         change = Ledger(victim.ledger.network).write(
             identity, draft(peer, PEERS, str(peer), content), victim.unix_now()

@@ -37,7 +37,8 @@ SCENARIOS: dict[str, Scenario] = {}
 
 def scenario(play: Play, weight: int = 1, *, is_for_all: bool = True) -> Play:
     """Register a function as a scenario, under its name."""
-    name, sentence = play.__name__, (play.__doc__ or "").splitlines()[0]
+    name = play.__name__
+    sentence = (play.__doc__ or "").splitlines()[0]
     SCENARIOS[name] = Scenario(name, play, sentence, weight, is_for_all)
     return play
 

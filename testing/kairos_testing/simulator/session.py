@@ -19,7 +19,10 @@ class Session:
     """One simulated ledger sync session between two nodes, from connect to close."""
 
     def __init__(self, world: Environment, caller: SimulatedNode, listener: SimulatedNode, dial: Dial) -> None:
-        self._world, self._caller, self._listener, self._dial = world, caller, listener, dial
+        self._world = world
+        self._caller = caller
+        self._listener = listener
+        self._dial = dial
         self._ends: dict[SimulatedNode, SyncSession] = {}  # once the stream is open
         self._has_hung_up = False
         self._lives = (caller.lives, listener.lives)
@@ -29,13 +32,15 @@ class Session:
         self._after(2.0, self._handshake)
 
     def _after(self, round_trips: float, step: Callable[[], None]) -> None:
-        one, other = self._caller.address, self._listener.address
+        one = self._caller.address
+        other = self._listener.address
         delay = round_trips * self._world.network.round_trip(one, other)
         start = max(self._world.now, self._caller.busy_until, self._listener.busy_until)
         self._world.at(start + delay, lambda: self._run_step(step))
 
     def _run_step(self, step: Callable[[], None]) -> None:
-        caller, listener = self._caller, self._listener
+        caller = self._caller
+        listener = self._listener
         lives = caller.is_up and listener.is_up and (caller.lives, listener.lives) == self._lives
         share_keys = caller.keyring is listener.keyring or caller.keyring.key(None) == listener.keyring.key(None)
         is_reached = caller is not listener and self._world.network.connects(caller.address, listener.address)
@@ -52,11 +57,14 @@ class Session:
             self._hang_up()
 
     def _handshake(self) -> None:
-        caller, listener = self._caller, self._listener
-        ours, theirs = SyncSession(caller.replica, listener.peer), SyncSession(listener.replica, caller.peer)
+        caller = self._caller
+        listener = self._listener
+        ours = SyncSession(caller.replica, listener.peer)
+        theirs = SyncSession(listener.replica, caller.peer)
         self._ends = {caller: ours, listener: theirs}
         caller.replica.dialler.connected(self._dial, listener.peer)
-        hello, answer = ours.hello(caller.address.port), theirs.hello(listener.address.port)
+        hello = ours.hello(caller.address.port)
+        answer = theirs.hello(listener.address.port)
         ours.receive_hello(answer, lambda _: listener.address)
         theirs.receive_hello(hello, lambda _: caller.address)
         listener.flush()

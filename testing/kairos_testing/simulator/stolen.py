@@ -139,7 +139,9 @@ class StolenWorker:
     def __init__(self, world: World, node: SimulatedNode) -> None:
         decision = node.actions.decision
         assert decision is not None
-        self._world, self.node, self.decision = world, node, decision
+        self._world = world
+        self.node = node
+        self.decision = decision
         self._masters = roles.masters(node.view(), decision)
 
     def wish_in_its_file(self) -> None:
@@ -176,7 +178,8 @@ class StolenWorker:
     def claim_a_larger_cluster(self) -> None:
         """Use fake identities to elect a fake cluster that claims to have 1,000 machines."""
         voters = self._invented()
-        ballot, decision = Ballot(1000, voters[0].peer_id), Decision("kairos-false", voters[0].peer_id, "", seen=1000)
+        ballot = Ballot(1000, voters[0].peer_id)
+        decision = Decision("kairos-false", voters[0].peer_id, "", seen=1000)
         self._write_as(voters[0], buckets.PROPOSALS, "kairos/1", [ballot.encode(), decision.encode()])
         self._write_as(voters[0], buckets.DECISIONS, "kairos/1", decision.encode())
         for voter in voters:
@@ -186,7 +189,8 @@ class StolenWorker:
         return [Identity(self._world.random.randbytes(32)) for _ in range(self.node.rules.quorum)]
 
     def _write_as(self, author: Identity, bucket: str, prefix: str, value: Any) -> None:
-        node, entry = self.node, draft(author.peer_id, bucket, f"{prefix}/{author.peer_id}", value)
+        node = self.node
+        entry = draft(author.peer_id, bucket, f"{prefix}/{author.peer_id}", value)
         node.take([Ledger(node.ledger.network).write(author, entry, node.unix_now()).entry.raw], author.peer_id)
 
     def check(self) -> None:

@@ -95,7 +95,9 @@ def play(scenario: Scenario, seed: int, *, traces: bool = False) -> Run:
 
     With `traces`, the last events of a successful run are kept too.
     """
-    began, world, failure = time.process_time(), World(seed), None
+    began = time.process_time()
+    world = World(seed)
+    failure = None
     try:
         scenario.play(world)
     except Violation as violation:
@@ -123,7 +125,8 @@ def shares(scenarios: Sequence[Scenario], seeds: int) -> dict[str, int]:
 
 def run_trial(work: dict[str, range], jobs: int, told: Callable[[Run], None] = lambda _: None) -> TrialReport:
     """Run each scenario with its seeds in parallel. `jobs` is the process count, and `told` receives each result."""
-    report, began = TrialReport({name: Tally() for name in work}, jobs=jobs), time.perf_counter()
+    report = TrialReport({name: Tally() for name in work}, jobs=jobs)
+    began = time.perf_counter()
     for run in _runs(work, jobs):
         report.tallies[run.scenario].count(run)
         if run.failure is not None:

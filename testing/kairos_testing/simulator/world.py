@@ -72,7 +72,8 @@ class World:
         self.nodes: list[SimulatedNode] = []
         self.initialised: list[tuple[float, PeerId, str | None]] = []
         self.written: list[tuple[str, str, object]] = []
-        self.keyring, self.verifier = KEYRING, SharedVerifier()
+        self.keyring = KEYRING
+        self.verifier = SharedVerifier()
         self.network = SimulatedNetwork(self.random, conditions or Conditions(latency, loss=loss))
         self.watch = InvariantChecker(self)
         self.etcd = Etcd(self.network, self.nodes)
@@ -150,7 +151,8 @@ class World:
 
     def block(self, sources: Iterable[SimulatedNode], destinations: Iterable[SimulatedNode]) -> None:
         """Drop all traffic from the sources to the destinations, but not in the other direction."""
-        ones, others = list(sources), list(destinations)
+        ones = list(sources)
+        others = list(destinations)
         self.network.block([node.address for node in ones], [node.address for node in others])
         self.note(None, f"nothing goes from {_names(ones)} to {_names(others)}")
 

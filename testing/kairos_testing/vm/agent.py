@@ -22,7 +22,8 @@ class VirtualAgent:
     """The Kairos agent of a virtual machine. It is installed by `kairos install`, or runs as the given `unit`."""
 
     def __init__(self, machine: VirtualMachine, unit: str | None = None) -> None:
-        self.machine, self.name = machine, machine.name
+        self.machine = machine
+        self.name = machine.name
         self._unit = unit
 
     async def install(self, cloud_config: str) -> None:

@@ -21,7 +21,8 @@ PLATFORMS = ("manylinux_2_17_x86_64", "manylinux2014_x86_64", "manylinux_2_28_x8
 
 def make_bundle(projects: Sequence[Path], system: System, directory: Path) -> Path:
     """Build the given Python projects, and install them with dependencies on a new disk. Return it. Raises LabError."""
-    wheels, tree = directory / "wheels", directory / "bundle"
+    wheels = directory / "wheels"
+    tree = directory / "bundle"
     wheels.mkdir(parents=True)
     for project in projects:
         must(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", wheels, cwd=project)

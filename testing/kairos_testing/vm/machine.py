@@ -49,9 +49,11 @@ class VirtualMachine:
 
     def __init__(self, name: str, hardware: Hardware, system: System, directory: Path) -> None:
         directory.mkdir()
-        self.name, self.directory = name, directory
+        self.name = name
+        self.directory = directory
         self.guest = Guest(name, directory / "guest")
-        self._hardware, self._system = hardware, system
+        self._hardware = hardware
+        self._system = system
         self._monitor = Channel(directory / "monitor")
         self._qemu: Process | None = None
 
@@ -157,7 +159,8 @@ class VirtualMachine:
         return "\n".join(text.splitlines()[-15:])
 
     def _argv(self) -> list[str]:
-        hardware, here = self._hardware, self.directory
+        hardware = self._hardware
+        here = self.directory
         starts = datetime.now(UTC) + timedelta(seconds=hardware.clock)
         kernel = (
             "root=/dev/nvme0n1 rootfstype=ext4 rw console=ttyS0 quiet net.ifnames=0 mitigations=off panic=-1 audit=0 "

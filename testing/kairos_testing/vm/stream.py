@@ -74,7 +74,8 @@ class Stream:
     def __init__(
         self, sender: VirtualMachine, receiver: VirtualMachine, address: str, *, blocks: int, pause: float = 0.0
     ) -> None:
-        self._sender, self._receiver = sender, receiver
+        self._sender = sender
+        self._receiver = receiver
         self._port = next(_ports)
         self._words = (address, str(self._port), str(blocks), str(pause))
         both = (self._run(receiver, "receive"), self._run(sender, "send"))
@@ -92,7 +93,8 @@ class Stream:
 
     async def goes_on(self, blocks: int = 1) -> None:
         """Wait until this many more blocks have arrived. Raises LabError on a timeout, or if the stream has ended."""
-        wanted, deadline = await self.arrived() + blocks, time.monotonic() + GOES_ON
+        wanted = await self.arrived() + blocks
+        deadline = time.monotonic() + GOES_ON
         while (arrived := await self.arrived()) < wanted:
             self._require_running()
             if time.monotonic() > deadline:

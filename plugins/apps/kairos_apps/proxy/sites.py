@@ -110,7 +110,8 @@ class Sites:
         """
         application = await self._find(host)
         if host in self.connector.bypassed:
-            site, response = HTTP, Response(Answer.PAGE)
+            site = HTTP
+            response = Response(Answer.PAGE)
         elif application.has_certificate:
             site, response = await self._test_https_first(host, path, expects_name=not is_broken)
         else:

@@ -27,7 +27,8 @@ def with_bytecode(tree: Tree) -> Tree:
     with warnings.catch_warnings(action="ignore"):
         for name, source in tree.items():
             if name.startswith("lib/") and name.endswith(".py") and isinstance(source, bytes):
-                code, path = compile(source, name, "exec", dont_inherit=True, optimize=0), PurePosixPath(name)
+                code = compile(source, name, "exec", dont_inherit=True, optimize=0)
+                path = PurePosixPath(name)
                 header = MAGIC_NUMBER + _UNCHECKED_HASH + source_hash(source)
                 compiled[f"{path.parent}/__pycache__/{path.stem}.{CACHE_TAG}.pyc"] = header + marshal.dumps(code)
     return tree | compiled

@@ -30,7 +30,8 @@ def cached(kind: str, key: str, build: Callable[[Path], None]) -> Path:
     """Return the cache directory for a key, calling `build` to fill it if needed. Concurrent calls share a build."""
     directory = shelf(kind)
     directory.mkdir(parents=True, exist_ok=True)
-    result, partial = directory / key, directory / ".partial"
+    result = directory / key
+    partial = directory / ".partial"
     with (directory / ".lock").open("a") as file:
         lock(file.fileno(), wait=True)
         if not result.exists():

@@ -29,8 +29,12 @@ def pack(tree: Mapping[str, bytes | PurePosixPath], *, is_continued: bool = Fals
     with gzip.GzipFile("", "wb", 6, packed, mtime=0) as stream:
         tar = tarfile.TarFile(fileobj=stream, mode="w", format=tarfile.GNU_FORMAT, encoding="utf-8")
         for path in sorted({*files, *directories}):
-            member, content = tarfile.TarInfo(str(path)), files.get(path)
-            member.uname, member.gname, member.mtime, member.mode = "root", "root", MTIME, 0o755
+            member = tarfile.TarInfo(str(path))
+            content = files.get(path)
+            member.uname = "root"
+            member.gname = "root"
+            member.mtime = MTIME
+            member.mode = 0o755
             if isinstance(content, bytes):
                 member.size = len(content)
                 member.mode = 0o755 if content.startswith((b"#!", ELF)) else 0o644

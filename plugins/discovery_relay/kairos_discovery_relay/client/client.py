@@ -139,7 +139,8 @@ class RelayClient:
         try:
             if frame.member not in link.members:
                 raise ProtocolError(RelayDrop.ABSENT)
-            host, opened = self._hosts.host_of(frame.member), self._sockets.get(frame.lane)
+            host = self._hosts.host_of(frame.member)
+            opened = self._sockets.get(frame.lane)
             if opened is None:
                 raise ProtocolError(RelayDrop.ABSENT, "service")
             if frame.lane == _service_number(GOSSIP) and is_probe(frame.data):

@@ -61,7 +61,8 @@ class DatagramForwarder:
         self.home = home
         self.home_host = "127.0.0.1"
         """The service's IP address, taken from the source of its datagrams."""
-        self._udp, self._forward = udp, forward
+        self._udp = udp
+        self._forward = forward
         self._buffer = bytearray(1 << 16)
         self._has_segments = True
         udp.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
@@ -83,7 +84,8 @@ class DatagramForwarder:
                 return
             except OSError:  # an ICMP error: the service is not listening
                 continue
-            host, size = "", length
+            host = ""
+            size = length
             for _, kind, value in ancillary:
                 if kind == _UDP_GRO:
                     size = int.from_bytes(value, "little")

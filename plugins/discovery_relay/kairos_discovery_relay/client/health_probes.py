@@ -24,14 +24,17 @@ class HealthProbes:
         self.silent: set[str] = set()
         """The relays through which no reply arrived in the last round."""
         self._waiting: set[str] = set()
-        self._round, self._due = 0, float("-inf")
+        self._round = 0
+        self._due = float("-inf")
 
     def request_to_send(self, relays: Iterable[str], now: float) -> bytes | None:
         """Start a probe round if one is due, and return the datagram to send through each relay."""
         if now < self._due:
             return None
-        self.silent, self._waiting = self._waiting, set(relays)
-        self._round, self._due = self._round + 1, now + ROUND
+        self.silent = self._waiting
+        self._waiting = set(relays)
+        self._round = self._round + 1
+        self._due = now + ROUND
         return REQUEST + self._round.to_bytes(4)
 
     def receive(self, relay: str, data: bytes, now: float) -> bytes | None:

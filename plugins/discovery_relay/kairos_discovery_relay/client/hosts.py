@@ -27,7 +27,8 @@ class LoopbackAddresses:
         place = int.from_bytes(member) % _HOSTS
         while (host := _format(place)) in self._members:
             place = (place + 1) % _HOSTS
-        self._hosts[member], self._members[host] = host, member
+        self._hosts[member] = host
+        self._members[host] = member
         return host
 
     def member_at(self, host: str) -> bytes | None:

@@ -76,8 +76,10 @@ class RelayLink:
         self.error = "it has not answered yet"
         self.heard_from: dict[bytes, float] = {}
         """For each member, when its last datagram arrived through this relay."""
-        self._address, self._is_configured = Address.parse(relay), is_configured
-        self._credentials, self._receive = credentials, receive
+        self._address = Address.parse(relay)
+        self._is_configured = is_configured
+        self._credentials = credentials
+        self._receive = receive
         self._transport: asyncio.WriteTransport | None = None
         self._pinged = self._last_received = 0.0
         self._tls: ssl.SSLContext | None = None
@@ -116,7 +118,8 @@ class RelayLink:
         reader, writer = await self.connect(Purpose.MEMBER)
         watch = asyncio.create_task(self._watch(writer))
         try:
-            self._transport, self._last_received = writer.transport, time.monotonic()
+            self._transport = writer.transport
+            self._last_received = time.monotonic()
             log.info("connected to the relay %s", self.relay)
             frames = FrameReader()
             while data := await reader.read(CHUNK):
@@ -145,7 +148,8 @@ class RelayLink:
 
     async def _open(self) -> Streams:
         """Connect to the first address of the relay that answers. Raises OSError."""
-        host, port = self._address.host, self._address.port
+        host = self._address.host
+        port = self._address.port
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         addresses = list(dict.fromkeys(str(name[0]) for *_, name in found))[:MAX_ADDRESSES]
         if not self._is_configured and any(map(is_local, addresses)):
@@ -210,7 +214,8 @@ def _any_certificate() -> ssl.SSLContext:
     TLS is used only to pass firewalls that block other protocols.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     return context
 
 

@@ -25,7 +25,8 @@ class StreamForwarder:
 
     def __init__(self, find_link: Callable[[str], tuple[RelayLink, bytes]], dropped: Callable[[str], None]) -> None:
         """Create the forwarder. The callback `find_link` maps a loopback address to (relay, peer), or raises."""
-        self._find_link, self._dropped = find_link, dropped
+        self._find_link = find_link
+        self._dropped = dropped
         self._tasks: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
 

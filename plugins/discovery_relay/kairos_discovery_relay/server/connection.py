@@ -20,7 +20,9 @@ class Connection(asyncio.BufferedProtocol):
     """
 
     def __init__(self, relay: RelayState, transport: asyncio.Transport, host: str, room: bytes) -> None:
-        self.relay, self.transport, self.room = relay, transport, room
+        self.relay = relay
+        self.transport = transport
+        self.room = room
         self._host = host
         self._limiter = RateLimiter(relay.limits.rate, BURST * relay.limits.rate)
         self._is_throttled = False

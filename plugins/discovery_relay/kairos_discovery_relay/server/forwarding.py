@@ -40,12 +40,15 @@ def runs(data: memoryview, sender: bytes) -> Iterator[Run]:
                 yield Run(*last, data[begin:at], frames)
             if is_broken:
                 raise ProtocolError(RelayDrop.MALFORMED, "frame")
-            begin, frames, last = at, 0, (kind, member)
+            begin = at
+            frames = 0
+            last = (kind, member)
         end = at + HEAD.size + length
         if len(data) < end:
             break
         data[at + _MEMBER : at + HEAD.size] = sender
-        at, frames = end, frames + 1
+        at = end
+        frames = frames + 1
     if frames:
         yield Run(*last, data[begin:at], frames)
 

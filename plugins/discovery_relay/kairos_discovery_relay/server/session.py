@@ -41,7 +41,8 @@ class Session(Connection):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Copy this connection's incomplete frame to the start of the shared read buffer, and return the buffer."""
-        rest, buffer = self._rest, self.relay.buffer
+        rest = self._rest
+        buffer = self.relay.buffer
         buffer[: len(rest)] = rest
         return buffer[len(rest) :]
 
@@ -80,7 +81,8 @@ class Session(Connection):
 
     def send(self, data: memoryview | bytes, frames: int) -> None:
         """Send frames, or drop them if the send queue is full."""
-        relay, transport = self.relay, self.transport
+        relay = self.relay
+        transport = self.transport
         if self.is_behind:
             self.weigh(transport.get_write_buffer_size())
             is_slow = self.waiting + len(data) > relay.limits.waiting
@@ -105,7 +107,8 @@ class Session(Connection):
 
     def check(self, now: float) -> None:
         """Send a PING to a client that is idle for half the timeout, and disconnect it after the full timeout."""
-        silence, idle = now - self.heard, self.relay.limits.idle
+        silence = now - self.heard
+        idle = self.relay.limits.idle
         if silence > idle:
             self.end(RelayDrop.SILENT)
         elif silence > idle / 2:

@@ -23,7 +23,8 @@ class RelayState(ABC):
     """The part of `Relay` that connections use. It is a separate class to avoid a circular import."""
 
     def __init__(self, limits: Limits, tls: ssl.SSLContext | None = None) -> None:
-        self.limits, self.tls = limits, tls
+        self.limits = limits
+        self.tls = tls
         self.loop = asyncio.get_running_loop()
         self.rooms: RoomTable[Any] = RoomTable(limits)
         self.calls: PendingStreams[Any] = PendingStreams(limits)

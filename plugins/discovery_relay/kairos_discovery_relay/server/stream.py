@@ -34,7 +34,8 @@ class Stream(Connection):
 
     def join(self, other: Stream) -> None:
         """Start copying between the two ends."""
-        self._other, other._other = other, self
+        self._other = other
+        other._other = self
         for end in (self, other):
             end.hold(False)
 
@@ -88,7 +89,8 @@ class Stream(Connection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Close the other end too: abort it after an error, otherwise flush it first."""
-        other, self._other = self._other, None
+        other = self._other
+        self._other = None
         if other is not None:
             other._other = None
             if exc is None:

@@ -66,7 +66,8 @@ class UpgradeAgent(TrialAction):
         return self._build == archive.build if archive else self._build not in order.target["leave"]
 
     def switch(self, order: Order) -> None:
-        versions, archive = AgentVersions(), archive_for(order.target, platform.machine())
+        versions = AgentVersions()
+        archive = archive_for(order.target, platform.machine())
         with versions.locked():
             current = versions.target("current")
             if archive is None and current and current.name not in order.target["leave"]:
@@ -82,7 +83,8 @@ class UpgradeAgent(TrialAction):
             versions.prune()
 
     async def _unpack(self, order: Order, archive: Archive) -> None:
-        versions, file = AgentVersions(), self._fleet.blobs.store.path(archive.blob)
+        versions = AgentVersions()
+        file = self._fleet.blobs.store.path(archive.blob)
         if not (versions.home / archive.build).exists():
             await self._require_room(versions.home, archive.unpacked)
             file = await self._fleet.rollouts.fetch(order, archive.blob)

@@ -63,13 +63,15 @@ def release_of(version: str) -> tuple[int, ...]:
 def read_archive(path: Path, checksums: Collection[str]) -> Archive:
     """Verify a release archive against the given checksums, or else the SHA256SUMS beside it. Raises FleetError."""
     with disk_errors(f"read {path}"):
-        digest, size = file_digest(path), path.stat().st_size
+        digest = file_digest(path)
+        size = path.stat().st_size
         expected = [each.lower() for each in checksums] or _listed_checksums(path)
     if not expected:
         raise FleetError(f"cannot verify {path}: no SHA256SUMS beside it lists it. Copy that file, or use --sha256")
     if digest not in expected:
         raise FleetError(f"{path} is damaged: its SHA-256 is {digest}, expected {' or '.join(expected)}. Get it again")
-    heads, unpacked = dict.fromkeys(("kairos/BUILD", "kairos/libexec/python"), b""), 0
+    heads = dict.fromkeys(("kairos/BUILD", "kairos/libexec/python"), b"")
+    unpacked = 0
     try:
         with gzip.open(path) as file, open_tar(file, LIMITS) as archive:
             for entry in archive:

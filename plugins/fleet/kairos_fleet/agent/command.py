@@ -77,7 +77,8 @@ def agent(
 def _verified(source: str, sha256: tuple[str, ...], key: Path | None) -> tuple[Archive, Path]:
     """Verify an archive, and download it first if it is a URL. Raises KairosError."""
     location, name = os.path.split(source)
-    release, path = Release(location, key), Path(source)
+    release = Release(location, key)
+    path = Path(source)
     with disk_errors(f"verify {source} with SHA256SUMS and SHA256SUMS.sig" if key else f"download {source}"):
         if key or (release.is_remote and not sha256):
             sha256 = (release.checksums().get(name, ""),)
@@ -93,7 +94,8 @@ def _verified(source: str, sha256: tuple[str, ...], key: Path | None) -> tuple[A
 
 def _changes(client: RolloutClient, archives: Mapping[str, Archive]) -> dict[Machine, Mapping[str, str]]:
     """Return the machines to upgrade, with their inventories, and print the skipped ones. Raises FleetError."""
-    inventories, changes = client.api.get("inventory"), {}
+    inventories = client.api.get("inventory")
+    changes = {}
     for machine in client.machines():
         inventory = inventories.get(str(machine.peer), {})
         if inventory.get("install") != "archive":

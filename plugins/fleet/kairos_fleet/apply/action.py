@@ -78,7 +78,8 @@ class ApplySettings(TrialAction):
     async def difference(self, target: Mapping[str, Any]) -> str:
         """Return how this machine differs from a file of settings, or ""."""
         try:
-            wanted, present = await self.content_for(target), await on_disk(self._content)
+            wanted = await self.content_for(target)
+            present = await on_disk(self._content)
         except KairosError as error:
             return f"the applied settings are missing: {error}"
         if wanted != present:
@@ -87,8 +88,10 @@ class ApplySettings(TrialAction):
 
     async def _inherit(self) -> bool:
         """On one of several masters, take over the shared settings that it lacks. Return True if that changes any."""
-        cluster, definitions = self._host.cluster, self._fleet.definitions
-        own, shared = definitions.observer.master_settings, definitions.current().shared
+        cluster = self._host.cluster
+        definitions = self._fleet.definitions
+        own = definitions.observer.master_settings
+        shared = definitions.current().shared
         if shared is None or cluster is None or not cluster.masters > {self._host.me.peer}:
             return False
         before = public(await on_disk(own.effective))
@@ -97,7 +100,8 @@ class ApplySettings(TrialAction):
         return public(await on_disk(own.effective)) != before
 
     async def _engine_problem(self, before: Mapping[str, Any]) -> str:
-        problem, wanted = await super()._engine_problem(before), self._fleet.definitions.current().uid
+        problem = await super()._engine_problem(before)
+        wanted = self._fleet.definitions.current().uid
         if problem or not (wanted and before["was_ready"]) or self._trial.step is not TrialStep.PENDING:
             return problem
         try:
@@ -129,7 +133,8 @@ class ApplySettings(TrialAction):
 
     async def serve_key(self, stream: Stream, request: Message) -> Message:
         """Give a peer the decryption key for a set of settings, if they apply to that peer. Raises KairosError."""
-        order, at = self._fleet.rollouts.orders().get(KIND), number(request, "layer")
+        order = self._fleet.rollouts.orders().get(KIND)
+        at = number(request, "layer")
         known = map(blob_of, (order.target, order.previous) if order else ())
         blob = next((each for each in known if each and each.digest == request.get("digest")), None)
         if blob is None:
@@ -151,7 +156,8 @@ class ApplySettings(TrialAction):
         view = self._fleet.rollouts.view()
         member = next((each for each in self._host.members() if each.peer == peer), Member(peer))
         is_member = peer == view.me or (peer in view.names and self._host.is_member(peer))
-        identities, is_master = (peer, *member.predecessors), peer in view.masters
+        identities = (peer, *member.predecessors)
+        is_master = peer in view.masters
         is_selected = any(selector.matches(each, is_master=is_master, site=member.site) for each in identities)
         return is_member and bool(view.masters) and is_selected
 

@@ -62,7 +62,8 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
     values = _read(file, client.machines()) if file else {}
     selector = _selector(client, options.pop("nodes"), options.pop("role"), options.pop("sites"))
     signer = Signer.require(client.api, "read or change the applied settings")
-    base, last = client.current_target(KIND) or {}, client.orders().get(KIND)
+    base = client.current_target(KIND) or {}
+    last = client.orders().get(KIND)
     old = with_successors(_layers(signer, base, is_optional=reset), client.successors)
     for name in unset:
         if not any(is_below(key, [name]) for layer in old for key in layer.values):
@@ -240,7 +241,8 @@ def _repair_versions(client: RolloutClient, options: Options) -> None:
     """Give the cluster's version of Kubernetes to each machine that runs another one. Raises KairosError."""
     if not (machines := _differing_machines(client, KUBERNETES)):
         return
-    target, last = client.definition["targets"][KUBERNETES], client.orders()[KUBERNETES]
+    target = client.definition["targets"][KUBERNETES]
+    last = client.orders()[KUBERNETES]
     proposal = Proposal(
         kind=KUBERNETES,
         title=f"Install Kubernetes {target['version']}",

@@ -33,7 +33,8 @@ class SettingsFile:
         def recipients(selector: Selector) -> list[PeerId]:
             return [signer.key.peer_id, *(each.peer for each in machines if each.is_master or selects(selector, each))]
 
-        self._signer, self._content = signer, seal_layers(layers, recipients)
+        self._signer = signer
+        self._content = seal_layers(layers, recipients)
         self._blob = Blob(hashlib.sha256(self._content).hexdigest(), len(self._content))
         self.target = {"sha256": self._blob.digest, "size": self._blob.size} if layers else {}
 

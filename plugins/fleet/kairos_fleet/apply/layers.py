@@ -98,7 +98,8 @@ def _remaining(values: Values, later: Layer) -> Values:
 
 def format_file(values: Values) -> str:
     """Return settings as a cloud-config, or "" if there are none."""
-    lines, blocks = ["# Written by `kairos apply`. To remove a setting: kairos apply --unset SETTING"], set()
+    lines = ["# Written by `kairos apply`. To remove a setting: kairos apply --unset SETTING"]
+    blocks = set()
     for key, value in sorted(values.items(), key=lambda item: item[0]):
         for depth, name in enumerate(key):
             line = f"{'  ' * depth}{json.dumps(name, ensure_ascii=False)}:"
@@ -114,7 +115,9 @@ def describe_difference(old: Values, new: Values) -> tuple[str, ...]:
     """Return a line for each setting that changes, without secrets."""
     lines = []
     for key in sorted(old.keys() | new.keys()):
-        name, before, after = ".".join(key), old.get(key), new.get(key)
+        name = ".".join(key)
+        before = old.get(key)
+        after = new.get(key)
         if after is None:
             lines.append(f"- {name}: {old[key].shown} (the machine's own files decide again)")
         elif before is None:

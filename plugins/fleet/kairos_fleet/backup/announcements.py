@@ -32,15 +32,20 @@ class Announcements:
         """The entries of the current masters."""
         self.version = 0
         """Increases with each change."""
-        self._host, self._masters, self._scope = host, masters, scope
+        self._host = host
+        self._masters = masters
+        self._scope = scope
         self._entries: Mapping[PeerId, Mapping[str, Any]] = {}
 
     def update(self) -> None:
         """Read the ledger again. Fast if nothing has changed."""
-        cluster, entries = self._host.cluster, self._host.published(TOPIC)
+        cluster = self._host.cluster
+        entries = self._host.published(TOPIC)
         if (cluster, entries) == (self.cluster, self._entries):
             return
-        self.cluster, self._entries, self.version = cluster, entries, self.version + 1
+        self.cluster = cluster
+        self._entries = entries
+        self.version = self.version + 1
         self.of_masters = {peer: entry for peer, entry in entries.items() if cluster and peer in cluster.masters}
         if cluster is not None:
             self._masters.observe(cluster)

@@ -163,13 +163,15 @@ def _extract(tar: tarfile.TarFile, directory: Path | None, room: int | None = No
         raise ValueError("invalid manifest")
     if manifest.get("format") != 1:
         raise FleetError("a newer version of Kairos wrote this backup. Upgrade Kairos")
-    left, names = manifest["size"], set[str]()
+    left = manifest["size"]
+    names = set[str]()
     if directory is not None and left > (shutil.disk_usage(directory).free if room is None else room):
         raise FleetError(
             f"the backup needs {left // 1000000 + 1} MB in {directory.parent}. Free some space in that directory"
         )
     while (member := tar.next()) is not None:
-        name, left = _MEMBER.fullmatch(member.name), left - member.size
+        name = _MEMBER.fullmatch(member.name)
+        left = left - member.size
         if name is None or name[1] in names or left < 0 or len(names) >= MAX_FILES:
             raise ValueError("invalid member")
         names.add(name[1])
@@ -184,7 +186,9 @@ def _extract(tar: tarfile.TarFile, directory: Path | None, room: int | None = No
 
 def _header(name: str, size: int, time: int) -> tarfile.TarInfo:
     header = tarfile.TarInfo(name)
-    header.size, header.mode, header.mtime = size, 0o600, time
+    header.size = size
+    header.mode = 0o600
+    header.mtime = time
     return header
 
 

@@ -40,9 +40,13 @@ class Backups:
     """The backups of this node's cluster. `handlers` answer the requests of peers."""
 
     def __init__(self, holdings: Holdings, inventory: Inventory, settings: BackupSettings) -> None:
-        self.holdings, self.inventory, self.settings = holdings, inventory, settings
-        self.host, self.blobs = holdings.host, holdings.blobs
-        self.catalogue, self.announcements = holdings.catalogue, holdings.announcements
+        self.holdings = holdings
+        self.inventory = inventory
+        self.settings = settings
+        self.host = holdings.host
+        self.blobs = holdings.blobs
+        self.catalogue = holdings.catalogue
+        self.announcements = holdings.announcements
         self.handlers = {"records": self._serve_records, "hold": self._serve_hold, "create": self._serve_create}
         self._duties: MasterDuties | None = None
         self._started = time.monotonic()
@@ -50,14 +54,16 @@ class Backups:
 
     async def run(self) -> None:
         """Watch for other machines' new backups, and take backups while this node is a master, until cancelled."""
-        seen, version = self.announcements, -1
+        seen = self.announcements
+        version = -1
         duties: asyncio.Task[None] | None = None
         async with asyncio.TaskGroup() as tasks:
             async for _ in self.host.changes():
                 seen.update()
                 if seen.version == version:
                     continue
-                version, is_master = seen.version, seen.is_master(self.host.identity.peer_id)
+                version = seen.version
+                is_master = seen.is_master(self.host.identity.peer_id)
                 if is_master and duties is None:
                     duties = tasks.create_task(self._master_duties().run())
                 elif duties is not None and not is_master:
@@ -78,9 +84,11 @@ class Backups:
 
     async def request(self, after: int, signature: str = "") -> Record:
         """Ask a master for a backup, and wait for its copies; see `record.request_to_sign`. Raises FleetError."""
-        seen, me = self.announcements, self.host.me.peer
+        seen = self.announcements
+        me = self.host.me.peer
         seen.update()
-        request, problems = {"request": "create", "after": after, "signature": signature}, []
+        request = {"request": "create", "after": after, "signature": signature}
+        problems = []
         masters = filter(seen.is_reachable, seen.cluster.masters if seen.cluster else ())
         for peer in sorted(masters, key=lambda peer: (peer != me, peer not in seen.newest, peer)):
             try:
@@ -92,7 +100,8 @@ class Backups:
 
     async def listing(self) -> list[Listed]:
         """Ask the masters and the machines with copies for their backups. Return the valid ones, newest first."""
-        seen, me = self.announcements, self.host.me.peer
+        seen = self.announcements
+        me = self.host.me.peer
         seen.update()
         # Any member can repeat a master's announcement, so the machines that a master has named go first.
         named = {peer for record in seen.newest.values() for peer in (record.master, *record.holders)}
@@ -107,7 +116,8 @@ class Backups:
             copies.setdefault(record.blob, {})[peer] = record
             if record.blob not in records or peer == record.master:
                 records[record.blob] = record
-        names, listed = self._member_names(), []
+        names = self._member_names()
+        listed = []
         for blob, record in sorted(records.items(), key=lambda item: item[1].rank, reverse=True):
             confirmed = {peer for each in (record, *copies[blob].values()) for peer in (each.master, *each.holders)}
             peers = tuple(sorted(confirmed & copies[blob].keys(), key=lambda peer: names.get(peer, "")))
@@ -125,7 +135,8 @@ class Backups:
 
     async def check_copies(self, listed: Listed) -> list[tuple[str, str]]:
         """Verify each copy of a backup. Return each storing machine's name with its error, or "" for a good copy."""
-        record, problems = listed.record, []
+        record = listed.record
+        problems = []
         peers = list(dict.fromkeys((*listed.copies, record.master, *record.holders)))
         for peer in peers:
             try:
@@ -147,7 +158,8 @@ class Backups:
         entries = {peer: entry for peer, entry in seen.of_masters.items() if seen.is_reachable(peer)}
         if not entries and not seen.newest:
             return Health(now=time.time())
-        newest, machines = seen.best(), self.inventory.machines()
+        newest = seen.best()
+        machines = self.inventory.machines()
         holders = list(filter(seen.is_reachable, seen.holders(newest))) if newest else []
         master = newest.master if newest else None
 
@@ -174,7 +186,8 @@ class Backups:
         """Return a finding if this machine had no room for a copy of the newest backup."""
         if self._refused is None:
             return []
-        (record, reason), newest = self._refused, self.announcements.best()
+        (record, reason) = self._refused
+        newest = self.announcements.best()
         if (newest is not None and newest.rank > record.rank) or self.blobs.store.has(record.blob):
             return []
         remedy = "make room, or set p2p.backup.hold to false on this machine"
@@ -224,7 +237,8 @@ class Backups:
 
     async def _create_for(self, caller: PeerId, request: Message) -> Message:
         """Take a requested backup. New backups make old ones expire, so a worker must not be able to request them."""
-        after, operator = number(request, "after"), self.host.operator
+        after = number(request, "after")
+        operator = self.host.operator
         self.announcements.update()
         if operator is not None and not self.announcements.is_master(caller):
             signature = b""

@@ -27,7 +27,8 @@ class Catalogue:
     """A directory with one metadata file per backup. It includes newer backups that only other machines store."""
 
     def __init__(self, directory: Path, store: BlobStore) -> None:
-        self._directory, self._store = directory, store
+        self._directory = directory
+        self._store = store
         self._records: dict[str, Record] = {}
         self._lock = asyncio.Lock()
         self.shared_key: PeerId | None = None
@@ -76,7 +77,8 @@ class Catalogue:
         return self._free(size - spare_space(self._store.directory, self._store.engine), self.held()[1:])
 
     def _free(self, needed: int, spare: list[Record]) -> int:
-        missing, victims = needed, []
+        missing = needed
+        victims = []
         for each in reversed(self._retained()):
             if missing > 0 and each in spare:
                 victims.append(each)

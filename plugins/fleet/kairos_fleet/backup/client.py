@@ -103,7 +103,8 @@ class BackupClient:
     def download(self, record: Record, path: Path) -> None:
         """Save a backup as a file, which appears only if it matches the hash that its master has signed."""
         self._wait({}, "backups", record.id, "fetch", doing="fetch the backup")
-        draft, digest = path.with_name(f".{path.name}.{secrets.token_hex(4)}"), hashlib.sha256()
+        draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
+        digest = hashlib.sha256()
         try:
             with disk_errors(f"write {path}"):
                 with open(draft, "xb", opener=private) as file:
@@ -119,7 +120,8 @@ class BackupClient:
 
     def upload(self, path: Path, blob: Blob) -> PeerId:
         """Store a file in the agent for a day, and return the agent's peer ID, from which other nodes can fetch it."""
-        offset, data = 0, b""
+        offset = 0
+        data = b""
         with disk_errors(f"read {path}"), path.open("rb") as file:
             while True:
                 piece = {"size": blob.size, "offset": offset, "data": b64encode(data).decode()}
@@ -157,7 +159,8 @@ class BackupClient:
         manifest = archive.read(path, keys)
         with disk_errors(f"read {path}"):
             blob = Blob(file_digest(path), path.stat().st_size)
-        snapshot, time = Snapshot.from_json(manifest.get("snapshot")), min(max(manifest["time"], 0), 1 << 35)
+        snapshot = Snapshot.from_json(manifest.get("snapshot"))
+        time = min(max(manifest["time"], 0), 1 << 35)
         own_key = manifest.get("key")
         if not (isinstance(own_key, str) and own_key.startswith("AGE-SECRET-KEY-") and own_key.isprintable()):
             raise FleetError(f"the file {path} is not a Kairos backup: it does not contain its own encryption key")
@@ -173,7 +176,8 @@ class BackupClient:
             yield Identity(bytes.fromhex(self._client.get("backup-key")["seed"]))
 
     def _wait(self, body: dict[str, Any], *segments: str, doing: str) -> Any:
-        body, progress = {**body, "operation": secrets.token_hex(8)}, Progress()
+        body = {**body, "operation": secrets.token_hex(8)}
+        progress = Progress()
         while not (answer := self._client.post(body, *segments))["done"]:
             progress.report(f"Waiting for the machines to {doing}")  # the agent waits some seconds before it answers
             progress.pause()
@@ -182,7 +186,8 @@ class BackupClient:
 
 def _listed(document: dict[str, Any]) -> Listed:
     copies = document["copies"]
-    peers, names = tuple(PeerId.parse(each["peer"]) for each in copies), tuple(each["name"] for each in copies)
+    peers = tuple(PeerId.parse(each["peer"]) for each in copies)
+    names = tuple(each["name"] for each in copies)
     return Listed(Record.from_json(document["record"]), peers, names)
 
 

@@ -29,8 +29,11 @@ class Copier:
     def __init__(self, holdings: Holdings, inventory: Inventory) -> None:
         self.error = ""
         """Why the newest backup has no copy, after repeated failures."""
-        self._host, self._blobs, self._catalogue = holdings.host, holdings.blobs, holdings.catalogue
-        self._inventory, self._save = inventory, holdings.save
+        self._host = holdings.host
+        self._blobs = holdings.blobs
+        self._catalogue = holdings.catalogue
+        self._inventory = inventory
+        self._save = holdings.save
         self._retries: dict[tuple[PeerId, bool], tuple[float, float]] = {}  # (pause, until); also by "is the newest"
         self._unreliable: set[PeerId] = set()
         self._audited = self._offsite_checked = ""
@@ -54,11 +57,14 @@ class Copier:
 
     def _wanted(self, own: list[Record]) -> Iterator[tuple[Record, Member]]:
         """Yield the backups that need another copy, most important first, with the machines that could store them."""
-        host, newest = self._host, own[0]
+        host = self._host
+        newest = own[0]
         lacking = [record for record in own if self._count(record, is_newest=record is newest) < COPIES]
         if not lacking and self._offsite_checked == newest.blob.digest:
             return
-        me, cluster, machines = host.me, host.cluster, self._inventory.machines()
+        me = host.me
+        cluster = host.cluster
+        machines = self._inventory.machines()
         able = {peer for peer, machine in machines.items() if machine.holds_backups and peer != me.peer}
         members = [member for member in host.members() if member.peer in able and member.alive] if able else []
         previous = {peer for record in own for peer in record.holders}
@@ -83,7 +89,8 @@ class Copier:
 
     async def _copy(self, record: Record, member: Member, *, is_newest: bool) -> None:
         holders = (*filter(self._host.is_member, record.holders), member.peer)[-MAX_HOLDERS:]
-        signed, place = replace(record, holders=holders).sign(self._host.identity), (member.peer, is_newest)
+        signed = replace(record, holders=holders).sign(self._host.identity)
+        place = (member.peer, is_newest)
         try:
             request = {"request": "hold", "record": signed.to_json()}
             await ask(self._host, member.peer, request, TIMEOUT + record.blob.size / SLOWEST_LINK)

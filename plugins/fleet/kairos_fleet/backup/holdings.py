@@ -31,8 +31,10 @@ class Holdings:
     """
 
     def __init__(self, host: JobHost, blobs: Blobs, directory: Path) -> None:
-        self.host, self.blobs = host, blobs
-        self.scope, self.work_directory = directory.name, directory / "work"
+        self.host = host
+        self.blobs = blobs
+        self.scope = directory.name
+        self.work_directory = directory / "work"
         shutil.rmtree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot
         self.catalogue = Catalogue(directory / "records", blobs.store)
         self.catalogue.shared_key = Identity(self.network_seed).peer_id
@@ -61,7 +63,8 @@ class Holdings:
 
     def announce(self) -> None:
         """Publish this machine's newest backup in the ledger, if the announcement has changed."""
-        seen, me = self.announcements, self.host.identity.peer_id
+        seen = self.announcements
+        me = self.host.identity.peer_id
         seen.update()
         newest = next((record for record in self.catalogue.held() if me in (record.master, *record.holders)), None)
         entry: dict[str, object] = {"newest": newest.to_json()} if newest else {}
@@ -73,7 +76,8 @@ class Holdings:
 
     async def follow(self) -> None:
         """Save the metadata of the masters' new backups, so that older backups on this machine can expire."""
-        seen, me = self.announcements, self.host.identity.peer_id
+        seen = self.announcements
+        me = self.host.identity.peer_id
         try:
             if seen.newest or seen.of_masters:
                 await self.masters.save()

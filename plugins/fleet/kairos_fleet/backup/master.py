@@ -46,16 +46,24 @@ class MasterDuties:
     """Takes and copies this master's backups."""
 
     def __init__(self, holdings: Holdings, inventory: Inventory, settings: BackupSettings) -> None:
-        self._holdings, self._host, self._settings = holdings, holdings.host, settings
+        self._holdings = holdings
+        self._host = holdings.host
+        self._settings = settings
         self._copier = Copier(holdings, inventory)
         self._is_scheduled = settings.enable
-        self._lock, self._created, self._copied = asyncio.Lock(), asyncio.Event(), asyncio.Event()
-        self._failures, self._error, self._retry_at = 0, "", 0.0
+        self._lock = asyncio.Lock()
+        self._created = asyncio.Event()
+        self._copied = asyncio.Event()
+        self._failures = 0
+        self._error = ""
+        self._retry_at = 0.0
         self._ready_since: float | None = None
         self._newest: Record | None = None
         self._newest_since = -math.inf
         self._snapshot_size = 0
-        self._is_external, self._tested, self._tested_file = False, 0, holdings.work_directory.with_name("tested")
+        self._is_external = False
+        self._tested = 0
+        self._tested_file = holdings.work_directory.with_name("tested")
         with suppress(OSError, ValueError):
             self._tested = int(self._tested_file.read_text())
 
@@ -92,11 +100,13 @@ class MasterDuties:
                     await self.create()
                 except ExternalDatastoreError as error:
                     logger.info("no backups: %s", error)
-                    self._is_scheduled, self._is_external = False, True
+                    self._is_scheduled = False
+                    self._is_external = True
                     self._announce()
                 except KairosError as error:
                     logger.warning("the backup failed: %s", error)
-                    self._failures, self._error = self._failures + 1, str(error)
+                    self._failures = self._failures + 1
+                    self._error = str(error)
                     self._retry_at = time.monotonic() + min(RETRY * self._failures, LAST_RETRY)
                     self._announce()
             await asyncio.sleep(LOOK)
@@ -127,7 +137,8 @@ class MasterDuties:
         `final` stops the API server of a paused cluster first. With `after`, refuse if a higher serial exists.
         """
         async with self._lock:
-            datastore, cluster = self._datastore(), self._host.cluster
+            datastore = self._datastore()
+            cluster = self._host.cluster
             if datastore is None:
                 raise FleetError(
                     "the Kubernetes engine cannot back up this cluster's datastore. Use the datastore's own tools"
@@ -151,7 +162,8 @@ class MasterDuties:
                 raise FleetError(f"the backup did not finish within {LONGEST_BACKUP / 60:.0f} minutes") from None
             finally:
                 await asyncio.to_thread(shutil.rmtree, self._holdings.work_directory, ignore_errors=True)
-            self._failures, self._retry_at = 0, 0.0
+            self._failures = 0
+            self._retry_at = 0.0
             self._announce()
             self._copied.clear()
             self._created.set()
@@ -161,8 +173,12 @@ class MasterDuties:
     async def _take(
         self, datastore: Datastore, cluster: ClusterInfo, serial: int, *, final: bool
     ) -> tuple[Record, str]:
-        holdings, work, now = self._holdings, self._holdings.work_directory, int(time.time())
-        files, packed, recipient = work / "snapshot", work / "backup.age", holdings.recipient
+        holdings = self._holdings
+        work = self._holdings.work_directory
+        now = int(time.time())
+        files = work / "snapshot"
+        packed = work / "backup.age"
+        recipient = holdings.recipient
         with disk_errors(f"use {work}"):
             shutil.rmtree(work, ignore_errors=True)
             make_directory(files)
@@ -209,18 +225,21 @@ class MasterDuties:
 
     def _next_serial(self, after: int) -> int:
         """Return the next backup's serial number. It also exceeds a request's number, which prevents a replay."""
-        last, announced = self._last_serial(), self._holdings.announcements.newest.values()
+        last = self._last_serial()
+        announced = self._holdings.announcements.newest.values()
         adopted = (each for each in (after, *(record.serial for record in announced)) if each <= MAX_ADOPTED_SERIAL)
         return max(int(time.time()), last + 1, max(adopted, default=0) + 1)
 
     def _is_due(self) -> bool:
-        now, seen = time.monotonic(), self._holdings.announcements
+        now = time.monotonic()
+        seen = self._holdings.announcements
         seen.update()
         if self._host.engine_state is not EngineState.READY or seen.cluster is None or not seen.cluster.has_data:
             self._ready_since = None
             return False
         self._ready_since = now if self._ready_since is None else self._ready_since
-        me, newest = self._host.identity.peer_id, seen.best(of_current_masters=True)
+        me = self._host.identity.peer_id
+        newest = seen.best(of_current_masters=True)
         if newest and self._newest and newest.blob != self._newest.blob:
             self._newest_since = now
         self._newest = newest

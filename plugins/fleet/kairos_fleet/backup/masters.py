@@ -28,13 +28,16 @@ class KnownMasters:
     """Stores, for each machine, the last cluster generation in which it was a master, and when that ended."""
 
     def __init__(self, file: Path) -> None:
-        self._file, self._cluster, self._generation = file, "", 0
+        self._file = file
+        self._cluster = ""
+        self._generation = 0
         self.generations: dict[PeerId, int] = {}
         """The last generation in which each machine of the list was a master, or NEVER."""
         self._until: dict[PeerId, int] = {}  # for each former master, the highest serial of a valid backup
         with suppress(OSError, ValueError, LookupError, TypeError):
             saved = json.loads(file.read_bytes())
-            self._cluster, self._generation = str(saved["cluster"]), int(saved["generation"])
+            self._cluster = str(saved["cluster"])
+            self._generation = int(saved["generation"])
             self.learn(saved["masters"])
             self._until = dict(_entries(saved.get("until")))
         self._saved = self._encode()
@@ -48,7 +51,8 @@ class KnownMasters:
         """Remember the current cluster's masters. Forget the masters of a competing cluster that this node has left."""
         if cluster.generation <= self._generation and cluster.id != self._cluster:
             self.generations = {peer: last for peer, last in self.generations.items() if last < cluster.generation}
-        self._cluster, self._generation = cluster.id, cluster.generation
+        self._cluster = cluster.id
+        self._generation = cluster.generation
         self._add(dict.fromkeys(cluster.masters | cluster.former_masters, cluster.generation))
 
     def add_recipient(self, peer: PeerId) -> None:

@@ -27,7 +27,9 @@ MAX_ERROR, SHOWN = 300, 3
 
 async def keep_mirror(backups: Backups) -> None:
     """Mirror the newest backup until cancelled. Returns at once on a machine without a mirror."""
-    host, seen, copied = backups.host, backups.announcements, None
+    host = backups.host
+    seen = backups.announcements
+    copied = None
     if not backups.settings.mirror:
         _report(host, "")
         return
@@ -50,7 +52,8 @@ def mirror_findings(host: JobHost) -> list[Finding]:
         return []
     findings = []
     for each in islice((each for each in host.members() if each.alive and each.peer in entries), SHOWN):
-        name, error = safe_name(each.name, each.peer), clean(entries[each.peer].get("error"), MAX_ERROR)
+        name = safe_name(each.name, each.peer)
+        error = clean(entries[each.peer].get("error"), MAX_ERROR)
         remedy = f"repair the directory of p2p.backup.mirror on {name}. It tries again every minute"
         findings.append(Finding("backup mirror", Severity.WRONG, f"{name} cannot mirror the backups: {error}", remedy))
     return findings

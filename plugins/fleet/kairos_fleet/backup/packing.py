@@ -37,7 +37,8 @@ async def unpack(path: Path, key: str, directory: Path, *, room: int | None = No
 
 
 async def _run(path: Path, directory: Path, **arguments: object) -> Mapping[str, Any]:
-    pipe, request = asyncio.subprocess.PIPE, {"path": str(path), "directory": str(directory), **arguments}
+    pipe = asyncio.subprocess.PIPE
+    request = {"path": str(path), "directory": str(directory), **arguments}
     command = sys.executable, "-P", "-m", "kairos_fleet.backup.archive"
     with disk_errors("start Python"):
         async with child_process(*command, stdin=pipe, stdout=pipe, stderr=pipe) as process:

@@ -86,7 +86,8 @@ def _serve(scratch: Path) -> NoReturn:
     threading.Thread(target=listen, daemon=True).start()
     programs = Programs()
     while True:
-        request, answer = requests.get(), dict[str, Any]()
+        request = requests.get()
+        answer = dict[str, Any]()
         try:
             if "private" in request:
                 Path("/proc/self/oom_score_adj").write_text("1000")  # without memory, the kernel kills the test first

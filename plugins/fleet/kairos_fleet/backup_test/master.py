@@ -41,7 +41,8 @@ async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path) -
 
     The backup is unpacked into `directory`. The caller deletes its parent, which also has the sandbox's files.
     """
-    host, scratch = fleet.host, directory.parent
+    host = fleet.host
+    scratch = directory.parent
     test, upgrader = (host.engine.backup_test(), host.engine.upgrader()) if host.engine else (None, None)
     if test is None:
         raise FleetError("its Kubernetes engine cannot test backups. Check the files instead: kairos backup verify")
@@ -72,7 +73,8 @@ async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path) -
 
 def require_resources(scratch: Path, size: int, engine: Engine | None = None) -> None:
     """Raise FleetError unless a test of `size` unpacked bytes leaves the running cluster its memory and disk."""
-    needed, available = MEMORY + size, available_memory()
+    needed = MEMORY + size
+    available = available_memory()
     if available < needed:
         raise FleetError(
             f"the test was not started: it needs {format_size(needed)} of memory, and {format_size(available)} are "

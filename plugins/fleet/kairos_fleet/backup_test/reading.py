@@ -43,7 +43,8 @@ class Refusal(FleetError):
 
 def wait_for_server(kubeconfig: Path, check: Callable[[], None]) -> Get:
     """Return a client once the API server is ready. `check` raises if a program has exited. Raises FleetError."""
-    deadline, problem = time.monotonic() + START, ""
+    deadline = time.monotonic() + START
+    problem = ""
     while time.monotonic() < deadline:
         check()
         try:
@@ -95,7 +96,8 @@ def _versions(get: Get) -> Iterator[tuple[str, str]]:
 
 def _count(get: Get, path: str) -> int:
     """Count objects. To send their metadata, the server decrypts and decodes them whole."""
-    count, position = 0, ""
+    count = 0
+    position = ""
     while True:
         page = get(f"{path}?{urlencode({'limit': PAGE, 'continue': position})}")
         count += len(page.get("items") or ())
@@ -113,7 +115,8 @@ def _check_secrets(get: Get) -> None:
 
 def _client(kubeconfig: Path) -> Get:
     document: Any = load_yaml(kubeconfig.read_text())
-    cluster, user = document["clusters"][0]["cluster"], document["users"][0]["user"]
+    cluster = document["clusters"][0]["cluster"]
+    user = document["users"][0]["user"]
     context = ssl.create_default_context(cadata=b64decode(cluster["certificate-authority-data"]).decode())
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Kubernetes' authorities lack extensions that it demands
     with tempfile.NamedTemporaryFile(dir="/run", buffering=0) as file:

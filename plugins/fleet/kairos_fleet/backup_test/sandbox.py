@@ -25,7 +25,8 @@ class NamespaceSandbox(Sandbox):
     """A sandbox in Linux namespaces. It keeps its files in the directory `scratch`, and deletes that when it ends."""
 
     def __init__(self, scratch: Path) -> None:
-        self._scratch, self._private = scratch, set[str]()
+        self._scratch = scratch
+        self._private = set[str]()
         self._process: asyncio.subprocess.Process | None = None
         (scratch / "root").mkdir()
         for name in (*_PRIVATE, _PROGRAMS, "/var/log"):
@@ -71,7 +72,8 @@ class NamespaceSandbox(Sandbox):
 
     async def _ask(self, request: Mapping[str, Any]) -> Any:
         if self._process is None:
-            pipe, command = asyncio.subprocess.PIPE, (sys.executable, "-P", "-m", "kairos_fleet.backup_test.inside")
+            pipe = asyncio.subprocess.PIPE
+            command = (sys.executable, "-P", "-m", "kairos_fleet.backup_test.inside")
             self._process = await asyncio.create_subprocess_exec(
                 *command, self._scratch, stdin=pipe, stdout=pipe, limit=_MAX_ANSWER, start_new_session=True
             )

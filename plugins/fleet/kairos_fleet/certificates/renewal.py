@@ -47,9 +47,14 @@ class Renewal:
     def __init__(
         self, host: JobHost, directory: Path, inventory: Inventory, turns: LocalTurns, *, is_automatic: bool
     ) -> None:
-        self._host, self._inventory, self._turns, self._is_automatic = host, inventory, turns, is_automatic
+        self._host = host
+        self._inventory = inventory
+        self._turns = turns
+        self._is_automatic = is_automatic
         self._unfinished = directory / "renewing-certificates"  # new files may exist that no process uses yet
-        self._own, self._error, self._retry_at = Expiry(), "", 0.0
+        self._own = Expiry()
+        self._error = ""
+        self._retry_at = 0.0
         self._share = zlib.crc32(str(host.me.peer).encode()) / (1 << 32)
 
     async def run(self) -> None:
@@ -153,14 +158,16 @@ class Renewal:
             first = min(leaves, key=lambda each: each.not_after)
             raise FleetError(f"the engine did not replace {first.name}. If you issued it yourself, issue a new one")
         logger.info("the certificates of Kubernetes are renewed")
-        self._error, self._retry_at = "", 0.0
+        self._error = ""
+        self._retry_at = 0.0
 
     def _is_a_master_due(self) -> bool:
         """Return True if an online master is about to renew its own certificates.
 
         A k3s worker must wait for that, because it copies kube-proxy's certificate from a master.
         """
-        host, machines = self._host, self._inventory.machines()
+        host = self._host
+        machines = self._inventory.machines()
         masters = (host.cluster.masters if host.cluster else frozenset()) & machines.keys()
         expiries = (machines[peer].certificates for peer in masters if host.is_alive(peer))
         return any(each and each.is_automatic and 0 < each.due <= time.time() for each in expiries)

@@ -35,7 +35,8 @@ class BackupDefinition:
     """The cluster's definition, as a part of this master's backups."""
 
     def __init__(self, definitions: Definitions, store: BlobStore) -> None:
-        self._definitions, self._store = definitions, store
+        self._definitions = definitions
+        self._store = store
         self.omitted: Mapping[str, str] = {}
         """The files that the settings name and the last backup lacks, with the reasons."""
 
@@ -45,9 +46,11 @@ class BackupDefinition:
 
     async def add_to(self, directory: Path) -> Mapping[str, Any]:
         """Add the definition to the files of a snapshot, and return its `targets`. Raises KairosError."""
-        definition, store = self._definitions.current(), self._store
+        definition = self._definitions.current()
+        store = self._store
         masters = self._definitions.observer.master_settings
-        table, found = await asyncio.to_thread(masters.effective), await asyncio.to_thread(masters.files)
+        table = await asyncio.to_thread(masters.effective)
+        found = await asyncio.to_thread(masters.files)
         with disk_errors(f"write to {directory}"):
             files, omitted = await asyncio.to_thread(add_to_backup, found, directory)
             external = (name for name, each in table.items() if "etcd-servers" in name + each.shown)
@@ -61,7 +64,8 @@ class BackupDefinition:
 
 
 def _targets(definition: Definition) -> dict[str, Any]:
-    targets, release = dict(definition.targets), definition.kubernetes
+    targets = dict(definition.targets)
+    release = definition.kubernetes
     if release and len(json.dumps(targets)) > MAX_TARGETS:
         targets[KUBERNETES] = Target(release.engine, release.version).to_json()
     return targets

@@ -26,7 +26,8 @@ def definition(api: str | None, as_json: bool) -> None:
     if as_json:
         print_json({**found.to_json(), "differences": client.differences})
         return
-    release, names = found.kubernetes, {str(each.peer): each.name for each in client.machines()}
+    release = found.kubernetes
+    names = {str(each.peer): each.name for each in client.machines()}
     rows = [
         ("number", str(found.number)),
         ("cluster UID", found.uid or "unknown"),

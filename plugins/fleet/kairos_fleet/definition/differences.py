@@ -91,7 +91,8 @@ def _compare(definition: Definition, peer: str, report: Report, *, is_master: bo
             remedy = f"kairos upgrade kubernetes {report.kubernetes}"
         yield Difference(peer, KUBERNETES, problem, remedy)
     if definition.agent and report.agent not in ("", definition.agent):
-        problem, remedy = f"Kairos is {report.agent}, not {definition.agent}", "kairos upgrade agent ARCHIVE"
+        problem = f"Kairos is {report.agent}, not {definition.agent}"
+        remedy = "kairos upgrade agent ARCHIVE"
         yield Difference(peer, AGENT, problem, remedy, Severity.NOTE)
     if report.settings_problem and report.settings == definition.settings.get("sha256", ""):
         yield Difference(peer, SETTINGS, report.settings_problem)

@@ -46,7 +46,9 @@ class Definitions:
     """The cluster's definition, as far as this node knows it. `observer` knows what this machine really runs."""
 
     def __init__(self, host: JobHost, directory: Path, rollouts: Rollouts, inventory: Inventory) -> None:
-        self._host, self._rollouts, self._inventory = host, rollouts, inventory
+        self._host = host
+        self._rollouts = rollouts
+        self._inventory = inventory
         self._file = directory / "definition.json"
         self._saved = self._newest = self._load()
         self._read_from: object = None
@@ -63,7 +65,8 @@ class Definitions:
 
     def current(self) -> Definition:
         """Return the definition in force. If no master keeps one, as with older agents, derive it from the orders."""
-        cluster, orders = self._host.cluster, self._rollouts.orders()
+        cluster = self._host.cluster
+        orders = self._rollouts.orders()
         if cluster is None:
             return Definition()
         return rules.authorized(rules.with_restore(self._latest(cluster), orders, cluster.origin), orders)
@@ -99,7 +102,8 @@ class Definitions:
                 return_exceptions=True,
             )
             tables = [decode(each.get("settings")) for each in answers if not isinstance(each, BaseException)]
-            shared, known = self.current().shared, [each for each in tables if each is not None]
+            shared = self.current().shared
+            known = [each for each in tables if each is not None]
             if known:
                 return next((each for each in known if public(each) == shared), known[0])
             if not others or not (tables or shared):
@@ -111,7 +115,8 @@ class Definitions:
 
     async def serve_master_settings(self, stream: Stream, request: Message) -> Message:
         """Give another master the shared settings, with their secrets. The answer is empty for any other machine."""
-        host, observer = self._host, self.observer
+        host = self._host
+        observer = self.observer
         if host.cluster is None or not {stream.peer, host.me.peer} <= host.cluster.masters:
             return {}
         if not (observer.is_current or (host.cluster.has_data and host.engine_state is EngineState.READY)):
@@ -120,7 +125,8 @@ class Definitions:
 
     def _recorded(self) -> Definition | None:
         """Return the newest definition that a master of this cluster has published, or None."""
-        cluster, entries = self._host.cluster, self._host.published(TOPIC)
+        cluster = self._host.cluster
+        entries = self._host.published(TOPIC)
         if cluster is None:
             return None
         values = [entries[peer].get("definition") for peer in sorted(cluster.masters & entries.keys())]
@@ -133,7 +139,8 @@ class Definitions:
 
     def _latest(self, cluster: ClusterInfo) -> Definition:
         """Return the recorded definition. Derive one if there is none, or if all masters are known to keep none."""
-        definition, accepts = self._recorded(), map(self._inventory.accepts_of, cluster.masters)
+        definition = self._recorded()
+        accepts = map(self._inventory.accepts_of, cluster.masters)
         if definition is not None and any(each is None or "definition" in each for each in accepts):
             return definition
         return self._next(definition, cluster)
@@ -142,7 +149,8 @@ class Definitions:
         """Return the definition with the results of the rollouts, and with what the masters run."""
         view = self._rollouts.full_view()
         definition = rules.with_outcomes(definition or rules.first_definition(view, cluster.id), view)
-        reports, me = self._reports(cluster.masters), self._host.me.peer
+        reports = self._reports(cluster.masters)
+        me = self._host.me.peer
         if me in cluster.masters and self.observer.is_current:
             definition = rules.with_restore(definition, view.orders, cluster.origin)
             if definition.origin != cluster.origin or not definition.uid:
@@ -154,7 +162,9 @@ class Definitions:
 
     def _publish(self) -> None:
         """Publish what this machine runs. The leading master first advances the definition."""
-        cluster, me, definition = self._host.cluster, self._host.me.peer, self._recorded()
+        cluster = self._host.cluster
+        me = self._host.me.peer
+        definition = self._recorded()
         if cluster is None:
             return
         entry = self.observer.entry()
@@ -169,7 +179,8 @@ class Definitions:
 
     def _leader(self, cluster: ClusterInfo) -> PeerId:
         """Return the master that writes the definition: the first one that is online and has reported its state."""
-        entries, me = self._host.published(TOPIC), self._host.me.peer
+        entries = self._host.published(TOPIC)
+        me = self._host.me.peer
         able = (peer for peer in cluster.masters & entries.keys() if "shared" in entries[peer])
         return min((peer for peer in able if peer == me or self._host.is_alive(peer)), default=me)
 
@@ -183,7 +194,8 @@ class Definitions:
         return following
 
     def _reports(self, peers: frozenset[PeerId]) -> dict[PeerId, Report]:
-        machines, cluster = self._inventory.machines(), self._host.cluster
+        machines = self._inventory.machines()
+        cluster = self._host.cluster
         entries = {**self._host.published(TOPIC), self._host.me.peer: self.observer.entry()}
         reports = {}
         for peer in peers:

@@ -80,11 +80,13 @@ class MasterSettings:
     """The cluster's settings on this machine: its own, and those that it has inherited. Calls block."""
 
     def __init__(self, engine: Engine | None, file: Path) -> None:
-        self._engine, self._file = engine.cluster_settings() if engine else None, file
+        self._engine = engine.cluster_settings() if engine else None
+        self._file = file
 
     def effective(self) -> Table:
         """Return the settings with which this machine runs as a master. Raises EngineError."""
-        saved, own = self._saved(), self._own()
+        saved = self._saved()
+        own = self._own()
         table = {name: each for name, each in (saved or {}).items() if not _is_removable(each)}
         for name, each in own.items():
             is_late = saved is not None and (name not in saved or saved[name].scope is SettingScope.SHARED)
@@ -117,7 +119,8 @@ class MasterSettings:
         finally:
             self.use()
         for name in sorted({*own, *theirs}):
-            mine, wanted = own.get(name), theirs.get(name)
+            mine = own.get(name)
+            wanted = theirs.get(name)
             if mine and _is_fixed(wanted or mine) and mine.shown != (wanted and wanted.shown):
                 created = f"with {wanted.shown}" if wanted else "without it"
                 raise FleetError(

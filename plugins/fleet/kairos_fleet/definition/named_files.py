@@ -84,7 +84,9 @@ def is_of_the_system(path: str) -> bool:
 
 def find(paths: Iterable[str], is_generated: Callable[[str], bool]) -> Found:
     """Read these files, the files in these directories, and the files that those name. See `ClusterSetting.files`."""
-    found, seen, size = Found(), set[str](), 0
+    found = Found()
+    seen = set[str]()
+    size = 0
     waiting = deque((path, True) for path in paths)
     while waiting:
         given, is_required = waiting.popleft()
@@ -120,7 +122,8 @@ def find(paths: Iterable[str], is_generated: Callable[[str], bool]) -> Found:
 
 def add_to_backup(found: Found, directory: Path) -> tuple[list[NamedFile], dict[str, str]]:
     """Write files into a snapshot. Return their list, and by path why a restore would lack others. Raises OSError."""
-    files, omitted = [], dict(found.omitted)
+    files = []
+    omitted = dict(found.omitted)
     for number, (path, content) in enumerate(found.contents.items()):
         if not _is_valid(path):
             omitted[path] = "an unusual name"
@@ -152,7 +155,8 @@ def changes(files: Sequence[NamedFile], directory: Path, own: Collection[str]) -
     """
     changed = []
     for file in files:
-        path, real = file.path, os.path.realpath(file.path)
+        path = file.path
+        real = os.path.realpath(file.path)
         if os.path.isdir(path) if not file.member else _has_content(path, directory / file.member):
             continue
         if not (path in own or (_may_create(file) and not _PROTECTED.fullmatch(real))):
@@ -221,8 +225,11 @@ def _has_content(path: str, member: Path) -> bool:
 
 
 def _described(path: str, member: str) -> NamedFile:
-    real, user, group = Path(os.path.realpath(path)), "", ""
-    status, parents = real.stat(), [each.stat() for each in real.parents]
+    real = Path(os.path.realpath(path))
+    user = ""
+    group = ""
+    status = real.stat()
+    parents = [each.stat() for each in real.parents]
     with suppress(KeyError, StopIteration):
         user = pwd.getpwuid(next(each.st_uid for each in (status, *parents) if each.st_uid)).pw_name
     with suppress(KeyError):

@@ -35,7 +35,9 @@ class Observer:
     def __init__(
         self, host: JobHost, directory: Path, rollouts: Rollouts, definition: Callable[[], Definition]
     ) -> None:
-        self._host, self._rollouts, self._definition = host, rollouts, definition
+        self._host = host
+        self._rollouts = rollouts
+        self._definition = definition
         self.master_settings = MasterSettings(host.engine, directory / "master-settings.json")
         self.refused_version = ""
         """The installed version of Kubernetes, while it is the reason why this machine does not start."""
@@ -61,7 +63,9 @@ class Observer:
 
     async def _watch_master(self, changed: Callable[[], None]) -> None:
         """Observe a master each time it has become ready with settings that it keeps."""
-        host, seen, trial = self._host, None, Trial(self._host.state_directory)
+        host = self._host
+        seen = None
+        trial = Trial(self._host.state_directory)
         async for _ in host.changes():
             while (cluster := host.cluster) and cluster.has_data and host.engine_state is EngineState.READY:
                 if seen == cluster.origin or host.me.peer not in cluster.masters or trial.is_open:
@@ -78,8 +82,10 @@ class Observer:
 
     async def _observe_master(self) -> dict[str, Any]:
         upgrader = self._host.engine.upgrader() if self._host.engine else None
-        uid, table = await served_uid(self._host), await asyncio.to_thread(self.master_settings.effective)
-        definition, cluster = self._definition(), self._host.cluster
+        uid = await served_uid(self._host)
+        table = await asyncio.to_thread(self.master_settings.effective)
+        definition = self._definition()
+        cluster = self._host.cluster
         is_foreign = cluster and definition.origin == cluster.origin and definition.uid not in ("", uid)
         if not is_foreign:
             await asyncio.to_thread(self.master_settings.save, table)
@@ -101,7 +107,8 @@ class Observer:
             await host.wait_until(lambda: self._rollouts.orders().get(SETTINGS))
         action = cast("_SettingsAction", await self._rollouts.actions.load(SETTINGS))
         while True:
-            key, target = self._settings_key(), self._definition().settings
+            key = self._settings_key()
+            target = self._definition().settings
             if host.cluster is not None:
                 problem = (await action.difference(target))[:MAX_REASON]
                 self._settings = {"settings": target.get("sha256", ""), "settings_problem": problem} if problem else {}

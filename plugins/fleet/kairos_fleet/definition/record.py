@@ -99,7 +99,8 @@ class Definition:
     def from_json(cls, value: Any) -> Definition | None:
         """Parse an untrusted definition. Return None if it is invalid."""
         try:
-            shared, outcomes = value.get("shared"), islice(value.get("outcomes", {}).items(), MAX_KINDS)
+            shared = value.get("shared")
+            outcomes = islice(value.get("outcomes", {}).items(), MAX_KINDS)
             return cls(
                 generation=number(value, "generation"),
                 number=number(value, "number"),

@@ -24,7 +24,8 @@ MAX_HALT = 400
 
 def in_force(definition: Definition, view: View) -> View:
     """Return the view without the orders that are history, and with the outcomes that the definition records."""
-    orders, halts = {}, {}
+    orders = {}
+    halts = {}
     for kind, order in view.orders.items():
         outcome = _outcome_of(definition, order)
         if outcome is None:
@@ -67,7 +68,8 @@ def with_restore(definition: Definition, orders: Mapping[str, Order], origin: st
 
 def with_masters(definition: Definition, masters: Sequence[Report]) -> Definition:
     """Take over each version and shared setting that all masters agree on. The first in `masters` fills any gap."""
-    first, release = next(iter(masters), Report()), definition.kubernetes
+    first = next(iter(masters), Report())
+    release = definition.kubernetes
     versions = [each.kubernetes for each in masters if minor_of(each.kubernetes)]
     version = _agreed(versions, release.version if release else "")
     if version and first.engine and (release is None or release.version != version):

@@ -24,11 +24,15 @@ logger = logging.getLogger(__name__)
 
 async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
     """Prepare this machine for a Kubernetes configuration. Raises EngineError if it cannot follow the definition."""
-    host, masters, file = fleet.host, fleet.definitions.observer.master_settings, fleet.directory / "started-as"
-    cluster, is_master = host.cluster, plan.role.is_master
+    host = fleet.host
+    masters = fleet.definitions.observer.master_settings
+    file = fleet.directory / "started-as"
+    cluster = host.cluster
+    is_master = plan.role.is_master
     if cluster is None or host.engine is None:
         return
-    place, before = f"{cluster.id} master {cluster.origin}" if is_master else f"{cluster.id} worker", None
+    place = f"{cluster.id} master {cluster.origin}" if is_master else f"{cluster.id} worker"
+    before = None
     with suppress(OSError, ValueError):
         before = file.read_text()
     try:
@@ -51,7 +55,8 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
 async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan) -> None:
     """Install the applied settings, the masters' shared settings, and the version of Kubernetes."""
     is_master = plan.role.is_master
-    definition, masters = fleet.definitions.current(), fleet.definitions.observer.master_settings
+    definition = fleet.definitions.current()
+    masters = fleet.definitions.observer.master_settings
     staged = await asyncio.to_thread(read_staged, fleet.host.state_directory, cluster.origin) if is_master else None
     if SETTINGS in fleet.settings.accepts:
         try:
@@ -79,7 +84,8 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan) -> None:
 
 async def _install_settings(fleet: Fleet, definition: Definition) -> None:
     """Install the applied settings. If they differ from the current ones, the agent restarts, and calls this again."""
-    view, target = fleet.rollouts.view(), definition.settings
+    view = fleet.rollouts.view()
+    target = definition.settings
     if (order := view.orders.get(SETTINGS)) and view.step(view.me, order) is Step.DONE and not order.has_completed:
         target = order.target  # this machine has had its turn in a rollout that has not ended
     state = fleet.host.state_directory

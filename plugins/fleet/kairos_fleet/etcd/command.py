@@ -39,7 +39,8 @@ def defragment(api: str | None) -> None:
             answer = remote.result(master, Query(subject=subject))
         except ControlError as error:
             raise FleetError(f"cannot defragment etcd on {master.name}: {error}") from None
-        before, after = read_space(answer.get("before")), read_space(answer.get("after"))
+        before = read_space(answer.get("before"))
+        after = read_space(answer.get("after"))
         return (before, after) if before and after else None
 
     repair([each for each in RolloutClient(client).machines() if each.is_master], step)

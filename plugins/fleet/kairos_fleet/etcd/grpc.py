@@ -32,7 +32,9 @@ async def call(port: int, context: ssl.SSLContext, method: str, request: bytes) 
         answer = b""
         while len(answer) < _PREFIX + int.from_bytes(answer[1:_PREFIX]):
             head = await reader.readexactly(9)
-            kind, flags, payload = head[3], head[4], await reader.readexactly(int.from_bytes(head[:3]))
+            kind = head[3]
+            flags = head[4]
+            payload = await reader.readexactly(int.from_bytes(head[:3]))
             if kind == _DATA:
                 answer += payload
             elif kind in (_SETTINGS, _PING) and not flags & _ACK:

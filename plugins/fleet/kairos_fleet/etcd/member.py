@@ -32,12 +32,14 @@ class EtcdMember:
     """The etcd on this machine. `credentials` come from `Engine.etcd_credentials`. Methods raise FleetError."""
 
     def __init__(self, credentials: Sequence[Path]) -> None:
-        self._credentials, self._quota = credentials, 0
+        self._credentials = credentials
+        self._quota = 0
 
     async def space(self) -> Space:
         """Return the member's size. This needs no quorum."""
         answer = await self._call("Maintenance/Status")
-        status, has_alarm = grpc.integers(answer), any(b"NOSPACE" in each for each in grpc.parts(answer, 8))
+        status = grpc.integers(answer)
+        has_alarm = any(b"NOSPACE" in each for each in grpc.parts(answer, 8))
         size = status.get(3, 0)
         if not self._quota or Space(size=size, quota=self._quota, has_alarm=has_alarm).is_low:  # it may be raised
             self._quota = await self._read_quota()

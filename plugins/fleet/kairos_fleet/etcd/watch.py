@@ -43,7 +43,8 @@ class EtcdWatch:
 
     def examine(self) -> Sequence[Finding]:
         """Return a finding if the etcd of an online master is full, or nearly so."""
-        entries, cluster = self._host.published(TOPIC), self._host.cluster
+        entries = self._host.published(TOPIC)
+        cluster = self._host.cluster
         if not entries or cluster is None:
             return ()
         masters = (each for each in self._host.members() if each.alive and each.peer in cluster.masters)

@@ -46,7 +46,8 @@ class Inventory:
     def __init__(self, host: JobHost, *, holds_backups: bool, accepts: tuple[str, ...] = ()) -> None:
         self._accepts = accepts
         self._added: dict[str, Any] = {}
-        self._host, self._holds_backups = host, holds_backups
+        self._host = host
+        self._holds_backups = holds_backups
         self._entries: Mapping[PeerId, Mapping[str, Any]] = {}
         self._machines: dict[PeerId, Machine] = {}
         self._boot_time = round(time.time() - seconds_since_boot())
@@ -118,9 +119,11 @@ class Inventory:
         return self._host.engine_state is EngineState.READY
 
     async def _publish(self, *, is_ready: bool) -> None:
-        host, me = self._host, self._host.me
+        host = self._host
+        me = self._host.me
         version = host.published(TOPIC).get(me.peer, {}).get("kubernetes", "")
-        upgrader, problem = host.engine.upgrader() if host.engine else None, ""
+        upgrader = host.engine.upgrader() if host.engine else None
+        problem = ""
         with suppress(KairosError):
             if is_ready and host.engine is not None:
                 installed = await upgrader.installed() if upgrader else None
@@ -148,12 +151,15 @@ class Inventory:
 
 
 def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
-    agent, kubernetes = clean(entry.get("agent"), 40) or "unknown", clean(entry.get("kubernetes"), 40)
+    agent = clean(entry.get("agent"), 40) or "unknown"
+    kubernetes = clean(entry.get("kubernetes"), 40)
     accepts = tuple(map(clean, found[:32])) if isinstance(found := entry.get("accepts"), list) else ()
     texts = {key: clean(entry.get(key), 300) for key in ("arch", "install", "build", "engine", "minor_upgrade_problem")}
     name = safe_name(entry.get("name"), peer)
-    holds, expiry = entry.get("holds_backups") is True, read_expiry(entry.get("certificates"))
-    details, needs_reboot = _details(entry), entry.get("needs_reboot") is True
+    holds = entry.get("holds_backups") is True
+    expiry = read_expiry(entry.get("certificates"))
+    details = _details(entry)
+    needs_reboot = entry.get("needs_reboot") is True
     return Machine(
         name,
         agent,

@@ -66,7 +66,9 @@ class Counters:
 
     def rates_since(self, before: Counters) -> dict[str, float]:
         """Return the CPU usage and the traffic rates since an earlier reading."""
-        seconds, busy, idle = self.at - before.at, self.busy - before.busy, max(0, self.idle - before.idle)
+        seconds = self.at - before.at
+        busy = self.busy - before.busy
+        idle = max(0, self.idle - before.idle)
         return {
             "cpu": round(busy / max(1, busy + idle), 3),
             "receive_rate": round(max(0, self.received - before.received) / seconds),
@@ -78,7 +80,8 @@ class Usage:
     """Provides the resource usage of this machine and of its peers."""
 
     def __init__(self, host: JobHost) -> None:
-        self._host, self._slots = host, asyncio.Semaphore(MAX_PEERS)
+        self._host = host
+        self._slots = asyncio.Semaphore(MAX_PEERS)
         self._counters: Counters | None = None
         self._results: dict[object, tuple[float, asyncio.Future[Message]]] = {}
 

@@ -81,7 +81,8 @@ def examine_skew(machines: Mapping[PeerId, Machine], masters: Collection[PeerId]
     servers = [minor for peer, minor in minors.items() if peer in masters]
     if not servers:
         return
-    oldest, newest = min(servers), max(servers)
+    oldest = min(servers)
+    newest = max(servers)
     workers = {peer: minor for peer, minor in minors.items() if peer not in masters}
 
     def finding(peers: list[PeerId], problem: str, remedy: str) -> Finding:

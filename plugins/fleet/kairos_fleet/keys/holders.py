@@ -21,12 +21,14 @@ class KeyHolders:
     """The machines that have or had the CA's keys and all Secrets. It also encrypts a former master's old data."""
 
     def __init__(self, holdings: Holdings) -> None:
-        self._holdings, self._host = holdings, holdings.host
+        self._holdings = holdings
+        self._host = holdings.host
         self._problem = ""
 
     async def run(self) -> None:
         """Follow the cluster until cancelled. Without an operator key, every member can get the keys anyway."""
-        host, was_ready = self._host, False
+        host = self._host
+        was_ready = False
         if host.operator is None:
             return
         async with asyncio.TaskGroup() as tasks:
@@ -60,7 +62,8 @@ class KeyHolders:
         return findings
 
     async def _note_recipient(self) -> None:
-        cluster, masters = self._host.cluster, self._holdings.masters
+        cluster = self._host.cluster
+        masters = self._holdings.masters
         request = Request.from_json(self._host.signed_values(PREFIX).get(cluster.id)) if cluster else None
         if request is not None and request.task is Task.STAGE:
             with suppress(ValueError, KairosError):  # the next backup saves the list too

@@ -29,7 +29,8 @@ async def encrypt_directory(path: str, operator: PeerId, machine: str) -> None:
     directory = Path(path)
     if not await asyncio.to_thread(_readable_entries, directory):
         return
-    archive, work = directory / ENCRYPTED, directory / _WORK
+    archive = directory / ENCRYPTED
+    work = directory / _WORK
     try:
         if not await asyncio.to_thread(archive.exists):
             await asyncio.to_thread(_collect, directory, work / "files")

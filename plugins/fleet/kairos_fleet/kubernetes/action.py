@@ -51,7 +51,8 @@ class KubernetesUpgrade(Action):
     """Carries out `kairos upgrade kubernetes` on this machine."""
 
     def __init__(self, fleet: Fleet) -> None:
-        self._fleet, self._host = fleet, fleet.host
+        self._fleet = fleet
+        self._host = fleet.host
         self._file = fleet.directory / "kubernetes-before"
         self._architecture = architecture_of(platform.machine())
 
@@ -73,7 +74,8 @@ class KubernetesUpgrade(Action):
             await self._keep_files(order, target)
         else:
             await self._stage(order, target)
-        running, me = installed, self._fleet.inventory.machines().get(self._host.me.peer)
+        running = installed
+        me = self._fleet.inventory.machines().get(self._host.me.peer)
         if installed == target.version and me and me.kubernetes and self._host.engine_state is EngineState.READY:
             running = me.kubernetes  # someone may have replaced the binaries since Kubernetes has started
         if running == target.version:
@@ -90,7 +92,8 @@ class KubernetesUpgrade(Action):
         await self._change(upgrader, target.version, migrates=True)
 
     async def revert(self, order: Order) -> None:
-        target, before = Target.from_json(order.target), self._version_before(order)
+        target = Target.from_json(order.target)
+        before = self._version_before(order)
         if before in ("", target.version):
             raise FleetError("the machine has no earlier version of Kubernetes to return to")
         if self._is_master() and minor_of(before) != minor_of(target.version):
@@ -111,9 +114,12 @@ class KubernetesUpgrade(Action):
         A machine that cannot get it, or has a newer one, keeps its own version if the masters support that. Without
         any version or files, the machine's own settings install Kubernetes.
         """
-        upgrader, observer = self._upgrader(target), self._fleet.definitions.observer
-        order, observer.refused_version = self._fleet.rollouts.view().orders.get(KIND), ""
-        installed, upgrader.cluster_version = await upgrader.installed(), target.version
+        upgrader = self._upgrader(target)
+        observer = self._fleet.definitions.observer
+        order = self._fleet.rollouts.view().orders.get(KIND)
+        observer.refused_version = ""
+        installed = await upgrader.installed()
+        upgrader.cluster_version = target.version
         if not target.files and (installed is None or (installed == target.version and order is None)):
             return
         advice = "kairos apply" if target.files else f"kairos upgrade kubernetes {target.version}"

@@ -71,7 +71,8 @@ def send_release(client: RolloutClient, wanted: Target, place: str | None) -> Ta
     if upgrader is None:
         raise FleetError(f"the engine {wanted.engine} cannot change its version. Install {wanted.version} by hand")
     with tempfile.TemporaryDirectory(prefix="kairos-upgrade-") as downloads:
-        source, version = ReleaseSource(place or upgrader.url, Path(downloads)), upgrader.release_name(wanted.version)
+        source = ReleaseSource(place or upgrader.url, Path(downloads))
+        version = upgrader.release_name(wanted.version)
         architectures = _architectures([each for each in client.machines() if each.is_alive])
         target, files = _get_release(source, upgrader, version, architectures, images=False)
         for line in _details((), version, files):

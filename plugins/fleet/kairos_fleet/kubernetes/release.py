@@ -45,7 +45,8 @@ class ReleaseSource:
     """The URL of a server, or a directory. Downloads go into the directory `downloads`. Methods raise FleetError."""
 
     def __init__(self, place: str, downloads: Path) -> None:
-        self._place, self._downloads = place.rstrip("/") or "/", downloads
+        self._place = place.rstrip("/") or "/"
+        self._downloads = downloads
         self.is_directory = "://" not in place
         if self.is_directory and not Path(place).is_dir():
             raise FleetError(f"{place} is not a directory. --from needs a directory, or an https or http URL")
@@ -62,7 +63,8 @@ class ReleaseSource:
         with disk_errors(f"get {name}"):
             path, expected = (self._from_directory if self.is_directory else self._from_server)(file, architecture)
             origin = path if self.is_directory else self._url(file.path)
-            digest, size = file_digest(path), path.stat().st_size
+            digest = file_digest(path)
+            size = path.stat().st_size
             with path.open("rb") as stream:
                 built_for = _elf_architecture(stream.read(20))
         if not size or expected not in (None, digest):
@@ -83,12 +85,14 @@ class ReleaseSource:
 
     def _find(self, path: str, architecture: str) -> Path | None:
         """Find a release file in a directory: try a mirror's layout, the architecture's subdirectory, then the top."""
-        top, name = Path(self._place), PurePosixPath(path).name
+        top = Path(self._place)
+        name = PurePosixPath(path).name
         return next((each for each in (top / path, top / architecture / name, top / name) if each.is_file()), None)
 
     def _from_server(self, file: ReleaseFile, architecture: str) -> tuple[Path, str]:
         name = PurePosixPath(file.path).name
-        url, path = self._url(file.checksums), self._downloads / f"{architecture}-{name}"
+        url = self._url(file.checksums)
+        path = self._downloads / f"{architecture}-{name}"
         downloader = Downloader("Kubernetes", largest=LARGEST, timeouts=TIMEOUTS)
         try:
             expected = _checksum(downloader.read(url, _ADVICE, LARGEST_CHECKSUMS), name)

@@ -64,13 +64,15 @@ def sort_key(version: str) -> list[int]:
 
 def is_within_skew(version: str | None, master: str, *, is_master: bool) -> bool:
     """Return True if a machine with this version may join a cluster whose oldest master has the version `master`."""
-    own, theirs = minor_of(version), minor_of(master)
+    own = minor_of(version)
+    theirs = minor_of(master)
     return own is not None and theirs is not None and 0 <= theirs - own <= (0 if is_master else MAX_KUBELET_LAG)
 
 
 def step_problem(installed: str, version: str, minor_upgrade_problem: str) -> str:
     """Return why a master must not change from one minor version to another, or ""."""
-    own, wanted = minor_of(installed), minor_of(version)
+    own = minor_of(installed)
+    wanted = minor_of(version)
     if own is None or wanted is None:
         return "its version of Kubernetes is unknown. Wait until it is ready: kairos status"
     if wanted < own:
@@ -82,9 +84,11 @@ def step_problem(installed: str, version: str, minor_upgrade_problem: str) -> st
 
 def cluster_problems(machines: Sequence[Machine], version: str) -> list[str]:
     """Return the reasons why a cluster must not be upgraded to a version; each starts with a machine's name."""
-    problems, wanted = [], minor_of(version) or 0
+    problems = []
+    wanted = minor_of(version) or 0
     for each in machines:
-        own, problem = minor_of(each.kubernetes), ""
+        own = minor_of(each.kubernetes)
+        problem = ""
         if each.is_master:
             problem = step_problem(each.kubernetes, version, each.minor_upgrade_problem)
             if not problem and sort_key(each.kubernetes) > sort_key(version):

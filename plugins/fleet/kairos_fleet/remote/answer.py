@@ -37,7 +37,9 @@ class Answers:
     """Answers the operator's requests for logs and findings. `accepts` lists the request types that are allowed."""
 
     def __init__(self, host: JobHost, accepts: tuple[str, ...], etcd: EtcdWatch | None = None) -> None:
-        self.host, self._accepts, self._etcd = host, accepts, etcd
+        self.host = host
+        self._accepts = accepts
+        self._etcd = etcd
         self.running: Counter[str] = Counter()
         self._refusals = RateLimiter(rate=0.1, burst=10)  # so that a member cannot fill the log
 
@@ -77,7 +79,9 @@ class Answers:
         return query
 
     def _check(self, caller: PeerId, challenge: str, message: Message) -> Query:
-        text, operator, signature = message.get("query"), self.host.operator, b""
+        text = message.get("query")
+        operator = self.host.operator
+        signature = b""
         with suppress(TypeError, ValueError):
             signature = bytes.fromhex(message.get("signature", ""))
         if not isinstance(text, str) or not (
@@ -102,7 +106,9 @@ class Answer:
     """
 
     def __init__(self, answers: Answers, caller: PeerId) -> None:
-        self.challenge, self._answers, self._caller = secrets.token_hex(32), answers, caller
+        self.challenge = secrets.token_hex(32)
+        self._answers = answers
+        self._caller = caller
         self._items: asyncio.Queue[Any] = asyncio.Queue(READ_AHEAD)  # ends with None or an error
         self._reader: asyncio.Task[None] | None = None
         self._error: FleetError | None = None
@@ -110,7 +116,8 @@ class Answer:
     async def ask(self, message: Message) -> Message:
         """Return the next page of log lines or findings, which may be empty. Raises FleetError."""
         if self._reader is None:
-            query, running = self._answers.authorize(self._caller, self.challenge, message), self._answers.running
+            query = self._answers.authorize(self._caller, self.challenge, message)
+            running = self._answers.running
             running.update(query.abilities[:1])
             self._reader = asyncio.create_task(self._read(query))
             self._reader.add_done_callback(lambda _: running.subtract(query.abilities[:1]))
@@ -137,7 +144,8 @@ class Answer:
             await asyncio.wait([self._reader])
 
     async def _read(self, query: Query) -> None:
-        host, end = self._answers.host, None
+        host = self._answers.host
+        end = None
         try:
             async with asyncio.timeout(LONGEST_ANSWER), aclosing(self._answers.read(query)) as items:
                 async for item in items:

@@ -26,7 +26,8 @@ class RemoteClient:
     """Sends signed requests through the local agent. The answers are untrusted. All methods raise ControlError."""
 
     def __init__(self, api: ApiClient, key: Identity | None) -> None:
-        self._api, self._key = api, key
+        self._api = api
+        self._key = key
 
     def log(self, machine: Machine, query: Query) -> Generator[str, None, None]:
         """Yield the lines of a log. They may contain control characters."""
@@ -64,14 +65,16 @@ class RemoteClient:
     def _items(self, machine: Machine, query: Query) -> Generator[Any, None, None]:
         if not machine.is_alive:
             raise FleetError("the machine is offline. See: kairos status")
-        opened, text = self._api.post({"peer": str(machine.peer)}, "remote"), query.encode()
+        opened = self._api.post({"peer": str(machine.peer)}, "remote")
+        text = query.encode()
         signed = to_sign(machine.peer, PeerId.parse(opened["caller"]), opened["challenge"], text)
         signature = self._key.sign(signed) if self._key else b""
         message = {"query": text, "signature": signature.hex()}
         deadline = math.inf if query.follow else time.monotonic() + LONGEST_WAIT
         try:
             while time.monotonic() < deadline:
-                page, message = self._api.post(message, "remote", opened["session"]), {}
+                page = self._api.post(message, "remote", opened["session"])
+                message = {}
                 if not isinstance(page.get("items"), list):
                     raise FleetError("the remote machine's answer is not valid")
                 yield from page["items"]

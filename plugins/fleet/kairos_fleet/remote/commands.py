@@ -44,7 +44,8 @@ def logs(node: str, engine: bool, lines: int, follow: bool, api: str | None) -> 
     Needs the operator key. The machine removes secrets from the log, and records the request.
     """
     client = ApiClient(api)
-    remote, machine = RemoteClient(client, Signer.require(client, "read a log").key), RolloutClient(client).find(node)
+    remote = RemoteClient(client, Signer.require(client, "read a log").key)
+    machine = RolloutClient(client).find(node)
     query = Query(subject="engine" if engine else "agent", lines=lines, follow=follow)
     try:
         with suppress(KeyboardInterrupt), closing(remote.log(machine, query)) as log:
@@ -64,11 +65,13 @@ def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict
     `kairos doctor` calls this, and prints the findings that it returns by machine. Without NODE, it checks all.
     """
     client = ApiClient(api)
-    remote, cluster = RemoteClient(client, Signer.require(client, "check another machine").key), RolloutClient(client)
+    remote = RemoteClient(client, Signer.require(client, "check another machine").key)
+    cluster = RolloutClient(client)
     machines = cluster.machines() if node is None else [cluster.find(node)]
     if not machines:
         raise FleetError("this agent knows no machines yet. See: kairos status")
-    counts, found = Counter(each.name for each in machines), {}
+    counts = Counter(each.name for each in machines)
+    found = {}
 
     def check(machine: Machine) -> tuple[Findings, bytes]:
         try:

@@ -27,7 +27,8 @@ class Relay:
     """Forwards this node's API requests for logs and findings to other machines. All methods raise FleetError."""
 
     def __init__(self, answers: Answers) -> None:
-        self.answers, self._host = answers, answers.host
+        self.answers = answers
+        self._host = answers.host
         self._sessions: dict[str, tuple[Ask, AsyncExitStack]] = {}
         self._expiries: dict[str, asyncio.Task[None]] = {}
 
@@ -35,16 +36,20 @@ class Relay:
         """Connect to another machine. Return the session, the challenge to sign, and this node's peer ID."""
         if len(self._sessions) >= MAX_SESSIONS:
             raise FleetError(f"{MAX_SESSIONS} remote requests are already open. Try again later")
-        session, stack, me = secrets.token_hex(16), AsyncExitStack(), self._host.me.peer
+        session = secrets.token_hex(16)
+        stack = AsyncExitStack()
+        me = self._host.me.peer
         if peer == me:
             answer = Answer(self.answers, me)
             stack.push_async_callback(answer.close)
-            challenge, self._sessions[session] = answer.challenge, (answer.ask, stack)
+            challenge = answer.challenge
+            self._sessions[session] = (answer.ask, stack)
         else:
             name = next((safe_name(each.name, peer) for each in self._host.members() if each.peer == peer), peer.short)
             async with _in_time(f"cannot connect to the agent of {name}, which may be restarting: "):
                 reply, stream = await stack.enter_async_context(exchange(self._host, peer, {"request": "remote"}))
-            challenge, self._sessions[session] = clean(reply.get("challenge")), (partial(_ask, stream), stack)
+            challenge = clean(reply.get("challenge"))
+            self._sessions[session] = (partial(_ask, stream), stack)
         self._expiries[session] = asyncio.create_task(self._expire(session))
         return {"session": session, "challenge": challenge, "caller": str(me)}
 

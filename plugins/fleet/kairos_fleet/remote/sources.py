@@ -37,7 +37,8 @@ def read(host: JobHost, query: Query) -> AsyncGenerator[Any, None]:
 
 
 async def _log(host: JobHost, query: Query) -> AsyncGenerator[str, None]:
-    lines, is_key = await _open_log(host, query), False
+    lines = await _open_log(host, query)
+    is_key = False
     try:
         async for line in lines:
             start, space, word = line.rstrip().rpartition(" ")

@@ -45,10 +45,12 @@ class Restart(Action):
     """Restarts the agent, the Kubernetes service, or the machine."""
 
     def __init__(self, fleet: Fleet) -> None:
-        self._host, self._file = fleet.host, fleet.directory / "restart.json"
+        self._host = fleet.host
+        self._file = fleet.directory / "restart.json"
 
     async def prepare(self, order: Order) -> Need:
-        what, saved = _what(order), self._saved(order)
+        what = _what(order)
+        saved = self._saved(order)
         if saved.get("attempt") == order.attempt:
             if saved.get("mark") != _mark(order):
                 return Need.NOTHING
@@ -62,7 +64,8 @@ class Restart(Action):
         return Need.DRAIN if what == "machine" and await self._service() else Need.TURN
 
     async def apply(self, order: Order) -> None:
-        what, saved = _what(order), self._saved(order)
+        what = _what(order)
+        saved = self._saved(order)
         if not saved:
             raise FleetError(f"{self._file} is missing or damaged, so it is unknown whether the restart has happened")
         is_due = saved.get("mark") == _mark(order)

@@ -37,7 +37,8 @@ def restart(nodes: tuple[str, ...], engine: bool, reboot: bool, api: str | None,
         raise click.UsageError("--needed applies only to reboots. Add --reboot")
     if not nodes and not is_needed_only:
         raise click.UsageError("name at least one NODE, or use --reboot --needed")
-    client, what = RolloutClient(ApiClient(api)), "machine" if reboot else "engine" if engine else "agent"
+    client = RolloutClient(ApiClient(api))
+    what = "machine" if reboot else "engine" if engine else "agent"
     machines = list(dict.fromkeys(map(client.find, nodes))) or client.machines()
     if is_needed_only:
         needing = {peer for peer, each in client.api.get("inventory").items() if each.get("needs_reboot")}

@@ -67,11 +67,13 @@ def revoked_accounts(records: Mapping[str, Issued]) -> set[str]:
 
 async def list_accounts(kubeconfig: str) -> dict[str, Account]:
     """Return the accounts that have not expired, by the name of their ServiceAccount. Raises EngineError."""
-    cluster, accounts = KubernetesClient(kubeconfig, _OWNER), dict[str, Account]()
+    cluster = KubernetesClient(kubeconfig, _OWNER)
+    accounts = dict[str, Account]()
     existing = {each["name"] for each in await _service_accounts(cluster)}
     for binding in [each for kind in _BINDINGS for each in await cluster.owned(kind)]:
         metadata = binding["metadata"]
-        name, expires = _account_of(metadata), metadata.get("annotations", {}).get(_EXPIRES, "")
+        name = _account_of(metadata)
+        expires = metadata.get("annotations", {}).get(_EXPIRES, "")
         if name in existing and _USER in metadata["labels"] and not _has_expired(expires):
             namespaces = accounts[name].namespaces if name in accounts else ()
             namespaces += (metadata["namespace"],) if binding["kind"] == "RoleBinding" else ()
@@ -98,7 +100,8 @@ async def revoke_again(host: JobHost) -> None:
     With an operator key, only signed revocations count here. `kairos restore` lists the others, and applies them.
     """
     values = host.values(PREFIX) if host.operator is None else host.signed_values(PREFIX)
-    names, reported = revoked_accounts(read_records(values)), ""
+    names = revoked_accounts(read_records(values))
+    reported = ""
     while names:
         try:
             if (kubeconfig := host.kubeconfig) is not None:

@@ -37,12 +37,14 @@ class Colleagues:
     """The kubeconfigs of colleagues. Create this before the masters change."""
 
     def __init__(self, session: Session) -> None:
-        self._session, self._client = session, session.client
+        self._session = session
+        self._client = session.client
         self._old_masters = set(session.cluster.master_peers)
 
     def plan(self, target: Machine) -> list[str]:
         """Return the lines for the plan of a command that makes `target` the only master."""
-        records, lines = self._records().values(), []
+        records = self._records().values()
+        lines = []
         valid = [each for each in records if not each.is_revoked]
         if stranded := [each.user for each in valid if each.host and not self._is_at(each.host, [target.peer])]:
             lines.append(f"- The kubeconfigs of these colleagues name an old master, and break: {_names(stranded)}.")
@@ -52,7 +54,8 @@ class Colleagues:
 
     def settle(self, *, is_restore: bool) -> list[str]:
         """Once the new master is ready, delete revoked accounts again, and return lines that name what is broken."""
-        records, progress = self._records(), Progress(WAIT)
+        records = self._records()
+        progress = Progress(WAIT)
         with self._session.waiting("the API server, to check the kubeconfigs of colleagues"):
             while True:
                 try:
@@ -66,7 +69,8 @@ class Colleagues:
                 progress.pause()
 
     def _report(self, accounts: Mapping[str, Account], records: Mapping[str, Issued], *, is_restore: bool) -> list[str]:
-        lines, masters = [], self._session.cluster.master_peers
+        lines = []
+        masters = self._session.cluster.master_peers
         unrecorded_break = bool(accounts.keys() - records.keys()) and self._has_default_address_changed()
         for name, account in sorted(accounts.items()):
             host = records[name].host if name in records else None

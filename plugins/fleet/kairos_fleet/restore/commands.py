@@ -92,7 +92,9 @@ def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bo
 
 
 def _restore(client: ApiClient, choice: _Choice, options: Options) -> None:
-    session, backup, node = Session(client, "restore the cluster", _say), choice.backup, choice.node
+    session = Session(client, "restore the cluster", _say)
+    backup = choice.backup
+    node = choice.node
     cluster = session.cluster
     target = cluster.find(node) if node else choose_target(cluster, session.spares, session.candidates)
     session.check(restore=target.peer, origin=_PROBE)
@@ -102,7 +104,8 @@ def _restore(client: ApiClient, choice: _Choice, options: Options) -> None:
             "kairos backup list. To change the master: kairos cluster move-master NODE"
         )
     had_several = len(cluster.master_peers) > 1
-    is_same_cluster, colleagues = True, Colleagues(session)
+    is_same_cluster = True
+    colleagues = Colleagues(session)
     if backup is None and cluster.survivors:
         survivor = target if target in cluster.survivors else cluster.survivors[0]
         rollback = _rebuild(session, survivor, target if node else survivor, options, choice.place)
@@ -121,14 +124,21 @@ def _restore(client: ApiClient, choice: _Choice, options: Options) -> None:
 
 def _restore_backup(session: Session, choice: _Choice, target: Machine, options: Options) -> tuple[Rollback, bool]:
     """Restore a backup. Also return True if it is known to be a backup of the current cluster."""
-    backups, backup = session.backups, choice.backup
+    backups = session.backups
+    backup = choice.backup
     if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
-        path, file = Path(backup), backups.inspect(Path(backup))
-        name, made, snapshot = backup, file.time, file.snapshot
+        path = Path(backup)
+        file = backups.inspect(Path(backup))
+        name = backup
+        made = file.time
+        snapshot = file.snapshot
         source = Source(file.blob, file.key, (), snapshot=snapshot, targets=file.targets)
     else:
-        path, listed = None, backups.find(backup)
-        name, made, snapshot = listed.record.id, listed.record.time, listed.record.snapshot
+        path = None
+        listed = backups.find(backup)
+        name = listed.record.id
+        made = listed.record.time
+        snapshot = listed.record.snapshot
         source = session.source(listed)
     newest = next(iter(backups.listing()), None)
     rollback = Rollback(session, source, needs_version=choice.needs_version, place=choice.place)
@@ -256,7 +266,8 @@ def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> No
     if len(cluster.master_peers) < masters:
         if len(cluster.ready_masters) < len(cluster.master_peers):
             raise ControlError("all masters must be ready before more are added. See: kairos status")
-        added, first = choose_additional(cluster, masters, nodes, session.spares), cluster.ready_masters[0]
+        added = choose_additional(cluster, masters, nodes, session.spares)
+        first = cluster.ready_masters[0]
         session.check(add=[machine.peer for machine in added])
         lines = [
             f"This promotes {', '.join(machine.name for machine in added)} to masters. Their pods may restart.",

@@ -42,7 +42,9 @@ class Rollback:
     def __init__(
         self, session: Session, source: Source, *, needs_version: bool = False, place: str | None = None
     ) -> None:
-        self._session, self._client, self._place = session, RolloutClient(session.client), place
+        self._session = session
+        self._client = RolloutClient(session.client)
+        self._place = place
         self._needs_version = needs_version or place is not None
         if place is not None and session.signer is None:
             raise ControlError("--from needs an operator key. Without one, install the version on the new master")
@@ -98,7 +100,8 @@ class Rollback:
 
     def plan(self) -> list[str]:
         """Return the lines for the plan of the restore."""
-        lines, running = [], self.current.kubernetes
+        lines = []
+        running = self.current.kubernetes
         if self._release and running and running.version != self._release.version:
             lines.append(f"- All machines return from Kubernetes {running.version} to {self._release.version}.")
             if minor_of(running.version) != minor_of(self._release.version) and len(self._client.machines()) > 1:
@@ -109,10 +112,13 @@ class Rollback:
 
     def order(self, origin: str, master: PeerId) -> None:
         """Sign the orders for a restore that its new master has prepared."""
-        running, release, version = self.current.kubernetes, self._release, self._session.staged_version
+        running = self.current.kubernetes
+        release = self._release
+        version = self._session.staged_version
         if release and version == release.version:
             if self._needs_version or self._is_unfinished(KUBERNETES) or (running and running.version != version):
-                title, previous = f"Return to Kubernetes {version}", running.to_json() if running else None
+                title = f"Return to Kubernetes {version}"
+                previous = running.to_json() if running else None
                 target = release.to_json()
                 proposal = Proposal(kind=KUBERNETES, title=title, machines=(), target=target, previous=previous)
                 self._sign(replace(proposal, masters_first=True), origin, master)
@@ -156,7 +162,8 @@ class Rollback:
         if target == self.current.settings and is_readable and not self._is_unfinished(SETTINGS):
             return
         file = SettingsFile(signer, with_successors(layers, self._client.successors), machines)
-        title, previous = "Return to the settings of the backup", self.current.settings
+        title = "Return to the settings of the backup"
+        previous = self.current.settings
         proposal = Proposal(kind=SETTINGS, title=title, machines=(), target=file.target, previous=previous)
         self._sign(proposal, origin, master, str(file.upload()))
 

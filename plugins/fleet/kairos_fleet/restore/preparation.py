@@ -51,15 +51,18 @@ async def prepare_restore(fleet: Fleet, directory: Path, snapshot: Snapshot, rel
     Nothing that runs is changed. Return the version that this machine will run, which is the installed one if it
     cannot get `release`. Raises KairosError, OSError.
     """
-    host, masters = fleet.host, fleet.definitions.observer.master_settings
+    host = fleet.host
+    masters = fleet.definitions.observer.master_settings
     assert host.engine is not None
-    datastore, upgrader = host.engine.datastore(), host.engine.upgrader()
+    datastore = host.engine.datastore()
+    upgrader = host.engine.upgrader()
     assert datastore is not None
     await asyncio.to_thread(_check_settings, masters, await asyncio.to_thread(read_backup, directory))
     if (file := directory / SETTINGS_FILE).exists():  # the operator encrypts these settings for the new machines
         await fleet.blobs.store.add(Blob(file_digest(file), file.stat().st_size), file)
     installed = (await upgrader.installed() if upgrader else None) or ""
-    size, misfit = await asyncio.to_thread(_size, directory), None
+    size = await asyncio.to_thread(_size, directory)
+    misfit = None
     try:
         await datastore.check(snapshot, host.master_plan, size)
     except EngineError as error:

@@ -53,7 +53,9 @@ class Session:
     """One run of a restore, move or grow command. `cluster` is the last state read. All methods raise KairosError."""
 
     def __init__(self, client: ApiClient, purpose: str, say: Callable[[str], None]) -> None:
-        self.client, self.backups, self.say = client, BackupClient(client), say
+        self.client = client
+        self.backups = BackupClient(client)
+        self.say = say
         self.signer = Signer.find(client, purpose)
         self._details = {each["peer"]: each.get("details", {}) for each in client.get("status")["machines"]}
         self.cluster = self._read()
@@ -77,7 +79,8 @@ class Session:
     @contextmanager
     def waiting(self, subject: str | Callable[[], str]) -> Iterator[None]:
         """Say "Still waiting for SUBJECT" regularly until the block ends, also while it is blocked in a request."""
-        started, ended = time.monotonic(), threading.Event()
+        started = time.monotonic()
+        ended = threading.Event()
 
         def remind() -> None:
             while not ended.wait(REMINDER):
@@ -107,7 +110,8 @@ class Session:
             raise
         if self.signer:
             self.signer.confirm(draft)
-        self._generation, self._has_staged = draft["generation"], False
+        self._generation = draft["generation"]
+        self._has_staged = False
         with self.waiting("the agent to follow the order"):
             for _ in self._polls(SILENCE, "the agent does not follow the order. See: kairos status"):
                 if self.cluster.generation >= self._generation:
@@ -148,7 +152,8 @@ class Session:
     def _stage_request(self, target: Machine, source: Source) -> Request:
         request = self._request(Task.STAGE, target)
         sealed = seal_for(PeerId.parse(target.peer), source.key.encode(), request.context, secrets.token_bytes(32))
-        holders, key = tuple(map(str, source.holders)), b64encode(sealed).decode()
+        holders = tuple(map(str, source.holders))
+        key = b64encode(sealed).decode()
         return replace(request, digest=source.blob.digest, size=source.blob.size, sources=holders, sealed_key=key)
 
     def final_backup(self, master: Machine) -> Source:

@@ -45,7 +45,8 @@ async def _stage(request: Request, host: JobHost, staging: Staging) -> str:
         raise EngineError("the machine's Kubernetes engine cannot restore backups")
     try:
         key = unseal(host.identity, b64decode(request.sealed_key), request.context).decode()
-        blob, sources = Blob(request.digest, request.size), [PeerId.parse(each) for each in request.sources]
+        blob = Blob(request.digest, request.size)
+        sources = [PeerId.parse(each) for each in request.sources]
         release = Target.from_json(request.release) if request.release and host.operator else None
     except INVALID:
         raise ControlError("the request is damaged, or is meant for another machine") from None

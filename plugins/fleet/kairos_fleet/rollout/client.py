@@ -198,7 +198,8 @@ class RolloutClient:
 
     def amend(self, order: Order, priority: int) -> None:
         """Update a rollout's signed order, unless another operator has changed the order since this command read it."""
-        signer, old = Signer.require(self.api, "control a rollout"), self._values[order.kind]
+        signer = Signer.require(self.api, "control a rollout")
+        old = self._values[order.kind]
         if not signer.amend_value(f"{self._prefix}{order.kind}", old, order.to_json(), priority=priority):
             raise FleetError(_CONFLICT)
 
@@ -209,7 +210,8 @@ class RolloutClient:
 
     def watch(self, order: Order) -> None:
         """Print each change until the rollout has ended. Raises FleetError unless it is complete."""
-        began, shown = time.monotonic(), dict[object, str]()
+        began = time.monotonic()
+        shown = dict[object, str]()
         for summary in self._changes(order):
             lines: dict[object, str] = {row["name"]: f"{row['name']}: {row['step']}" for row in summary.machines}
             if summary.status is Status.RUNNING and summary.message.startswith(
@@ -230,7 +232,8 @@ class RolloutClient:
 
     def _changes(self, order: Order) -> Iterator[Summary]:
         """Yield each new summary of a rollout, including the last one. Then raise FleetError unless it is complete."""
-        last, changed = None, time.monotonic()
+        last = None
+        changed = time.monotonic()
         self._last_output = changed
         while True:
             if (summary := self._poll(order)) != last:

@@ -118,7 +118,8 @@ def undo(kind: str | None, api: str | None, **options: Any) -> None:
     After a new minor version of Kubernetes, this restores the last backup of the previous one.
     """
     client = RolloutClient(ApiClient(api))
-    order, chosen = _select(client, kind)[0], Options(**options)
+    order = _select(client, kind)[0]
+    chosen = Options(**options)
     if not undo_by_restore(client, order, chosen):
         client.undo(order, chosen)
 

@@ -49,7 +49,8 @@ async def cordon_only(host: JobHost, view: View, machines: Sequence[PeerId]) -> 
 
     A machine that still finishes its change after an abort stays cordoned until a later call.
     """
-    drainer, reported = await drainer_of(host), _reported_names(host, view)
+    drainer = await drainer_of(host)
+    reported = _reported_names(host, view)
     names = await nodes_to_drain(host, view, drainer, machines)
     busy = (peer for order in view.orders.values() if order.mode is Mode.ABORTED for peer in changing(view, order))
     await _uncordon_except(drainer, {*names, *(reported[peer] for peer in busy if peer in reported)})
@@ -142,7 +143,9 @@ class DrainLosses:
     """Asks a master what drains would delete, and answers that question on a master."""
 
     def __init__(self, host: JobHost, view: Callable[[], View]) -> None:
-        self._host, self._view, self._busy = host, view, asyncio.Lock()
+        self._host = host
+        self._view = view
+        self._busy = asyncio.Lock()
 
     async def describe(self, machines: Sequence[PeerId]) -> list[str]:
         """Return the lines of a plan that drains these machines."""
@@ -167,7 +170,8 @@ class DrainLosses:
             return {"lines": await self._lines(machines)}
 
     async def _lines(self, machines: Sequence[PeerId]) -> list[str]:
-        drainer, view = await drainer_of(self._host), self._view()
+        drainer = await drainer_of(self._host)
+        view = self._view()
         if not isinstance(drainer, Kubectl):
             raise FleetError("the engine cannot list pods")
         found: list[tuple[bool, str]] = []
@@ -207,7 +211,8 @@ def _losses(node: str, pods: Sequence[Any]) -> Iterator[tuple[bool, str]]:
         is_kept = "DaemonSet" in controllers or "kubernetes.io/config.mirror" in metadata.get("annotations", {})
         if is_kept or pod.get("status", {}).get("phase") in ("Succeeded", "Failed"):
             continue
-        name, is_system = f"{metadata['namespace']}/{metadata['name']}", metadata["namespace"] == "kube-system"
+        name = f"{metadata['namespace']}/{metadata['name']}"
+        is_system = metadata["namespace"] == "kube-system"
         if not controllers:
             yield is_system, f"{node}: the pod {name}, which has no controller"
         elif any("emptyDir" in each for each in pod["spec"].get("volumes", ())):

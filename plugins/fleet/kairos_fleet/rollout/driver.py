@@ -61,7 +61,10 @@ class Rollouts:
     """Runs this node's part of all rollouts. It stays idle until a rollout is ordered or this master must restart."""
 
     def __init__(self, host: JobHost, directory: Path, blobs: Blobs, backups: Backups, actions: Actions) -> None:
-        self._host, self._blobs, self._backups, self.actions = host, blobs, backups, actions
+        self._host = host
+        self._blobs = blobs
+        self._backups = backups
+        self.actions = actions
         self._file = directory / "rollout.json"
         self._state: State | None = None
         self._save_error = ""
@@ -69,7 +72,8 @@ class Rollouts:
         self._tasks: dict[Task, asyncio.Task[Need | str]] = {}
         self._abandoned: set[asyncio.Task[Need | None]] = set()
         self._decoded: dict[PeerId, tuple[Mapping[str, Any], State | None]] = {}
-        self._wake, self._local_lock = asyncio.Event(), asyncio.Lock()
+        self._wake = asyncio.Event()
+        self._local_lock = asyncio.Lock()
         self._request = asyncio.Event()  # the latest request for a local turn; it is set when the turn is granted
         self._is_ready = self._has_cordons = False
         self._last_ready = time.monotonic()
@@ -109,7 +113,8 @@ class Rollouts:
 
     def full_view(self) -> View:
         """Like `view`, but with all signed orders."""
-        me, cluster = self._host.me, self._host.cluster
+        me = self._host.me
+        cluster = self._host.cluster
         nodes = {peer for peer, entry in self._host.published("peers").items() if entry.get("kind") == "node"}
         members = [each for each in self._host.members() if each.cluster == me.cluster and each.peer in nodes]
         names = {each.peer: safe_name(each.name, each.peer) for each in members}
@@ -183,7 +188,9 @@ class Rollouts:
     async def _reconcile(self) -> None:
         await self._observe_engine()
         saved = await asyncio.to_thread(self._load) if self._state is None else self._state
-        view, state, request = self.view(), saved, self._request
+        view = self.view()
+        state = saved
+        request = self._request
         if _is_local(state) and not request.is_set():  # a new request must not inherit the turn of an earlier one
             state = lock.released(state)
         if view.wants_local_turn:
@@ -199,7 +206,8 @@ class Rollouts:
         if state != saved or self._save_error:
             await self._try_to_save(state)
         if self._save_error:  # the results of finished tasks are kept for the next attempt
-            state, finished = rules.unsaved(view, saved, state, self._save_error), []
+            state = rules.unsaved(view, saved, state, self._save_error)
+            finished = []
         for task in finished:
             del self._tasks[task]
         is_lost = view.me in view.names and view.me not in view.states
@@ -226,7 +234,8 @@ class Rollouts:
             self._save_retry = asyncio.get_running_loop().call_later(SAVE_RETRY, self._wake.set)
 
     async def _observe_engine(self) -> None:
-        state, engine = self._host.engine_state, self._host.engine
+        state = self._host.engine_state
+        engine = self._host.engine
         if state is EngineState.ABSENT and engine is not None:  # a restarted agent has not applied a plan yet
             state = (await engine.status()).state
         self._note_engine(state)
@@ -260,7 +269,8 @@ class Rollouts:
 
     async def _perform_in_time(self, task: Task, order: Order | None, view: View) -> Need | None:
         """Run a task so that its timeout or a cancellation ends this call, even if the work itself does not end."""
-        work, timeout = asyncio.create_task(self._perform(task, order, view)), STEP_TIMEOUTS.get(task.work)
+        work = asyncio.create_task(self._perform(task, order, view))
+        timeout = STEP_TIMEOUTS.get(task.work)
         try:
             if (await asyncio.wait([work], timeout=timeout))[0]:
                 return work.result()
@@ -321,7 +331,8 @@ class Rollouts:
         checked: object = None
         while True:
             await asyncio.sleep(CORDON_CHECK_DELAY)
-            cluster, role = self._host.cluster, self._host.me.role
+            cluster = self._host.cluster
+            role = self._host.me.role
             if self._state is not None:
                 self._wake.set()  # `View.is_down` depends on the time
             if not (cluster and role and role.is_master and (self._state is not None or cluster.origin)):
@@ -334,11 +345,13 @@ class Rollouts:
                 self._has_cordons = True
             elif checked != now:
                 with suppress(KairosError):
-                    self._has_cordons, checked = await cordons.has_cordons(self._host), now
+                    self._has_cordons = await cordons.has_cordons(self._host)
+                    checked = now
                     self._wake.set()
 
     def _states(self) -> dict[PeerId, State]:
-        known, entries = self._decoded, self._host.published(TOPIC)
+        known = self._decoded
+        entries = self._host.published(TOPIC)
         self._decoded = {
             peer: known[peer] if peer in known and known[peer][0] == entry else (entry, decode(entry))
             for peer, entry in entries.items()

@@ -22,10 +22,12 @@ async def wait_until_ready(host: JobHost, timeout: float = READY_TIMEOUT, *, lon
     Gives up early if the engine reports a failure for `longest_failure` seconds without a break.
     """
     assert host.engine is not None
-    deadline, since = time.monotonic() + timeout, None
+    deadline = time.monotonic() + timeout
+    since = None
     failing_since = time.monotonic()
     while True:
-        status, now = await host.engine.status(), time.monotonic()
+        status = await host.engine.status()
+        now = time.monotonic()
         if status.state is EngineState.READY:
             since = since or now
             if now - since >= STABLE and host.engine_state is EngineState.READY:

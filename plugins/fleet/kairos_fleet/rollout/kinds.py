@@ -48,7 +48,8 @@ class Actions:
     """Creates the handler for each kind of rollout on first use. `accepts` lists the kinds that this machine allows."""
 
     def __init__(self, fleet: object, accepts: tuple[str, ...]) -> None:
-        self._fleet, self.accepts = fleet, accepts
+        self._fleet = fleet
+        self.accepts = accepts
         self._created: dict[str, Action] = {}
 
     async def load(self, kind: str) -> Action:

@@ -42,7 +42,9 @@ class LocalTurns:
     """Coordinates this master's Kubernetes restarts outside of rollouts, using the same lock as the rollouts."""
 
     def __init__(self, host: JobHost, rollouts: Rollouts, inventory: Inventory) -> None:
-        self._host, self._rollouts, self._inventory = host, rollouts, inventory
+        self._host = host
+        self._rollouts = rollouts
+        self._inventory = inventory
         self._waits: dict[str, tuple[float, str]] = {}  # by purpose: since when, and for what
 
     async def run(self) -> None:
@@ -77,9 +79,11 @@ class LocalTurns:
         Afterwards, closing `lock` releases the masters' lock, or cancels the pending request for that lock.
         """
         began = last_ready = time.monotonic()
-        first, granted = self._host.cluster, None
+        first = self._host.cluster
+        granted = None
         while first and (cluster := self._host.cluster or first).generation == first.generation:
-            now, view = time.monotonic(), self._rollouts.view()
+            now = time.monotonic()
+            view = self._rollouts.view()
             last_ready = now if self._host.engine_state is EngineState.READY else last_ready
             failed = self._failed_master() if stops_at_failure else None
             self._rollouts.without_turns = ignored = self._without_turns(view, now - began)

@@ -81,7 +81,8 @@ class Packer:
         return self._add(media, [json.dumps({"schemaVersion": 2, "mediaType": media, **fields}).encode()])
 
     def _add(self, media: str, pieces: Iterable[bytes]) -> dict[str, Any]:
-        draft, digest = self._directory / "draft", hashlib.sha256()
+        draft = self._directory / "draft"
+        digest = hashlib.sha256()
         with draft.open("wb") as file:
             for piece in pieces:
                 digest.update(piece)
@@ -96,13 +97,15 @@ class Packer:
 
 def compress(blocks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield one gzip stream (RFC 1952). Its blocks are independent, so all CPUs work on it, with the same result."""
-    workers, pending = os.cpu_count() or 1, deque[Future[bytes]]()
+    workers = os.cpu_count() or 1
+    pending = deque[Future[bytes]]()
     checksum = size = 0
     yield _GZIP_HEADER
     with ThreadPoolExecutor(workers) as pool:
         for block in blocks:
             pending.append(pool.submit(_deflate, block))
-            checksum, size = zlib.crc32(block, checksum), size + len(block)
+            checksum = zlib.crc32(block, checksum)
+            size = size + len(block)
             if len(pending) > 2 * workers:
                 yield pending.popleft().result()
         yield from (each.result() for each in pending)

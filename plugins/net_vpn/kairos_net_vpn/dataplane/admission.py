@@ -85,9 +85,13 @@ class Admission:
     def check(self, packet: bytes | memoryview, peer: Peer) -> int:
         """Return the length of a packet without its padding. Raises Refused if this peer may not send it to us."""
         if packet[0] >> 4 == 4 and len(packet) >= IPV4_HEADER:
-            length, source, destination = packet[2] << 8 | packet[3], bytes(packet[12:16]), bytes(packet[16:20])
+            length = packet[2] << 8 | packet[3]
+            source = bytes(packet[12:16])
+            destination = bytes(packet[16:20])
         else:
-            length, source, destination = 40 + int.from_bytes(packet[4:6]), bytes(packet[8:24]), bytes(packet[24:40])
+            length = 40 + int.from_bytes(packet[4:6])
+            source = bytes(packet[8:24])
+            destination = bytes(packet[24:40])
         if not header_size(packet) <= length <= len(packet):
             raise Refused(VpnDrop.NOT_IP)
         if source not in peer.addresses and not peer.owns(source):

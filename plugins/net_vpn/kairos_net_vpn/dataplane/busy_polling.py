@@ -55,13 +55,17 @@ class BusyPoll:
         clock: Callable[[], float] = time.perf_counter,
         yield_processor: Callable[[], object] = os.sched_yield,
     ) -> None:
-        self._poll, self._clock, self._yield_processor = poll, clock, yield_processor
+        self._poll = poll
+        self._clock = clock
+        self._yield_processor = yield_processor
         self.woke = clock()
         """When the last wait ended."""
         self._worked = 0.0
-        self._reply_budget, self._reply_budget_at = MAX_BUDGET, self.woke
+        self._reply_budget = MAX_BUDGET
+        self._reply_budget_at = self.woke
         """The polling budget for replies in seconds, and when it was computed."""
-        self._stream_budget, self._stream_budget_at = MAX_BUDGET, self.woke
+        self._stream_budget = MAX_BUDGET
+        self._stream_budget_at = self.woke
         """The polling budget for streams in seconds, and when it was computed."""
         self._source = NO_SOURCE
         self._events: Events = []
@@ -71,7 +75,8 @@ class BusyPoll:
     def wait_inbound(self) -> Events:
         """Busy-poll for the next datagrams of an inbound stream, then sleep for at most STREAM_TIMEOUT ms."""
         events = self._poll(0) or self._poll_stream() or self._poll(STREAM_TIMEOUT)
-        self.woke, self._events = self._clock(), []
+        self.woke = self._clock()
+        self._events = []
         return events
 
     def wait_outbound(self) -> Events:
@@ -80,7 +85,8 @@ class BusyPoll:
         Without polling, since the process that writes the stream is on this machine and needs the CPU.
         """
         events = self._poll(STREAM_TIMEOUT)
-        self.woke, self._events = self._clock(), []
+        self.woke = self._clock()
+        self._events = []
         return events
 
     def wait(self, timeout: float) -> Events:
@@ -102,14 +108,16 @@ class BusyPoll:
         while now < until:
             self._yield_processor()
             events = self._poll(0)
-            before, now = now, self._clock()
+            before = now
+            now = self._clock()
             if now - before > MIN_YIELD_TIME:
                 now = before  # the time of other processes does not count as polling
                 break
             if events:
                 break
         spent = now - began
-        self._stream_budget_at, self._stream_budget = now, budget + spent if events else budget - spent
+        self._stream_budget_at = now
+        self._stream_budget = budget + spent if events else budget - spent
         return events
 
     def _was_single(self) -> bool:
@@ -117,7 +125,8 @@ class BusyPoll:
 
         Called before the next wait: at the end of the last one it would have delayed that packet.
         """
-        before, self._source = self._source, self._events[0][0] if len(self._events) == 1 else NO_SOURCE
+        before = self._source
+        self._source = self._events[0][0] if len(self._events) == 1 else NO_SOURCE
         is_other = self._source != before or self.woke - self._woke_before >= REPLY_POLL_TIME
         return self._source != NO_SOURCE and is_other
 
@@ -133,7 +142,8 @@ class BusyPoll:
         self._reply_budget = min(
             MAX_BUDGET, self._reply_budget + (began - self._reply_budget_at) * REPLY_SHARE + self._worked
         )
-        self._reply_budget_at, self._worked = began, 0.0
+        self._reply_budget_at = began
+        self._worked = 0.0
         until = began + min(REPLY_POLL_TIME, self._reply_budget, REPLY_POLL_TIME if timeout < 0 else timeout)
         while (now := self._clock()) < until:
             self._yield_processor()

@@ -94,7 +94,8 @@ class ControlChannel:
         self._agent: socket.socket | None = connection
         self._handover_socket = handover_socket
         self._claimant: socket.socket | None = None  # a client of the handover socket that has sent no claim yet
-        self._lines, self._claimant_lines = LineBuffer(messages.MAX_LINE), LineBuffer(MAX_CLAIM)
+        self._lines = LineBuffer(messages.MAX_LINE)
+        self._claimant_lines = LineBuffer(MAX_CLAIM)
         self._unsent = b""
         self._handover: Handover | None = None
         self._linger = 0.0
@@ -124,7 +125,8 @@ class ControlChannel:
 
         After the old agent exits, the data plane waits `linger` seconds for a new agent.
         """
-        self._handover, self._linger = handover, linger
+        self._handover = handover
+        self._linger = linger
         if self._handover_socket is not None:
             self._register(self._handover_socket)
 
@@ -170,7 +172,8 @@ class ControlChannel:
             lines = self._lines.feed(received)
         except ValueError:
             self.drops[VpnDrop.BAD_MESSAGE] += 1
-            lines, received = [], b""
+            lines = []
+            received = b""
         if not received:
             self._handle_agent_end(now)
         return [message for line in lines if (message := self._read(line)) is not None]
@@ -190,7 +193,8 @@ class ControlChannel:
     def _handle_agent_end(self, now: float) -> None:
         assert self._agent is not None
         self._unregister(self._agent)
-        self._agent, self._unsent = None, b""
+        self._agent = None
+        self._unsent = b""
         self.ends_at = now + self._linger
         self.is_over = self.is_over or self._handover_socket is None
 
@@ -282,7 +286,8 @@ class ControlChannel:
         except OSError:  # the client is gone, or Linux is older than 5.3
             self._disconnect_claimant()
             return
-        self._agent, self._claimant = self._claimant, None
+        self._agent = self._claimant
+        self._claimant = None
         self._lines = LineBuffer(messages.MAX_LINE)
         self.ends_at = NEVER
 

@@ -20,7 +20,9 @@ class Feedback:
     """
 
     def __init__(self, tunnel: Tunnel, outbound: OutboundPipeline, write: Callable[[memoryview], None]) -> None:
-        self._tunnel, self._outbound, self._write = tunnel, outbound, write
+        self._tunnel = tunnel
+        self._outbound = outbound
+        self._write = write
         self.wake = NEVER
         """When to call `handle_timer` next."""
         self._sessions_to_check: set[Session] = set()
@@ -38,7 +40,9 @@ class Feedback:
 
     def handle_timer(self, now: float) -> None:
         """Repeat retransmit requests, deliver packets that waited too long for reordering, and set the next timer."""
-        sessions, self._sessions_to_check, self.wake = self._sessions_to_check, set(), NEVER
+        sessions = self._sessions_to_check
+        self._sessions_to_check = set()
+        self.wake = NEVER
         for session in sessions:
             opener = session.opener
             self.send_requests(session, opener, now)
@@ -72,7 +76,8 @@ class Feedback:
 
     def exchange_reports(self, session: Session, now: float) -> None:
         """Process the peer's last packet loss report, and send this node's report if it is due."""
-        peer, opener = session.peer, session.opener
+        peer = session.peer
+        opener = session.opener
         if opener.report is not None:
             self._tunnel.receive_report(peer, *opener.report, now)
             opener.report = None

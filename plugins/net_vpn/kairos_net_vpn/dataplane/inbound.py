@@ -38,12 +38,17 @@ class InboundPipeline:
     """Receives and decrypts datagrams, checks the packets in them, and writes these to the TUN device."""
 
     def __init__(self, tunnel: Tunnel, tun: Tun, underlay: RelaySocket, outbound: OutboundPipeline) -> None:
-        self._tunnel, self._tun, self._underlay, self._outbound = tunnel, tun, underlay, outbound
+        self._tunnel = tunnel
+        self._tun = tun
+        self._underlay = underlay
+        self._outbound = outbound
         self._wire = ReceiveBuffer()
         self._octets = self._wire.octets
         self._buffers = [self._octets]
-        self._inbound_flows, self._bundle_flows = tunnel.flows.inbound, tunnel.flows.bundles
-        self._expected, self._read_at = 1, 0.0
+        self._inbound_flows = tunnel.flows.inbound
+        self._bundle_flows = tunnel.flows.bundles
+        self._expected = 1
+        self._read_at = 0.0
         self.is_streaming = False
         """Whether the last read returned several datagrams, which indicates an inbound stream."""
         self.feedback = Feedback(tunnel, outbound, tun.write)
@@ -55,7 +60,8 @@ class InboundPipeline:
         kernel answers a ping during our write, and waiting for a wake-up would take longer.
         """
         self.is_streaming = False
-        has_paused, self._read_at = now - self._read_at > IDLE_TIME, now
+        has_paused = now - self._read_at > IDLE_TIME
+        self._read_at = now
         for found in range(1 if has_paused else self._expected):
             received = self._underlay.receive(self._buffers)
             if received is None:
@@ -63,7 +69,8 @@ class InboundPipeline:
                 return
             length, size, source = received
             if length > size:
-                self.is_streaming, self._expected = True, found or 1
+                self.is_streaming = True
+                self._expected = found or 1
                 flow = self._inbound_flows.get((self._wire.words[0], length, size))
                 if flow is None or not self._receive_on_flow(flow, length, source, now):
                     self._wire.set(length, size)
@@ -83,7 +90,8 @@ class InboundPipeline:
         if flow is not None and now < flow.until:
             self._receive_on_bundle_flow(flow, length, source, now)
             return
-        index, kind = int.from_bytes(wire.octets[_INDEX], "little"), wire.octets[_KIND].tobytes()
+        index = int.from_bytes(wire.octets[_INDEX], "little")
+        kind = wire.octets[_KIND].tobytes()
         if length < HEADER_SIZE or index < MIN_INDEX:
             self._receive_wireguard(bytes(wire.octets[:length]), source, now)
             return
@@ -270,7 +278,8 @@ class InboundPipeline:
         Returns True if the frame was written unchanged, and False if it was refused or its padding had to be removed.
         `buffer` is the pool's buffer that the frame lies in, if any. It is given back to the pool.
         """
-        admitted, opener = self._tunnel.admit(frame, session.peer), session.opener
+        admitted = self._tunnel.admit(frame, session.peer)
+        opener = session.opener
         if admitted is not None:
             self._write_in_order(admitted, opener, now, buffer)
         elif buffer is not None:
@@ -308,7 +317,8 @@ class InboundPipeline:
     def _receive_records(self, session: Session, wire: ReceiveBuffer, span: Span, source: Endpoint, now: float) -> None:
         """Decrypt a range of datagrams of one session, and write their frames to the TUN device."""
         size = (span.end - span.first - 1) * wire.size + span.tail
-        opener, is_ours = session.opener, False
+        opener = session.opener
+        is_ours = False
         opened = opener.losses.opened
         for frame in opener.open(wire, span):
             if not is_ours and not self._tunnel.count_received(session, size, source, now):
@@ -316,7 +326,8 @@ class InboundPipeline:
                 return
             is_ours = True
             self._admit_and_write(frame, session, now)
-        frames, opener.control_frames = opener.control_frames, []
+        frames = opener.control_frames
+        opener.control_frames = []
         if frames:
             self._handle_control_frames(session, frames, 0 if is_ours else size, source, now)
         elif not is_ours and opener.losses.opened != opened:

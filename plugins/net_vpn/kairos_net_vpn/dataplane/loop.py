@@ -61,7 +61,9 @@ class DataPlane:
     """Runs the data plane's event loop and makes its system calls. The protocol logic is in `Tunnel`."""
 
     def __init__(self, control: ControlChannel, tun: int, udp: socket.socket) -> None:
-        self._control, self._tun, self._udp = control, tun, udp
+        self._control = control
+        self._tun = tun
+        self._udp = udp
         self._endpoints = Endpoints(udp.family)
         self._poller = control.poller
         self._polling = BusyPoll(self._poller.poll, _now)
@@ -144,11 +146,20 @@ class DataPlane:
 
     def _serve(self) -> None:
         """Handle packets, messages and timers until shutdown. Raises OSError if the TUN device was deleted."""
-        tunnel, control, polling = self._tunnel, self._control, self._polling
-        inbound, outbound, feedback = self._inbound, self._outbound, self._inbound.feedback
-        wait_inbound, wait_outbound, wait = polling.wait_inbound, polling.wait_outbound, polling.wait
-        tun, udp, (handshakes, probes) = self._tun, self._udp.fileno(), tunnel.outboxes
-        now, has_waited = _now(), False
+        tunnel = self._tunnel
+        control = self._control
+        polling = self._polling
+        inbound = self._inbound
+        outbound = self._outbound
+        feedback = self._inbound.feedback
+        wait_inbound = polling.wait_inbound
+        wait_outbound = polling.wait_outbound
+        wait = polling.wait
+        tun = self._tun
+        udp = self._udp.fileno()
+        (handshakes, probes) = tunnel.outboxes
+        now = _now()
+        has_waited = False
         while not control.is_over:
             if tunnel.wake <= now or feedback.wake <= now or control.ends_at <= now:
                 if control.ends_at <= now:
@@ -234,7 +245,8 @@ class DataPlane:
             )
             for peer in self._tunnel.table
         )
-        device, underlay = self._device, self._underlay
+        device = self._device
+        underlay = self._underlay
         used = Offloads(device.vnet, device.tso, device.uso, underlay.gso, underlay.gro, self._uses_aes)
         drops = {drop.value: count for drop, count in self._tunnel.drops.items()}
         return Stats(peers, drops, used, self._tunnel.paths.reflexive_endpoints())

@@ -191,7 +191,8 @@ def decode(line: bytes) -> Message:
     """
     try:
         document = json.loads(line.decode())  # json.loads guesses the encoding of bytes
-        version, kind = document.pop("v"), _KINDS[document.pop("kind")]
+        version = document.pop("v")
+        kind = _KINDS[document.pop("kind")]
         if version == VERSION:
             message: Message = _typed(kind, document)
             return message
@@ -221,7 +222,8 @@ def _typed(kind: type[Any], document: Mapping[str, Any]) -> Any:
 
 def _fits(value: Any, hint: Any) -> bool:
     """Return True if a value has the type of its field's annotation."""
-    origin, inner = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    inner = get_args(hint)
     if origin is UnionType:
         return any(_fits(value, each) for each in inner)
     if origin is tuple:

@@ -53,14 +53,17 @@ class OutboundPipeline:
     def __init__(
         self, tunnel: Tunnel, tun: Tun, underlay: Underlay, yield_processor: Callable[[], object] = os.sched_yield
     ) -> None:
-        self._tunnel, self._tun, self._underlay = tunnel, tun, underlay
+        self._tunnel = tunnel
+        self._tun = tun
+        self._underlay = underlay
         self._yield_processor = yield_processor
         """Yields the CPU after each super-packet of a UDP burst. In a flood the kernel then drops packets before
         encryption, where a drop costs least, and a receiver on this machine gets time to read. In that case 50 % more
         data arrives."""
         self._frame_buffers = _frame_buffers()
         self._merge_buffer = allocate(_FRAME_BUFFER_SIZE)
-        self._send_buffer, self._slices_buffer = SendBuffer(), Buffer(_SLICES_BUFFER_SIZE)
+        self._send_buffer = SendBuffer()
+        self._slices_buffer = Buffer(_SLICES_BUFFER_SIZE)
         self._bundle_buffer = Buffer(MAX_DATAGRAMS * MAX_PATH_MTU)
         self._expected_frames = 1
         """How many small frames to read in the next batch."""
@@ -71,7 +74,8 @@ class OutboundPipeline:
         self.is_streaming = False
         """Whether the last read returned a super-packet, which indicates an outbound stream."""
         self._retransmits = RetransmitBuffer(SendBuffer)
-        self._outbound_flows, self._hosts = tunnel.flows.outbound, tunnel.flows.hosts
+        self._outbound_flows = tunnel.flows.outbound
+        self._hosts = tunnel.flows.hosts
 
     def read(self, now: float) -> None:
         """Send the frames queued at the TUN device, up to a limit. Raises OSError if the device was deleted.
@@ -79,9 +83,12 @@ class OutboundPipeline:
         An empty read takes as long as a successful one, and delays the packets read before it. So after a single
         packet, or a pause, the limit is one packet. It grows as long as each batch reaches the limit.
         """
-        buffers, read = self._frame_buffers, self._tun.read
-        supers_left, most = self._expected_supers, self._expected_frames
-        has_paused, self._read_at = now - self._read_at > IDLE_TIME, now
+        buffers = self._frame_buffers
+        read = self._tun.read
+        supers_left = self._expected_supers
+        most = self._expected_frames
+        has_paused = now - self._read_at > IDLE_TIME
+        self._read_at = now
         self.is_streaming = False
         waiting: list[memoryview] = []
         found = 0
@@ -111,7 +118,8 @@ class OutboundPipeline:
             self._send_super(buffer, length, now)
             self.is_streaming = True
             if found:
-                waiting, found = [], 0
+                waiting = []
+                found = 0
             supers_left -= 1
             if not supers_left:
                 self._expected_supers = min(MAX_SUPER_PACKETS, 2 * self._expected_supers)
@@ -177,7 +185,8 @@ class OutboundPipeline:
         if not peer.uses_records:
             self._send_wireguard(session, frame, now)
             return None
-        members, flows = peer.loss.members, self._tunnel.flows
+        members = peer.loss.members
+        flows = self._tunnel.flows
         try:
             layout = session.sealer.layout(frame, peer.datagram_size, members)
         except Refused as refused:

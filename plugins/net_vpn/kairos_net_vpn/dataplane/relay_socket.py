@@ -43,7 +43,8 @@ class RelaySocket(Underlay):
         )
 
     def _search_mtu(self, endpoint: Endpoint) -> None:
-        tunnel, now = self._tunnel, self._clock()
+        tunnel = self._tunnel
+        now = self._clock()
         for peer in tunnel.table:
             if peer.endpoint == endpoint:
                 tunnel.paths.search_mtu(peer, now)

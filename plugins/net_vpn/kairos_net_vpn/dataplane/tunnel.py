@@ -61,10 +61,12 @@ class Tunnel:
         self._admission = Admission(inside, mtu, self.drops)
         self.admit = self._admission.admit
         """Admission.admit, bound here to save the packet path a call."""
-        self._inside, self._mtu = inside, mtu
+        self._inside = inside
+        self._mtu = mtu
         self._timing = timing
         self._refresh_after = timing.refresh_after
-        self._reject_after, self._rekey_after = timing.reject_after, timing.rekey_after
+        self._reject_after = timing.reject_after
+        self._rekey_after = timing.rekey_after
         self._chacha = chacha
         self._facts = facts or UnderlayFacts()
         self.paths = PathSelection(self.table, self._facts, environment.entropy, self._handshakes.has_session)
@@ -81,7 +83,9 @@ class Tunnel:
         peer.remote.set_psk(state.psk)
         is_elsewhere = state.candidates != peer.candidates
         has_moved = bool(peer.candidates) and is_elsewhere
-        peer.candidates, peer.is_eager, peer.uses_records = state.candidates, state.is_eager, state.records
+        peer.candidates = state.candidates
+        peer.is_eager = state.is_eager
+        peer.uses_records = state.records
         self.table.set_routes(peer, state.addresses, state.routes, state.standby, state.pods)
         is_in_use = peer.is_eager or (peer.uses_records and self._handshakes.has_session(peer, now))
         if has_moved and is_in_use and peer.endpoint not in peer.candidates:
@@ -96,7 +100,9 @@ class Tunnel:
         if len(self.table) >= MAX_PEERS:
             raise Refused(VpnDrop.TABLE_FULL)
         peer = Peer(RemoteKeys(self._handshakes.local, state.public, state.psk), self._mtu)
-        peer.chacha, peer.drops, peer.buffers = self._chacha, self.drops, self._buffers
+        peer.chacha = self._chacha
+        peer.drops = self.drops
+        peer.buffers = self._buffers
         self.table.add(peer)
         return peer
 
@@ -179,7 +185,8 @@ class Tunnel:
     def count_sent_on_flow(self, peer: Peer, size: int, now: float) -> None:
         """Count the bytes sent on a cached flow. No key renewal check is needed: the flow expires when one is due."""
         peer.sent += size
-        peer.owes_answer_since, peer.path.used_at = None, now
+        peer.owes_answer_since = None
+        peer.path.used_at = now
         if peer.awaits_answer_since is None:
             peer.awaits_answer_since = now
             if not peer.has_silence_timer:
@@ -287,7 +294,8 @@ class Tunnel:
         path = peer.path
         if source != peer.endpoint or path.check_at is not None:
             return False
-        path.received_at, peer.awaits_answer_since = now, None
+        path.received_at = now
+        peer.awaits_answer_since = None
         peer.received += size
         if is_data and peer.owes_answer_since is None:
             peer.owes_answer_since = now

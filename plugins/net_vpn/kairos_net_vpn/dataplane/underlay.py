@@ -110,7 +110,8 @@ class Underlay:
         """
         if type(endpoint) is not tuple:
             return self._send_indirect(split((wire,), size), endpoint)
-        length, (control, most, limit) = len(wire), _segments(size)
+        length = len(wire)
+        (control, most, limit) = _segments(size)
         if size < length <= limit and self.gso:
             try:
                 self._udp.sendmsg((wire,), control, 0, endpoint)
@@ -126,7 +127,8 @@ class Underlay:
         if len(datagrams) == 1:
             self.send(datagrams[0], endpoint)
             return len(datagrams[0])
-        sizes, first = list(map(len, datagrams)), 0
+        sizes = list(map(len, datagrams))
+        first = 0
         while first < len(sizes):
             size = sizes[first]
             end = first + 1

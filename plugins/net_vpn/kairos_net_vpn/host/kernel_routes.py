@@ -23,7 +23,8 @@ class KernelRoutes:
     """Kairos' routes through one interface. Routes of other software are never changed."""
 
     def __init__(self, interface: str, *, kernel: KernelReconciler | None = None) -> None:
-        self._interface, self._kernel = interface, kernel or KernelReconciler()
+        self._interface = interface
+        self._kernel = kernel or KernelReconciler()
         self._previous = netlink.owned_routes(interface)  # added by the previous agent
         self._keep_until = time.monotonic() + PREVIOUS_ROUTES_KEPT
         self._declared: Mapping[Prefix, Source] | None = None

@@ -53,9 +53,11 @@ class Inside:
     def is_own_datagram(self, packet: bytes | memoryview) -> bool:
         """Return True if a packet is the data plane's own datagram, routed back into the tunnel."""
         if packet[0] >> 4 == 4:
-            protocol, header = packet[9], (packet[0] & 15) * 4
+            protocol = packet[9]
+            header = (packet[0] & 15) * 4
         else:
-            protocol, header = packet[6], 40
+            protocol = packet[6]
+            header = 40
         return protocol == _UDP and int.from_bytes(packet[header : header + 2]) == self.port
 
     @cached_property

@@ -281,7 +281,8 @@ class AdminRequests:
 
     def _check_key(self, name: str, key: bytes) -> None:
         """Raise NetworkError if a WireGuard guest's public key is already in use or was removed by another node."""
-        me, name_of = self._host.identity.peer_id, self.delegation.name_of
+        me = self._host.identity.peer_id
+        name_of = self.delegation.name_of
         for node, entry in self._host.published(VPN_TOPIC).items():
             if entry.get("key") == key:
                 raise NetworkError(f"the public key belongs to the node {name_of(node)}. Generate a new key")
@@ -345,7 +346,8 @@ class AdminRequests:
 
     def _answer(self, name: str, peer: Guest) -> dict[str, Any]:
         """Return the data for a WireGuard guest's wg-quick file. It is secret, since it has the pre-shared key."""
-        ula, nodes = self._node.ula, self._nodes(peer)
+        ula = self._node.ula
+        nodes = self._nodes(peer)
         return {
             "name": name,
             "key": base64.b64encode(peer.key).decode(),
@@ -382,7 +384,9 @@ class AdminRequests:
         `dns` says whether a node resolves all names for guests. Bridges are temporary, so only the bridge that has
         added the WireGuard guest is included.
         """
-        names, found, leases = names_of(self._host), [], self._host.leases(self._node.pool)
+        names = names_of(self._host)
+        found = []
+        leases = self._host.leases(self._node.pool)
         dns_servers = self._host.published("names")
         for address, holder in sorted(leases.items()):
             if self.delegation.is_bridge(holder) and holder != leases.get(guest.address):

@@ -81,7 +81,8 @@ def diagnose(condition: Condition) -> Iterator[Finding]:
 
 
 def _tunnel(condition: Condition) -> Finding:
-    interface, address = condition.report["interface"], condition.report["address"]
+    interface = condition.report["interface"]
+    address = condition.report["address"]
     if not condition.is_up:
         message = f"the interface {interface} is down or missing, so the VPN carries no traffic"
         return Finding(

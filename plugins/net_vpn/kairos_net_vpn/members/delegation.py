@@ -37,7 +37,9 @@ class Delegation:
     """
 
     def __init__(self, host: NetworkHost, carry_out: Callable[[Request], Awaitable[object]]) -> None:
-        self._host, self._carry_out, self._me = host, carry_out, host.identity.peer_id
+        self._host = host
+        self._carry_out = carry_out
+        self._me = host.identity.peer_id
         self._lock = asyncio.Lock()
 
     def find_node(self, text: str) -> PeerId:

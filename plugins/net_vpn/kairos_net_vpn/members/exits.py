@@ -57,8 +57,11 @@ class Exits:
     def __init__(
         self, host: NetworkHost, settings: VpnSettings, node: ThisNode, *, kernel: KernelReconciler | None = None
     ) -> None:
-        self._kernel, self.table = kernel or KernelReconciler(), masquerade.table_name(settings.interface)
-        self._host, self._settings, self._node = host, settings, node
+        self._kernel = kernel or KernelReconciler()
+        self.table = masquerade.table_name(settings.interface)
+        self._host = host
+        self._settings = settings
+        self._node = node
         self._file = host.state_directory / CHOICE_FILE
         self._offered = host.state_directory / OFFER_FILE
         self._chosen: PeerId | None = None
@@ -118,7 +121,8 @@ class Exits:
         """
         if self._chosen is None or self._is_routed or self._fault(self._chosen):
             return
-        node, self._is_routed = self._node, True
+        node = self._node
+        self._is_routed = True
         mark_sockets()
         self._kernel.want("exit", exit_rules.desired_state(node.interface, node.address, has_ipv6=node.ula is not None))
 
@@ -199,7 +203,8 @@ class Exits:
 
     def _find(self, name: str) -> PeerId:
         """Find a node by peer id, VPN address or name. Names are tried last, so that a name cannot imitate an id."""
-        names, leases = names_of(self._host), self._host.leases(self._node.pool)
+        names = names_of(self._host)
+        leases = self._host.leases(self._node.pool)
         found = (
             [peer for peer in names if str(peer) == name]
             or [peer for address, peer in leases.items() if str(address) == name]
@@ -216,7 +221,8 @@ class Exits:
         if peer == self._host.identity.peer_id:
             return "is this machine"
         value = self._host.published(VPN_TOPIC).get(peer, {})
-        entry, is_alive = parse_entry(value), any(link.peer == peer and link.alive for link in self._host.links())
+        entry = parse_entry(value)
+        is_alive = any(link.peer == peer and link.alive for link in self._host.links())
         if entry is None or entry.port is None or not is_alive:
             return "does not answer"
         if value.get("exit") is not True:

@@ -60,7 +60,8 @@ _UNKNOWN = {"name": "", "kind": "node", "peer": None, "admitted_by": None}
 
 def _owners_by_key(host: NetworkHost, admitted: Mapping[bytes, AdmittedGuest]) -> dict[bytes, dict[str, Any]]:
     """Return the name, kind and peer id of each node and WireGuard guest device, by public key."""
-    names, owners = names_of(host), {}
+    names = names_of(host)
+    owners = {}
     for peer, entry in host.published(VPN_TOPIC).items():
         if isinstance(entry.get("key"), bytes):
             name = names.get(peer) or peer.short

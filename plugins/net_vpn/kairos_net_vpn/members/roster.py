@@ -60,7 +60,8 @@ def _on_demand(own_key: bytes, local_keys: Iterable[bytes]) -> list[bytes]:
 
 
 def _make_peer(peer: VpnPeer, topology: Topology, view: RosterView) -> SetPeer:
-    subnets, pods = topology.subnets, topology.pods
+    subnets = topology.subnets
+    pods = topology.pods
     relayed = [view.detours[peer.id]] if peer.entry.port is not None and peer.id in view.detours else []
     direct = _endpoints(peer, topology)[: MAX_CANDIDATES - len(relayed)]
     return SetPeer(
@@ -79,7 +80,8 @@ def _make_peer(peer: VpnPeer, topology: Topology, view: RosterView) -> SetPeer:
 
 def _endpoints(peer: VpnPeer, topology: Topology) -> list[Address]:
     """Return the endpoints to try, in order: the peer's gossip address, its LAN addresses, its external endpoints."""
-    entry, gossip = peer.entry, peer.gossip_address
+    entry = peer.entry
+    gossip = peer.gossip_address
     if entry.port is None:
         return []
     hosts = [host for host in entry.hosts if topology.can_be_endpoint(host)]

@@ -140,7 +140,8 @@ class FlowCache:
 
         Only the first datagram of each batch that the peer sends is cached.
         """
-        peer, (kind, _, _, group) = session.peer, wire.octets[4:WORD]
+        peer = session.peer
+        (kind, _, _, group) = wire.octets[4:WORD]
         if session is peer.current and not group:
             if len(self.bundles) >= MAX_FLOWS:
                 self.bundles.clear()

@@ -82,7 +82,8 @@ class Handshakes:
         After Timing.attempt seconds, drops the queued packet and returns the drop reason.
         """
         if peer.trying_since == NEVER:
-            peer.trying_since, peer.attempts = now, 0
+            peer.trying_since = now
+            peer.attempts = 0
         given_up = now >= peer.trying_since + self._timing.attempt
         lost = VpnDrop.NO_SESSION if given_up and peer.queued_packet is not None else None
         if given_up:
@@ -116,7 +117,8 @@ class Handshakes:
         if not destinations:
             return
         index = self._table.new_index()
-        seed, stamp = self._environment.entropy(32), self._stamp()
+        seed = self._environment.entropy(32)
+        stamp = self._stamp()
         message, handshake = noise.initiate(self.local, peer.remote, seed=seed, timestamp=stamp, index=index)
         self._table.add_pending(PendingHandshake(peer, index, handshake))
         _remember(self._sent, index, (peer, now))
@@ -147,7 +149,8 @@ class Handshakes:
     def _stop_trying(self, peer: Peer) -> None:
         self._table.drop_pending(peer)
         peer.trying_since = peer.initiate_at = NEVER
-        peer.attempts, peer.min_retry_pause = 0, 0.0
+        peer.attempts = 0
+        peer.min_retry_pause = 0.0
 
     def _stamp(self) -> bytes:
         """Return a handshake timestamp that is later than all earlier ones, even if the clock was set back."""
@@ -204,7 +207,8 @@ class Handshakes:
             return self._refuse_stale(peer, now)
         if now < peer.last_initiation_at + self._timing.flood:
             raise Refused(VpnDrop.FLOODED)
-        peer.greatest_timestamp, peer.last_initiation_at = stamp, now
+        peer.greatest_timestamp = stamp
+        peer.last_initiation_at = now
         _remember(self._accepted, message[: -spec.MAC], peer)
         index = self._table.new_index()
         seed = self._environment.entropy(32)
@@ -290,7 +294,8 @@ class Handshakes:
 
     def send_queued(self, peer: Peer, now: float) -> None:
         """Send the packet that was queued during the handshake. If none was queued, the initiator sends a keepalive."""
-        session, packet = peer.current, peer.queued_packet
+        session = peer.current
+        packet = peer.queued_packet
         if session is None or peer.endpoint is None:
             return
         peer.queued_packet = None

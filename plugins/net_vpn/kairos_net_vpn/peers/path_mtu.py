@@ -37,7 +37,8 @@ class PathMtuSearch:
         """When to call `sizes_to_probe`."""
         self.found: int | None = None
         """The path MTU; None while it is unknown."""
-        self._low, self._high = MIN_PATH_MTU - 1, MAX_PATH_MTU + 1
+        self._low = MIN_PATH_MTU - 1
+        self._high = MAX_PATH_MTU + 1
         self._unacknowledged: set[int] = set()
         self._probes_of_round = 0
         self._started = -NEVER
@@ -50,16 +51,23 @@ class PathMtuSearch:
             return
         self._started = self.due = now
         self.is_idle = False
-        self._low, self._high = MIN_PATH_MTU - 1, MAX_PATH_MTU + 1
-        self._unacknowledged, self._probes_of_round = set(), 0
+        self._low = MIN_PATH_MTU - 1
+        self._high = MAX_PATH_MTU + 1
+        self._unacknowledged = set()
+        self._probes_of_round = 0
 
     def forget(self) -> None:
         """Discard the path MTU, since the path has changed."""
-        self.due, self.found, self._started, self.is_idle = NEVER, None, -NEVER, True
+        self.due = NEVER
+        self.found = None
+        self._started = -NEVER
+        self.is_idle = True
 
     def stop(self) -> None:
         """Pause the path MTU search until data flows again. The last result, `found`, is kept."""
-        self.due, self._started, self.is_idle = NEVER, -NEVER, True
+        self.due = NEVER
+        self._started = -NEVER
+        self.is_idle = True
 
     def acknowledge(self, size: int) -> None:
         """Note that a probe of this size was acknowledged."""
@@ -78,16 +86,22 @@ class PathMtuSearch:
             return tuple(sorted(lost))
         if self._probes_of_round:
             if self._low < MIN_PATH_MTU:  # no probe arrived: the path is down, so its MTU is unknown
-                self.due, self._unacknowledged, self._probes_of_round = now + MIN_SEARCH_INTERVAL, set(), 0
+                self.due = now + MIN_SEARCH_INTERVAL
+                self._unacknowledged = set()
+                self._probes_of_round = 0
                 return ()
             self._high = min(lost, default=self._high)
             self.found = self._low
             if self._high - self._low <= self._low // PRECISION or self._low == MAX_PATH_MTU:
-                self.due, self._unacknowledged, self._probes_of_round = now + RAISE_INTERVAL, set(), 0
-                self._low, self._high = MIN_PATH_MTU - 1, MAX_PATH_MTU + 1
+                self.due = now + RAISE_INTERVAL
+                self._unacknowledged = set()
+                self._probes_of_round = 0
+                self._low = MIN_PATH_MTU - 1
+                self._high = MAX_PATH_MTU + 1
                 return ()
         sizes = COMMON_MTUS if not self._probes_of_round else _between(self._low, self._high)
-        self._unacknowledged, self._probes_of_round = set(sizes), 1
+        self._unacknowledged = set(sizes)
+        self._probes_of_round = 1
         self.due = now + PROBE_TIMEOUT
         return tuple(sizes)
 

@@ -94,7 +94,8 @@ class PathSelection:
         """Schedule a connectivity check and a path MTU search, because data was sent and the peer has not replied."""
         path = peer.path
         if path.check_at == NEVER:  # the PINGs had stopped: one more round
-            path.check_at, path.rounds = now + CHECK_AFTER, min(path.rounds, MAX_ROUNDS - 1)
+            path.check_at = now + CHECK_AFTER
+            path.rounds = min(path.rounds, MAX_ROUNDS - 1)
         peer.wake = min(peer.wake, now + CHECK_AFTER)
         if path.mtu.is_idle and type(peer.endpoint) is not Via:
             path.mtu.start(now)
@@ -125,7 +126,8 @@ class PathSelection:
         self._use(peer, source, now)
 
     def _follows_relay(self, peer: Peer, source: Endpoint, now: float) -> bool:
-        current, path = peer.endpoint, peer.path
+        current = peer.endpoint
+        path = peer.path
         if type(current) is Via and type(source) is Via and source.relay < current.relay:
             return True  # the nodes use different relays: both switch to the one with the lower key
         if self._is_relayed(current):
@@ -188,7 +190,8 @@ class PathSelection:
 
     def receive_ping(self, session: Session, plain: bytes, source: Endpoint, now: float) -> None:
         """Send a PONG to the source of a PING. Raises Refused (malformed, probe_flood, looped, relay_forged)."""
-        token, peer = control_frames.token_of(plain), session.peer
+        token = control_frames.token_of(plain)
+        peer = session.peer
         check_relay_target(source, peer)
         if not peer.path.answers.allow(None, now):
             raise Refused(VpnDrop.PROBE_FLOOD)
@@ -204,7 +207,8 @@ class PathSelection:
 
     def receive_pong(self, session: Session, plain: bytes, now: float) -> None:
         """Handle a PONG: mark the path of the matching PING as working. Raises Refused (malformed, unasked)."""
-        peer, path = session.peer, session.peer.path
+        peer = session.peer
+        path = session.peer.path
         ping = path.pings.pop(control_frames.token_of(plain), None)
         if ping is None:
             raise Refused(VpnDrop.UNASKED)
@@ -220,7 +224,8 @@ class PathSelection:
 
     def _use_if_better(self, peer: Peer, endpoint: Endpoint, rtt: float, now: float) -> None:
         """Switch a peer to an endpoint that has answered a PING, if that endpoint is better than the current one."""
-        path, current = peer.path, peer.endpoint
+        path = peer.path
+        current = peer.endpoint
         if endpoint != current:
             if self._is_relayed(endpoint):
                 is_better = current is None or path.rounds > 1
@@ -234,8 +239,11 @@ class PathSelection:
             self._use(peer, endpoint, now)
         if path.rounds == 1 and rtt < CHECK_INTERVAL and type(endpoint) is not Via:
             self.search_mtu(peer, now)  # a small PING was answered but the data was not: it may be too large
-        path.rtt, path.proven_at, path.received_at = rtt, now, now
-        path.check_at, path.rounds = None, 0
+        path.rtt = rtt
+        path.proven_at = now
+        path.received_at = now
+        path.check_at = None
+        path.rounds = 0
 
     def _has_smaller_headers(self, endpoint: Endpoint, current: Endpoint | None) -> bool:
         """Return True if a direct endpoint needs smaller IP headers than the peer's current direct endpoint."""
@@ -246,7 +254,9 @@ class PathSelection:
     def _use(self, peer: Peer, endpoint: Endpoint, now: float) -> None:
         path = peer.path
         peer.endpoint = endpoint
-        path.rtt, path.proven_at, path.received_at = None, -NEVER, now
+        path.rtt = None
+        path.proven_at = -NEVER
+        path.received_at = now
         path.mtu.forget()
         peer.has_silence_timer = False  # so the next data starts the timer, and a search of the path MTU
         self._set_datagram_size(peer)
@@ -298,7 +308,8 @@ class PathSelection:
 
     def _probe(self, peer: Peer, now: float) -> None:
         """Send PINGs to a peer's direct endpoints, to find a better endpoint than the current one."""
-        path, is_relayed = peer.path, self._is_relayed(peer.endpoint)
+        path = peer.path
+        is_relayed = self._is_relayed(peer.endpoint)
         for endpoint in self._direct_endpoints(peer):
             self._ping(peer, endpoint, now)
         path.probe_at = NEVER
@@ -306,7 +317,8 @@ class PathSelection:
             path.probe_at = now + (PROBE_INTERVAL if now < path.used_at + IDLE_AFTER else IDLE_PROBE_INTERVAL)
 
     def _probe_sizes(self, peer: Peer, now: float) -> None:
-        endpoint, search = peer.endpoint, peer.path.mtu
+        endpoint = peer.endpoint
+        search = peer.path.mtu
         if endpoint is None or type(endpoint) is Via:
             search.due = NEVER
             return

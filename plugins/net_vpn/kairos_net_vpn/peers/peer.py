@@ -246,10 +246,8 @@ class Peer:
 
     def set_wake(self, timing: Timing) -> None:
         """Set `wake` to the earliest timer of this peer."""
-        self.has_keepalive_timer, self.has_silence_timer = (
-            self.owes_answer_since is not None,
-            self.awaits_answer_since is not None,
-        )
+        self.has_keepalive_timer = self.owes_answer_since is not None
+        self.has_silence_timer = self.awaits_answer_since is not None
         silences = self.keepalive_at(timing), self.silence_at(timing), self.check_at
         others = self.initiate_at, self.forget_at, self.persistent_keepalive_at, self.path.probe_at, self.path.mtu.due
         self.wake = min(*silences, *others)

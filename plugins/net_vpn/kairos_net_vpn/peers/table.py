@@ -81,7 +81,8 @@ class Table:
 
     def cache_host(self, host: tuple[bytes, bytes], host_flow: HostFlow) -> None:
         """Cache the session for packets to a peer or to one of its pods, unless those packets need MSS clamping."""
-        peer, hosts = host_flow.session.peer, self.flows.hosts
+        peer = host_flow.session.peer
+        hosts = self.flows.hosts
         if not (peer.has_subnets or self.inside.routes) and peer is (self.find_host(host[1]) or self.find_pod(host[1])):
             if len(hosts) >= MAX_HOST_FLOWS:
                 hosts.clear()
@@ -169,14 +170,18 @@ class Table:
         previous = tuple(old for old in others[:MAX_PREVIOUS] if old.born >= expired_before)
         for old in others[len(previous) :]:
             self._retire(old)
-        peer.previous, peer.current, peer.next = previous, session, None
+        peer.previous = previous
+        peer.current = session
+        peer.next = None
         self.sessions[session.index] = session
 
     def forget_sessions(self, peer: Peer) -> None:
         self.flows.clear()
         for session in peer.sessions():
             self._retire(session)
-        peer.previous, peer.current, peer.next = (), None, None
+        peer.previous = ()
+        peer.current = None
+        peer.next = None
 
     def _retire(self, session: Session | None) -> None:
         if session is not None:

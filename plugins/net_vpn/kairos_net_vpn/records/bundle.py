@@ -63,13 +63,15 @@ def bundle(runs: Iterable[FlowRun], room: int) -> Iterator[bytes]:
     entries: list[bytes | bytearray | memoryview] = []
     left = room
     for run in runs:
-        at, size = 0, len(run[0]) + _LENGTH.size
+        at = 0
+        size = len(run[0]) + _LENGTH.size
         while at < len(run):
             if size > left and entries:
                 if 0 < left * _PADDING_DIVISOR < room:
                     entries.append(bytes(left))
                 yield b"".join(entries)
-                entries, left = [], room
+                entries = []
+                left = room
             if len(run) == 1:
                 merged: memoryview | bytearray = run[0]
             else:
@@ -106,7 +108,9 @@ def bundle_tcp(frames: Iterable[memoryview], room: int) -> bytes | None:
 
 def unbundle(plain: memoryview, frames: list[memoryview]) -> None:
     """Split a datagram payload into frames and append them to `frames`. Raises Refused (malformed) at a bad one."""
-    at, end, unpack = 0, len(plain), _LENGTH.unpack_from
+    at = 0
+    end = len(plain)
+    unpack = _LENGTH.unpack_from
     while at < end - 1:
         size = unpack(plain, at)[0]
         if not size:  # padding follows
@@ -165,7 +169,8 @@ def merge(run: FlowRun) -> memoryview | bytearray:
         return run[0]
     first = run[0]
     merged = bytearray().join((first, *[frame[_FLOW_SIZE:] for frame in run[1:]]))
-    gso_size, grown = len(first) - _FLOW_SIZE, len(merged) - len(first)
+    gso_size = len(first) - _FLOW_SIZE
+    grown = len(merged) - len(first)
     VNET_FIELDS.pack_into(merged, 0, NEEDS_CSUM, GSO_UDP_L4, _FLOW_SIZE - VNET_HEADER, gso_size, IPV4_HEADER, 6)
     length, ip_sum, udp_length, udp_sum = _GROWING_FIELDS.unpack_from(merged, VNET_HEADER)
     merged[12:14] = (length + grown).to_bytes(2)

@@ -123,7 +123,8 @@ def decode_retransmit(plain: bytes) -> list[RetransmitRequest]:
     requests: list[RetransmitRequest] = []
     at = 1
     while at < len(plain):
-        head, start = plain[at : at + NUMBER + 2], at + NUMBER + 2
+        head = plain[at : at + NUMBER + 2]
+        start = at + NUMBER + 2
         if len(head) < NUMBER + 2 or len(requests) == MAX_REQUESTS:
             raise Refused(VpnDrop.MALFORMED)
         at = start + head[-1]

@@ -90,8 +90,10 @@ def overlay(start: int, size: int, members: int) -> Overlay:
 
     The first datagram begins at byte `start`, which must be a multiple of 8. See `can_overlay`.
     """
-    begin, stride = start // WORD, size // WORD
-    end, others = begin + stride * members, members - 1
+    begin = start // WORD
+    stride = size // WORD
+    end = begin + stride * members
+    others = members - 1
     return Overlay(
         slice(begin + stride, end, stride),
         slice(begin + stride + 1, end, stride),
@@ -135,7 +137,8 @@ class ReceiveBuffer(Buffer):
 
     def set(self, length: int, size: int) -> None:
         """Store the total length and the datagram size of the batch just received. Both must be at least 1 byte."""
-        self.length, self.size = length, size
+        self.length = length
+        self.size = size
         self.count = count = -(-length // size)
         self.tail = length - (count - 1) * size
         self._headers: bytearray | None = None
@@ -157,7 +160,8 @@ class ReceiveBuffer(Buffer):
                 start = at * self.size
                 headers[HEADER_SIZE * at : HEADER_SIZE * (at + 1)] = self.octets[start : start + HEADER_SIZE]
         elif count:
-            stride, words = self.size // WORD, memoryview(headers).cast("Q")
+            stride = self.size // WORD
+            words = memoryview(headers).cast("Q")
             words[::2] = self.words[: stride * count : stride]
             words[1::2] = self.words[1 : stride * count : stride]
         return headers

@@ -85,7 +85,8 @@ class FragmentBuffer:
 
         `group` is the chunk's number. `name` is the header of the chunk's first datagram.
         """
-        self.name, self.members = name, members
+        self.name = name
+        self.members = members
         self._arrived = 0
         """Bit i is set when datagram i of the group has arrived."""
         self.size = self.length = 0
@@ -93,14 +94,17 @@ class FragmentBuffer:
         self._tail = b""
         """The group's last datagram, if it arrived alone: its offset is unknown until another one arrives."""
         self.buffer = buffer
-        self.counter, self.group = counter, group
+        self.counter = counter
+        self.group = group
         self.is_hopeless = False
         """True if no more retransmits will be requested. Delayed datagrams may still complete the group."""
         self.is_over = False
         """True if the group is complete or was abandoned."""
         self.requests = 0
         """Retransmit requests for this group. `request_id` is the number of the last one, `requested_at` its time."""
-        self.request_id, self.requested_at, self.first_requested_at = 0, 0.0, 0.0
+        self.request_id = 0
+        self.requested_at = 0.0
+        self.first_requested_at = 0.0
 
     def __len__(self) -> int:
         """Return how many datagrams this buffer has received."""
@@ -149,7 +153,8 @@ class FragmentBuffer:
         else:
             if self.size not in (0, size) or not (is_end or len(wire) == count * size):
                 raise Refused(VpnDrop.MALFORMED)
-            at, end = first * size, first * size + len(wire)
+            at = first * size
+            end = first * size + len(wire)
             if not can_overlay(size, self.members) or max(end, (self.members - 1) * size) > self._max_length:
                 raise Refused(VpnDrop.MALFORMED)
             self.buffer.octets[at:end] = wire
@@ -171,8 +176,11 @@ class FragmentBuffer:
 
         The fragment must have passed `can_add`, and must match the cached headers.
         """
-        octets, size, received = self.buffer.octets, piece.size, piece.received
-        first, end = received[0], received[-1] + 1
+        octets = self.buffer.octets
+        size = piece.size
+        received = piece.received
+        first = received[0]
+        end = received[-1] + 1
         has = (1 << end) - (1 << first)
         at = first * size
         taken = 0
@@ -201,8 +209,11 @@ class FragmentBuffer:
 
     def add_datagram(self, member: int, datagram: memoryview) -> bool:
         """Add one datagram. Return False, and add nothing, if it arrived before or has a wrong size."""
-        size, length, last = self.size, len(datagram), self.members - 1
-        at, bit = member * size, 1 << member
+        size = self.size
+        length = len(datagram)
+        last = self.members - 1
+        at = member * size
+        bit = 1 << member
         if not size or self._arrived & bit or self._tail:
             return False
         if member == last:

@@ -65,9 +65,13 @@ class HeaderTemplate:
     )
 
     def __init__(self, run: GroupRun) -> None:
-        head, count = run.head, run.datagrams
-        self.stride, self.kind, self.groups = head.stride, head.kind, run.groups
-        self.size, self.datagrams = run.size, count
+        head = run.head
+        count = run.datagrams
+        self.stride = head.stride
+        self.kind = head.kind
+        self.groups = run.groups
+        self.size = run.size
+        self.datagrams = count
         self.step = run.step
         """Bytes from one group to the next."""
         self.places: list[tuple[int, Overlay]] = []
@@ -75,8 +79,10 @@ class HeaderTemplate:
         for first in range(0, count, head.members):
             members = min(head.members, count - first)
             self.places.append((HEADER_SIZE * members, overlay(first * run.size, run.size, members)))
-        words, end = run.size // WORD, count * run.size // WORD
-        self.first_halves, self._second_halves = slice(0, end, words), slice(1, end, words)
+        words = run.size // WORD
+        end = count * run.size // WORD
+        self.first_halves = slice(0, end, words)
+        self._second_halves = slice(1, end, words)
         headers = memoryview(run.headers)[run.nonce - 4 :][: HEADER_SIZE * count]  # another record may follow
         self._expected = headers.cast("Q")[::2].tobytes()
         self._first_half = self._expected[:WORD]
@@ -103,7 +109,9 @@ class HeaderTemplate:
 
     def views(self, wire: ReceiveBuffer, frame: memoryview) -> TemplateViews:
         """Return the memoryviews needed to decrypt a received single-chunk GSO packet into `frame`."""
-        octets, words, (begin, place) = wire.octets, wire.words, self.places[0]
+        octets = wire.octets
+        words = wire.words
+        (begin, place) = self.places[0]
         return TemplateViews(
             self,
             self.datagrams - 1,
@@ -124,14 +132,18 @@ class HeaderTemplate:
         After a lost datagram the kernel's GRO begins a new receive for IPv4, but not for IPv6. So datagrams may be
         missing in the middle.
         """
-        words, count, datagrams, size = wire.words, wire.count, self.datagrams, self.size
+        words = wire.words
+        count = wire.count
+        datagrams = self.datagrams
+        size = self.size
         second = words[_SECOND].tobytes()
         if self.groups > 1 or count >= datagrams or second[:2] != self._stride:
             return None
         if count == 1:
             firsts = words[_FIRST].tobytes()
         else:
-            end, step = count * size // WORD, size // WORD
+            end = count * size // WORD
+            step = size // WORD
             firsts = words[:end:step].tobytes()
             if wire.size != size or words[1:end:step].tobytes() != second * count:
                 return None

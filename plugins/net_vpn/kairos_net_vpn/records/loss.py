@@ -74,7 +74,8 @@ class LossCounter:
         highest, opened, datagrams = self._reported
         report = max(0, self.highest - highest - (self.opened - opened) - waiting), self.datagrams - datagrams
         self._reported = self.highest, self.opened + waiting, self.datagrams
-        self._due, self.earliest_report = now + REPORT_INTERVAL, now + MIN_REPORT_INTERVAL
+        self._due = now + REPORT_INTERVAL
+        self.earliest_report = now + MIN_REPORT_INTERVAL
         return report
 
 
@@ -99,7 +100,8 @@ class LossEstimate:
 
     def note_request(self) -> None:
         """Note that the peer requested a retransmission, so that sent datagrams are stored from now on."""
-        self._quiet, self.stores_sent = 0, True
+        self._quiet = 0
+        self.stores_sent = True
 
     def take_credit(self) -> bool:
         """Take one datagram from the peer's retransmission quota. Return False if the quota is used up."""

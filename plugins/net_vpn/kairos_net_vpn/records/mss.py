@@ -85,11 +85,13 @@ def _lower(frame: memoryview, limit_of: Callable[[int, int], int]) -> None:
 def _tcp(packet: memoryview) -> int | None:
     """Return the offset of a packet's TCP header, or None if it has no complete one."""
     if packet[0] >> 4 == 4:
-        at, protocol = (packet[0] & 15) * 4, packet[9]
+        at = (packet[0] & 15) * 4
+        protocol = packet[9]
         if int.from_bytes(packet[6:8]) & _FRAGMENT:
             return None
     else:
-        at, protocol = IPV6_HEADER, packet[6]
+        at = IPV6_HEADER
+        protocol = packet[6]
     return at if protocol == TCP and at >= IPV4_HEADER and len(packet) >= at + TCP_HEADER else None
 
 
@@ -98,7 +100,8 @@ def _option(packet: memoryview, at: int) -> int | None:
     end = min(len(packet), at + (packet[at + 12] >> 4) * 4)
     here = at + TCP_HEADER
     while here + _MSS_SIZE <= end:
-        kind, size = packet[here], packet[here + 1]
+        kind = packet[here]
+        size = packet[here + 1]
         if kind == _MSS and size == _MSS_SIZE:
             return here
         if kind == _END or (kind != _NOP and size < 2):

@@ -53,7 +53,8 @@ class Opener:
         self._aes = derive_cipher(key, chacha=False)
         self._chacha = derive_cipher(key, chacha=True)
         self._window = ReplayWindow()
-        self.buffers, self._out = buffers, buffers.opened
+        self.buffers = buffers
+        self._out = buffers.opened
         self.reassembler = Reassembler(drops, self._window.is_fresh, buffers)
         self._requests = RetransmitRequests()
         self.held = ReorderBuffer(buffers)
@@ -127,7 +128,8 @@ class Opener:
             sealed,
             frame,
         ) = views
-        second, window = head.tobytes(), self._window
+        second = head.tobytes()
+        window = self._window
         counter = int.from_bytes(second[2:], "little")
         if (
             counter <= window.highest
@@ -161,8 +163,10 @@ class Opener:
         template = self._templates.find(wire.count)
         if template is None or template.size != wire.size or not template.matches(wire.words):
             return None
-        groups, counter = template.groups, template.number
-        last, end = groups - 1, wire.length
+        groups = template.groups
+        counter = template.number
+        last = groups - 1
+        end = wire.length
         begin = last * template.step + template.places[last][0]
         length = last * template.stride + end - begin - TAG
         if wire.tail < HEADER_SIZE or end - begin < TAG or length <= VNET_HEADER or counter + groups > MAX_COUNTER:
@@ -184,14 +188,19 @@ class Opener:
 
         Returns False if a chunk is a replay. Raises InvalidTag.
         """
-        octets, out, is_fresh = wire.octets, self._out, self._window.is_fresh
+        octets = wire.octets
+        out = self._out
+        is_fresh = self._window.is_fresh
         if not all(is_fresh(template.number + group) for group in range(template.groups)):
             return False
         decrypt = self.decrypt_of(template.kind)
         for group in range(template.groups - 1, -1, -1):
-            start, at, (before, places) = group * template.step, group * template.stride, template.places[group]
+            start = group * template.step
+            at = group * template.stride
+            (before, places) = template.places[group]
             restore_covered(wire.words, places)
-            begin, nonce = start + before, start + 4
+            begin = start + before
+            nonce = start + 4
             decrypt(octets[nonce : nonce + 12], octets[begin:end], None, out[at : at + end - begin - TAG])
             end = start
         return True
@@ -217,8 +226,11 @@ class Opener:
 
     def open_reassembled(self, fragments: FragmentBuffer, to: Buffer) -> memoryview | None:
         """Decrypt a reassembled one-chunk GSO packet into `to`. If it is rejected, count a drop and return None."""
-        octets, members, counter = fragments.buffer.octets, fragments.members, fragments.counter
-        begin, end = HEADER_SIZE * members, fragments.length
+        octets = fragments.buffer.octets
+        members = fragments.members
+        counter = fragments.counter
+        begin = HEADER_SIZE * members
+        end = fragments.length
         restore_covered(fragments.buffer.words, overlay(0, fragments.size, members))
         frame = to.octets[: max(0, end - begin - TAG)]
         if len(frame) <= VNET_HEADER:
@@ -272,7 +284,8 @@ class Opener:
         except InvalidTag:
             self.drops[VpnDrop.UNSEAL] += 1
             return False
-        self.last_counter, losses = counter, self.losses
+        self.last_counter = counter
+        losses = self.losses
         if not is_next:
             window.accept(counter)
             losses.note(counter, 1, 1)
@@ -301,7 +314,8 @@ class Opener:
 
         Raises Refused. Frames that were appended before the error stay valid.
         """
-        kind, out = run.head.kind & KIND, self._out
+        kind = run.head.kind & KIND
+        out = self._out
         last_size = run.last_ciphertext_size
         if last_size < TAG:
             raise Refused(VpnDrop.TRUNCATED)
@@ -323,7 +337,9 @@ class Opener:
 
     def _open_super(self, run: GroupRun, last_size: int, frames: list[memoryview]) -> None:
         """Decrypt a GSO packet, starting with its last chunk, and append it to `frames`. Raises Refused (malformed)."""
-        stride, plain, end = run.head.stride, run.ciphertext_size - TAG, run.groups
+        stride = run.head.stride
+        plain = run.ciphertext_size - TAG
+        end = run.groups
         has_gaps = end > 1 and stride > plain  # a gap would expose old plaintext of another peer
         if has_gaps or (end - 1) * stride + run.ciphertext_size > 2 * MAX_GROUP:
             raise Refused(VpnDrop.MALFORMED)
@@ -342,7 +358,9 @@ class Opener:
         A rejected group has overwritten the headers of the next group, so that one is decrypted again. Earlier groups
         will overwrite the start of the following frame, so that frame is copied. Raises Refused.
         """
-        stride, plain, end = run.head.stride, run.ciphertext_size - TAG, run.groups
+        stride = run.head.stride
+        plain = run.ciphertext_size - TAG
+        end = run.groups
         for i in range(run.groups - 1, -1, -1):
             try:
                 self._open_group(run, i, i * stride)
@@ -390,7 +408,8 @@ class Opener:
         Raises Refused (unseal); the caller must then discard the output.
         """
         sealed = run.sealed(i)
-        nonce, out = run.nonce + i * run.nonce_step, self._out[at : at + len(sealed) - TAG]
+        nonce = run.nonce + i * run.nonce_step
+        out = self._out[at : at + len(sealed) - TAG]
         try:
             self.decrypt_of(run.head.kind)(run.headers[nonce : nonce + 12], sealed, None, out)
         except InvalidTag:

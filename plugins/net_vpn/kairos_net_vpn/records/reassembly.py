@@ -109,7 +109,9 @@ class Reassembler:
     __slots__ = ("_buffers", "_drops", "_is_fresh", "_requested", "due", "recovered", "undecided", "waiting")
 
     def __init__(self, drops: Counter[VpnDrop], is_fresh: Callable[[int], bool], buffers: BufferPool) -> None:
-        self._drops, self._is_fresh, self._buffers = drops, is_fresh, buffers
+        self._drops = drops
+        self._is_fresh = is_fresh
+        self._buffers = buffers
         self._requested: dict[int, None] = {}
         """Counters of the last MAX_REQUESTED groups with retransmit requests."""
         self.recovered: list[FragmentBuffer] = []
@@ -177,7 +179,8 @@ class Reassembler:
         If the group is complete now (`is_over`), the caller must give its buffer back to the pool. Returns None, and
         stores nothing, for a replayed counter or a datagram that arrived before.
         """
-        name, counter = piece.name, piece.counter
+        name = piece.name
+        counter = piece.counter
         fragments = self.waiting.get(name)
         if fragments is None:
             if counter >= MAX_COUNTER or not self._is_fresh(counter):
@@ -233,7 +236,8 @@ class Reassembler:
         if count > 1 and fragments.has_any(head.member, count):
             count = 1  # some are duplicates, so add them one by one
         if not fragments.has_any(head.member, count):
-            start, size = at * wire.size, _size_of(wire, at, at + count, span)
+            start = at * wire.size
+            size = _size_of(wire, at, at + count, span)
             try:
                 fragments.add_members(
                     head.member, count, wire.octets[start : start + size], wire.size if count > 1 else size
@@ -247,7 +251,9 @@ class Reassembler:
         fragments.close()
         if fragments.requests:
             self._note_recovered(fragments)
-        is_last, length, size = bool(head.kind & LAST), fragments.length, fragments.size
+        is_last = bool(head.kind & LAST)
+        length = fragments.length
+        size = fragments.size
         step = head.members * size
         run = GroupRun(head, counter, 1, head.members, is_last, fragments.buffer, size, 0, length, step, header, 4, 0)
         return run, count
@@ -305,7 +311,9 @@ def end_of_session(wire: ReceiveBuffer, first: int, count: int) -> int:
     """
     if count - first == 1:
         return count
-    headers, place, rest = wire.headers, HEADER_SIZE * first, count - first
+    headers = wire.headers
+    place = HEADER_SIZE * first
+    rest = count - first
     index = headers[place : place + 4]
     # Compare one byte column at a time. All datagrams have the same index, except during a change of session.
     if (
@@ -349,7 +357,8 @@ def _count_in_order(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int
     Usually these are all datagrams with the record's number, which one comparison shows. Else the groups before the
     first unexpected header count.
     """
-    members, place = head.members, HEADER_SIZE * at
+    members = head.members
+    place = HEADER_SIZE * at
     numbers = wire.headers[place + 10 : HEADER_SIZE * end : HEADER_SIZE]
     count = len(numbers) - len(numbers.lstrip(numbers[:1]))
     is_last = bool(wire.headers[HEADER_SIZE * (at + count - 1) + 4] & LAST)
@@ -384,10 +393,13 @@ def _is_whole(wire: ReceiveBuffer, at: int, members: int, end: int) -> bool:
 
 def _run(wire: ReceiveBuffer, at: int, count: int, head_and_span: tuple[Header, Span]) -> GroupRun:
     head, span = head_and_span
-    start, headers = at * wire.size, wire.headers
+    start = at * wire.size
+    headers = wire.headers
     end = start + _size_of(wire, at, at + count, span)
     is_last = bool(headers[HEADER_SIZE * (at + count - 1) + 4] & LAST)
-    members, nonce = head.members, HEADER_SIZE * at + 4
-    groups, step = -(-count // members), members * wire.size
+    members = head.members
+    nonce = HEADER_SIZE * at + 4
+    groups = -(-count // members)
+    step = members * wire.size
     where = (wire, wire.size, start, end, step)
     return GroupRun(head, _counter(head), groups, count, is_last, *where, headers, nonce, HEADER_SIZE * members)

@@ -18,7 +18,8 @@ class ReplayWindow:
     __slots__ = ("_first", "_seen", "highest")
 
     def __init__(self) -> None:
-        self._first, self.highest = 0, -1
+        self._first = 0
+        self.highest = -1
         """All counters from `_first` to `highest` were accepted. A caller that accepts `highest` + 1 may just set
         it."""
         self._seen = 0

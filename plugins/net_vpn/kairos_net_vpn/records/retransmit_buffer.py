@@ -53,7 +53,10 @@ class RetransmitBuffer(Generic[B]):
         """
         record = self._forget_oldest()
         old = record.buffer
-        record.name, record.wire, record.size, record.buffer = name, wire, size, buffer
+        record.name = name
+        record.wire = wire
+        record.size = size
+        record.buffer = buffer
         self._by_name[name] = record
         return old or self._make()
 
@@ -61,7 +64,9 @@ class RetransmitBuffer(Generic[B]):
         """Store a copy of a sent GSO packet (datagrams of `size` bytes), unless it is too large for a buffer."""
         record = self._forget_oldest()
         record.buffer = buffer = record.buffer or self._make()
-        record.name, record.wire, record.size = name, buffer.octets[: len(wire)], size
+        record.name = name
+        record.wire = buffer.octets[: len(wire)]
+        record.size = size
         if len(record.wire) == len(wire):
             record.wire[:] = wire
             self._by_name[name] = record

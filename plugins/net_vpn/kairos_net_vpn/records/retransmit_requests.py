@@ -112,11 +112,13 @@ class RetransmitRequests:
         """
         if now < reassembler.due:
             return []
-        undecided, reassembler.undecided = reassembler.undecided, []
+        undecided = reassembler.undecided
+        reassembler.undecided = []
         if reassembler.recovered:
             self._close_answered(reassembler.recovered, now)
         if now < self._paused_until:
-            reassembler.undecided, reassembler.due = undecided, self._paused_until
+            reassembler.undecided = undecided
+            reassembler.due = self._paused_until
             return []
         if now >= self._due:
             undecided = self._close_lost(now) + undecided
@@ -161,7 +163,8 @@ class RetransmitRequests:
 
     def _close_lost(self, now: float) -> list[FragmentBuffer]:
         """Close the retransmit requests that were lost or timed out. Return the chunks that still lack datagrams."""
-        open_requests, lost = self._open, []
+        open_requests = self._open
+        lost = []
         self._due = NEVER
         while open_requests:
             request_id, fragments = next(iter(open_requests.items()))
@@ -178,7 +181,8 @@ class RetransmitRequests:
         """Create and return a retransmit request for the missing datagrams of an encrypted chunk."""
         self._last_id += 1
         self._credit -= len(missing)
-        fragments.request_id, fragments.requested_at = self._last_id, now
+        fragments.request_id = self._last_id
+        fragments.requested_at = now
         fragments.requests += 1
         if fragments.requests == 1:
             fragments.first_requested_at = now
@@ -200,7 +204,8 @@ class RetransmitRequests:
 
         Later GSO packets are delayed while this chunk is awaited.
         """
-        first, since = None, now - self._reorder_timeout
+        first = None
+        since = now - self._reorder_timeout
         if self._min_rtt <= REORDER_TIMEOUT:
             for fragments in waiting:
                 if (
@@ -216,7 +221,8 @@ class RetransmitRequests:
 
         A group with several requests gives no exact value: any of them may have been answered (Karn's algorithm).
         """
-        least, most = now - fragments.requested_at, now - fragments.first_requested_at
+        least = now - fragments.requested_at
+        most = now - fragments.first_requested_at
         if least <= 0:
             return  # the datagram was delayed, not lost
         if self._min_rtt == NEVER:

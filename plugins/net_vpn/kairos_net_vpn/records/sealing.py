@@ -93,7 +93,8 @@ class Sealer:
         """
         second = (layout.stride | self.counter << 16).to_bytes(WORD, "little")
         self.counter += layout.groups
-        (members, header, stride, plain), size = layout.sizes, layout.size
+        (members, header, stride, plain) = layout.sizes
+        size = layout.size
         padding = plain - header - stride
         frame[length : length + padding] = bytes(padding)
         template = bytes(frame[:header])
@@ -101,18 +102,23 @@ class Sealer:
         columns = memoryview(heads).cast("Q")
         columns[::2] = layout.first_halves
         columns[1::2] = memoryview(second * layout.datagrams).cast("Q")
-        encrypt, at, start, end = self._encrypt, 0, 0, 0
+        encrypt = self._encrypt
+        at = 0
+        start = 0
+        end = 0
         for first in range(0, layout.datagrams, members):
             count = min(members, layout.datagrams - first)
             last = length if count + first == layout.datagrams else at + plain
-            nonce, start = HEADER_SIZE * first + 4, size * first
+            nonce = HEADER_SIZE * first + 4
+            start = size * first
             begin = start + HEADER_SIZE * count
             end = begin + last - at + TAG
             encrypt(heads[nonce : nonce + 12], frame[at:last], None, to.octets[begin:end])
             save_covered(to.words, overlay(start, size, count))
             at += stride
             frame[at : at + header] = template
-        step, words = size // WORD, layout.datagrams * size // WORD
+        step = size // WORD
+        words = layout.datagrams * size // WORD
         to.words[:words:step] = columns[::2]
         to.words[1:words:step] = columns[1::2]
         return to.octets[:end]
@@ -161,7 +167,8 @@ class Sealer:
 
         `kind_and_group` has the group's kind and its number in the record, `place` a buffer and the byte to begin at.
         """
-        (kind, group), (to, start) = kind_and_group, place
+        (kind, group) = kind_and_group
+        (to, start) = place
         members = -(-(len(plain) + TAG) // (size - HEADER_SIZE))
         nonce = NONCE_FIELDS.pack(self._flags | kind, members, 0, group, 0, self.counter)[:12]
         begin = start + HEADER_SIZE * members

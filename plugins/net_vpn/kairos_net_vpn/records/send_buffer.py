@@ -44,7 +44,9 @@ class SendBuffer(Buffer):
 
     def find_views(self, group: GroupLayout) -> SendViews:
         """Return the memory views into this buffer for the given layout, and cache them."""
-        octets, words, places = self.octets, self.words, group.overlay
+        octets = self.octets
+        words = self.words
+        places = group.overlay
         self.group = group
         self.views = views = SendViews(
             octets[:HEADER_SIZE],

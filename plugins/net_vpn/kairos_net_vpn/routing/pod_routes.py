@@ -51,5 +51,6 @@ class PodRoutes(LocalPods):
         if not self.pods.own:
             return {}
         if time.monotonic() >= self._read_at + FLANNEL_INTERVAL:
-            self._nodes, self._read_at = read_pod_nodes(self._interface), time.monotonic()
+            self._nodes = read_pod_nodes(self._interface)
+            self._read_at = time.monotonic()
         return self._nodes

@@ -39,8 +39,10 @@ class Routes:
         for (peer, prefix), reason in subnets.refused.items():
             if self._refused.get((peer, prefix)) != reason:
                 _log.info("the route %s of peer %s is not accepted: %s", prefix, peer, reason)
-        self._carriers, self._refused = carriers, subnets.refused
-        self.wanted, self._ranges = {**dict.fromkeys(subnets.prefixes), **pods}, ranges
+        self._carriers = carriers
+        self._refused = subnets.refused
+        self.wanted = {**dict.fromkeys(subnets.prefixes), **pods}
+        self._ranges = ranges
         self.repair()
 
     def repair(self) -> None:

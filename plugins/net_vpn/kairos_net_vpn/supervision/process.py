@@ -66,7 +66,8 @@ class AdoptedProcess(Process):
     """A process that a previous agent started. It is identified by a pidfd, because the kernel may reuse a pid."""
 
     def __init__(self, descriptor: int) -> None:
-        self.pid, self.returncode = _pid_of(descriptor), None
+        self.pid = _pid_of(descriptor)
+        self.returncode = None
         self._descriptor = descriptor
 
     async def wait(self) -> None:
@@ -85,7 +86,8 @@ class AdoptedProcess(Process):
 
 async def _wait_for_exit(descriptor: int) -> None:
     """Wait until the process of a pidfd exits, and close the pidfd."""
-    loop, exited = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    exited = asyncio.Event()
     loop.add_reader(descriptor, exited.set)
     try:
         await exited.wait()

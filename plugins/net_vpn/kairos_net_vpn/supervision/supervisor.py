@@ -169,7 +169,8 @@ class DataPlaneSupervisor:
         A data plane that does not answer within ANSWER_TIMEOUT is killed and restarted.
         """
         async with self._asking:
-            reader, process = self._reader, self._process
+            reader = self._reader
+            process = self._process
             if reader is None or process is None:
                 return None
             self._send(Ask())
@@ -263,7 +264,8 @@ class DataPlaneSupervisor:
         )
 
     async def _restart_on_exit(self) -> None:
-        loop, failures = asyncio.get_running_loop(), 0
+        loop = asyncio.get_running_loop()
+        failures = 0
         while self._process is not None:
             started = loop.time()
             code = await self._process.wait()

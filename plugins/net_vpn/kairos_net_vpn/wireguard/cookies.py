@@ -62,7 +62,8 @@ class CookieJar:
 
     def __init__(self, public: bytes) -> None:
         self._key = cookie_key(public)
-        self._cookie, self._received_at = b"", 0.0
+        self._cookie = b""
+        self._received_at = 0.0
         self._last_mac1 = b""
 
     def add_mac2(self, message: bytes, now: float) -> bytes:
@@ -76,7 +77,8 @@ class CookieJar:
     def receive_reply(self, reply: bytes, now: float) -> None:
         """Decrypt and store the cookie that a peer sent in reply to our last handshake. Raises Refused (unseal)."""
         _, _, nonce, sealed = _REPLY.unpack(reply)
-        self._cookie, self._received_at = xchacha.open_sealed(self._key, nonce, sealed, self._last_mac1), now
+        self._cookie = xchacha.open_sealed(self._key, nonce, sealed, self._last_mac1)
+        self._received_at = now
 
 
 class CookieChecker:
@@ -86,9 +88,11 @@ class CookieChecker:
     def __init__(self, public: bytes, entropy: Callable[[int], bytes]) -> None:
         self._key = cookie_key(public)
         self._entropy = entropy
-        self._secret, self._secret_until = b"", -1.0
+        self._secret = b""
+        self._secret_until = -1.0
         self._cipher: xchacha.CountingCipher | None = None
-        self._unproven, self._proven = RateLimiter(UNPROVEN_RATE, UNPROVEN_RATE), RateLimiter(PROVEN_RATE, PROVEN_RATE)
+        self._unproven = RateLimiter(UNPROVEN_RATE, UNPROVEN_RATE)
+        self._proven = RateLimiter(PROVEN_RATE, PROVEN_RATE)
         self._replies = RateLimiter(REPLY_RATE, REPLY_RATE)
         self._peer_replies = RateLimiter(PEER_REPLY_RATE, PEER_REPLY_RATE)
         self._host_limits = RateLimiter(HOST_RATE, HOST_BURST)
@@ -138,7 +142,8 @@ class CookieChecker:
         return hmac.compare_digest(proof, _mac(self._cookie(source, now), message[: -spec.MAC]))
 
     def _reply(self, message: bytes, source: bytes, now: float) -> bytes:
-        cookie, sender = self._cookie(source, now), int.from_bytes(message[4:8], "little")
+        cookie = self._cookie(source, now)
+        sender = int.from_bytes(message[4:8], "little")
         if self._cipher is None:
             self._cipher = xchacha.CountingCipher(self._key, self._entropy(xchacha.NONCE_SIZE))
         nonce, sealed = self._cipher.seal(cookie, message[_MAC1])
@@ -146,6 +151,7 @@ class CookieChecker:
 
     def _cookie(self, source: bytes, now: float) -> bytes:
         if now >= self._secret_until:
-            self._secret, self._secret_until = self._entropy(32), now + spec.COOKIE_LIFETIME
+            self._secret = self._entropy(32)
+            self._secret_until = now + spec.COOKIE_LIFETIME
             self._cipher = None
         return _mac(self._secret, source)

@@ -36,7 +36,8 @@ def _hash(data: bytes) -> bytes:
 def _expand(chaining_key: bytes, material: bytes, count: int) -> list[bytes]:
     """Return the first `count` keys of HKDF with BLAKE2s. Source: the paper's Kdf_n; RFC 5869."""
     secret = hmac.digest(chaining_key, material, "blake2s")
-    keys, last = [], b""
+    keys = []
+    last = b""
     for number in range(1, count + 1):
         last = hmac.digest(secret, last + bytes([number]), "blake2s")
         keys.append(last)
@@ -245,7 +246,8 @@ def read_response(local: LocalKeys, handshake: HandshakeState, message: bytes) -
     """
     _, index, _, public, empty, _, _ = _RESPONSE.unpack(message)
     state = SymmetricState(local.public)
-    state.chaining_key, state.hash = handshake.state.chaining_key, handshake.state.hash
+    state.chaining_key = handshake.state.chaining_key
+    state.hash = handshake.state.hash
     state.mix_ephemeral(public)
     state.mix_chaining_key(_exchange(handshake.ephemeral, public))
     state.mix_chaining_key(_exchange(local.private, public))

@@ -46,7 +46,8 @@ class CountingCipher:
     __slots__ = ("_cipher", "_number", "_start")
 
     def __init__(self, key: bytes, first: bytes) -> None:
-        self._start, self._number = first[:16], int.from_bytes(first[16:])
+        self._start = first[:16]
+        self._number = int.from_bytes(first[16:])
         self._cipher = ChaCha20Poly1305(hchacha20(key, self._start))
 
     def seal(self, plaintext: bytes, associated: bytes) -> tuple[bytes, bytes]:

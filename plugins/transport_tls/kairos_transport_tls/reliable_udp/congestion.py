@@ -57,20 +57,23 @@ class Congestion:
         elif self._ignorable_losses >= 1 and not has_queue:
             self._ignorable_losses -= 1
         else:
-            self._losses, self._before = 1, (self.window, self._threshold)
+            self._losses = 1
+            self._before = (self.window, self._threshold)
             self._recovering_since = now
             self.window = self._threshold = max(_LEAST_WINDOW, self.window * _AFTER_LOSS)
 
     def found(self) -> None:
         """Undo the reduction of the congestion window when a segment was only reordered, not lost (RFC 4015)."""
         if self._losses == 1:
-            self.window, self._threshold = max(self.window, self._before[0]), self._before[1]
+            self.window = max(self.window, self._before[0])
+            self._threshold = self._before[1]
         self._losses = max(0, self._losses - 1)
 
     def collapsed(self) -> None:
         """Reset the congestion window after a long time without any ACK (persistent congestion; RFC 9002, 7.6)."""
         self._threshold = max(_LEAST_WINDOW, min(self._threshold, self.window * _AFTER_LOSS))
-        self.window, self._recovering_since = _LEAST_WINDOW, -math.inf
+        self.window = _LEAST_WINDOW
+        self._recovering_since = -math.inf
 
 
 class Pacer:

@@ -28,7 +28,8 @@ class UdpConnection:
 
     def __init__(self, name: bytes, now: float, *, is_opener: bool) -> None:
         self._heads = {kind: Head(kind, name, is_opener).encode() for kind in Type}
-        self._sender, self._receiver = Sender(), Receiver()
+        self._sender = Sender()
+        self._receiver = Receiver()
         self._received_at = self._pinged_at = now
         self._closes_at = math.inf
         self.is_over = False

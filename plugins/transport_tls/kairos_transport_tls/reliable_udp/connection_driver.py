@@ -33,7 +33,9 @@ class UdpConnectionDriver(asyncio.Transport):
         read.
         """
         super().__init__()
-        self._connection, self._send, self._when_over = pipe, send, when_over
+        self._connection = pipe
+        self._send = send
+        self._when_over = when_over
         self._loop = asyncio.get_running_loop()
         self._protocol: asyncio.BaseProtocol | None = None
         self._is_closing = self._is_paused = self._is_writer_waiting = False
@@ -163,7 +165,8 @@ class UdpConnectionDriver(asyncio.Transport):
 
     def _detach(self) -> None:
         self._is_closing = True
-        protocol, self._protocol = self._protocol, None
+        protocol = self._protocol
+        self._protocol = None
         if protocol is not None:
             self._loop.call_soon(protocol.connection_lost, None)
 

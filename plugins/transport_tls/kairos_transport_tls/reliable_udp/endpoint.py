@@ -39,7 +39,9 @@ class UdpEndpoint:
         send: Callable[[bytes, Address], None],
         accept: Callable[[UdpConnectionDriver, Address], None],
     ) -> None:
-        self._host, self._send, self._accept = host, send, accept
+        self._host = host
+        self._send = send
+        self._accept = accept
         self._loop = asyncio.get_running_loop()
         self._validator = AddressValidator(os.urandom(16))
         self._drivers: dict[_Key, UdpConnectionDriver] = {}

@@ -21,7 +21,9 @@ class Receiver:
     """The receiving half of a reliable UDP connection."""
 
     def __init__(self) -> None:
-        self._expected, self._latest, self._limit = 0, 0, INITIAL_RECEIVE_WINDOW
+        self._expected = 0
+        self._latest = 0
+        self._limit = INITIAL_RECEIVE_WINDOW
         self._arrived = 0  # bit n: segment `expected + n`
         self._early: dict[int, bytes] = {}
         self._unread: deque[bytes] = deque()
@@ -44,7 +46,8 @@ class Receiver:
 
     def pinged(self, serial: int) -> None:
         """Note that the datagram with this serial number has arrived and must be acknowledged."""
-        self._latest, self._must_acknowledge = max(self._latest, serial), True
+        self._latest = max(self._latest, serial)
+        self._must_acknowledge = True
 
     @property
     def has_unread(self) -> bool:

@@ -32,7 +32,8 @@ class RoundTrip:
     def measure(self, seconds: float) -> None:
         """Add a round-trip time sample."""
         if not self._latest:
-            self.smoothed, self._variation = seconds, seconds / 2
+            self.smoothed = seconds
+            self._variation = seconds / 2
         else:
             self._variation += (abs(self.smoothed - seconds) - self._variation) / 4
             self.smoothed += (seconds - self.smoothed) / 8

@@ -37,15 +37,19 @@ class Sender:
 
     def __init__(self) -> None:
         self.round_trip = RoundTrip()
-        self._congestion, self._pacer = Congestion(), Pacer()
+        self._congestion = Congestion()
+        self._pacer = Pacer()
         self._unsent = bytearray()
         self._flight: dict[int, _Sent] = {}  # by segment number, in the order of their serial numbers
         self._lost: dict[int, bytes] = {}
         self._is_reordered = False
-        self._number, self._serial, self._limit = 0, 0, INITIAL_RECEIVE_WINDOW
+        self._number = 0
+        self._serial = 0
+        self._limit = INITIAL_RECEIVE_WINDOW
         self._expected, self._arrived, self._latest = 0, 0, 0  # from the latest acknowledgements
         self._probes, self._is_probing = 0, False  # unanswered probes; whether one is due
-        self._sent_at, self._lost_at = -math.inf, math.inf
+        self._sent_at = -math.inf
+        self._lost_at = math.inf
 
     def write(self, data: bytes) -> None:
         """Queue bytes for sending."""
@@ -67,7 +71,8 @@ class Sender:
         """Handle an acknowledgement. Raises ProtocolError (malformed) if it covers data that was never sent."""
         if said.expected > self._number or said.latest > self._serial:
             raise ProtocolError(Drop.MALFORMED, "received an acknowledgement of data that was never sent")
-        self._limit, self._latest = max(self._limit, said.limit), max(self._latest, said.latest)
+        self._limit = max(self._limit, said.limit)
+        self._latest = max(self._latest, said.latest)
         self._probes = 0
         # Grow the congestion window only if it was in use (RFC 9002, 7.8).
         was_used = len(self._flight) * 2 > self._congestion.window
@@ -158,7 +163,8 @@ class Sender:
                 number = next(iter(self._lost))
                 data = self._lost.pop(number)
             else:
-                number, data = self._number, bytes(self._unsent[:SEGMENT_SIZE])
+                number = self._number
+                data = bytes(self._unsent[:SEGMENT_SIZE])
                 del self._unsent[:SEGMENT_SIZE]
                 self._number += 1
             yield self._send(number, data, now, is_again=is_again)
@@ -175,5 +181,7 @@ class Sender:
 
     def ping(self, now: float) -> int:
         """Allocate the next serial number, for an outgoing datagram that the peer must acknowledge."""
-        self._serial, self._sent_at, self._is_probing = self._serial + 1, now, False
+        self._serial = self._serial + 1
+        self._sent_at = now
+        self._is_probing = False
         return self._serial

@@ -189,7 +189,8 @@ class VolumeClient:
 
     def orders(self, purpose: str) -> Callable[[str, str, object], None]:
         """Return a function that signs and sends an order, given its kind, its claim and its value."""
-        signer, network_id = Signer.require(self.api, purpose), self.status["network_id"]
+        signer = Signer.require(self.api, purpose)
+        network_id = self.status["network_id"]
         return lambda kind, claim, value: signer.set_value(orders.key(network_id, kind, claim), value)
 
     def wait(self, claim: str, is_done: Callable[[Document], bool], doing: str, seconds: float) -> Document:

@@ -230,7 +230,8 @@ def uploaded(client: VolumeClient, record: Record, repository: Path) -> Iterator
 def _upload(client: VolumeClient, blob: Blob, path: Path) -> None:
     if not path.is_file() or file_digest(path) != blob.digest:
         raise ControlError(f"{path} is missing or damaged. Use another backup, or another copy of the export")
-    offset, data = 0, b""
+    offset = 0
+    data = b""
     with path.open("rb") as file:
         while (
             offset := client.api.put({"offset": offset, "data": b64encode(data).decode()}, *route_of(blob))["offset"]

@@ -135,7 +135,8 @@ def successor_of(original: Object, outcome: str, place: tuple[str, str, str] | N
 
     `place` is where the data is now, if it was restored: the peer ID, the node, and the node's label `hostname`.
     """
-    spec, annotations = dict(original["spec"]), {**annotations_of(original), RESTORE: outcome.strip()}
+    spec = dict(original["spec"])
+    annotations = {**annotations_of(original), RESTORE: outcome.strip()}
     spec["claimRef"] = {key: value for key, value in spec["claimRef"].items() if key != "resourceVersion"}
     if place is not None:
         peer, node, host_name = place

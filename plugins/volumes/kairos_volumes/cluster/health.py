@@ -62,7 +62,8 @@ def facts_of(volume: Volume, owner: Member | None, report: object, **cluster: An
 
 def problem_of(it: Facts) -> Problem | None:
     """Return the most important problem of a volume."""
-    volume, (namespace, _, name) = it.volume, it.volume.claim.partition("/")
+    volume = it.volume
+    (namespace, _, name) = it.volume.claim.partition("/")
     hide = f"to hide this note: kubectl -n {namespace} annotate pvc {name} {BACKUP}=no"
     if volume.is_switching or volume.is_lost or volume.mode == "no":
         return _of_claim(volume)
@@ -99,7 +100,8 @@ def _of_claim(volume: Volume) -> Problem | None:
 
 def _of_data(it: Facts) -> Problem | None:
     """Return why a restore of the newest backup may not bring the application's data back."""
-    report, claim = it.report or Report(), it.volume.claim
+    report = it.report or Report()
+    claim = it.volume.claim
     if report.break_reason:
         remedy = (
             f"if the present data is right: kairos volume backup {claim} --accept "
@@ -119,21 +121,26 @@ def _without_owner(it: Facts) -> Problem | None:
 
 
 def _of_backups(it: Facts) -> Problem | None:
-    report, claim = it.report or Report(), it.volume.claim
+    report = it.report or Report()
+    claim = it.volume.claim
     again = f"{_AGAIN} {claim}"
     since = "since it has moved" if "," in it.volume.machines else "yet"
     if report.time:
         since = time.strftime("since %Y-%m-%d %H:%M UTC", time.gmtime(report.time))
     if not it.is_recent:
-        reason, remedy = "", again
+        reason = ""
+        remedy = again
         if not it.is_online:
-            reason, remedy = f"{it.owner} is offline", f"if it is lost: kairos volume restore {claim}"
+            reason = f"{it.owner} is offline"
+            remedy = f"if it is lost: kairos volume restore {claim}"
         elif it.report is None and it.known_for > FIRST_REPORT:
-            reason, remedy = f"{it.owner} does not run the plugin volumes", "kairos upgrade agent ARCHIVE"
+            reason = f"{it.owner} does not run the plugin volumes"
+            remedy = "kairos upgrade agent ARCHIVE"
         elif report.error or (report.time and not it.copies):
             reason = report.error or "its holders have left the cluster"
         elif it.report and it.unix_now > report.deadline:
-            reason, remedy = f"{it.owner} is late, or has p2p.volumes.enable off", f"kairos logs {it.owner}"
+            reason = f"{it.owner} is late, or has p2p.volumes.enable off"
+            remedy = f"kairos logs {it.owner}"
         return Problem(True, f"has no backup {since}: {reason}", remedy) if reason else None
     if report.error:
         return Problem(False, f"has a backup, but the last attempt had a problem: {report.error}", again)

@@ -22,7 +22,8 @@ PAGE, MAX_PAGES = 50, 400
 
 async def ask_master(parts: Parts, **query: object) -> dict[str, Any]:
     """Return the answer of the responsible master, or else of another one, with all volumes. Raises KairosError."""
-    cluster, responsible = parts.host.cluster, of_master(parts.host, VOLUMES)[0]
+    cluster = parts.host.cluster
+    responsible = of_master(parts.host, VOLUMES)[0]
     if cluster is None and not parts.host.has_automatic_roles:
         raise OperationError("Kairos does not manage the volumes of this cluster, because automatic roles are off")
     masters = sorted(cluster.masters if cluster else (), key=lambda peer: peer != responsible)

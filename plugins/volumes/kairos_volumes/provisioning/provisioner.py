@@ -74,7 +74,8 @@ class Provisioner:
         if not selected_node(claim) or await self._api.get("PersistentVolume", "", _volume_name(claim)):
             return True
         _require_supported(claim["spec"])
-        node_name, class_name = annotations_of(claim)[SELECTED_NODE], claim["spec"].get("storageClassName")
+        node_name = annotations_of(claim)[SELECTED_NODE]
+        class_name = claim["spec"].get("storageClassName")
         if not class_name or (storage_class := await self._api.get(KIND, "", class_name)) is None:
             raise OperationError(f"the StorageClass {class_name} does not exist")
         node = await self._api.get("Node", "", node_name)

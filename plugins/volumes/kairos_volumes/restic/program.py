@@ -61,7 +61,8 @@ class Supply:
     """Keeps the release files, and the unpacked program, in the directory `restic`."""
 
     def __init__(self, parts: Parts) -> None:
-        self._parts, self._directory = parts, parts.directory / "restic"
+        self._parts = parts
+        self._directory = parts.directory / "restic"
         store = _ReleaseStore(self._directory, 1 << 60, parts.host.engine)
         store.pins.append(lambda: os.listdir(self._directory))
         self._blobs = Blobs(parts.host, store, service=NAME, may_read=lambda *_: True)

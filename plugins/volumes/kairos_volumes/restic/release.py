@@ -50,7 +50,8 @@ def file_name(arch: str) -> str:
 
 def download(arch: str, directory: Path, stopped: threading.Event) -> Path:
     """Return the verified release file in a directory. Download it first if needed. Raises OperationError."""
-    file, draft = directory / file_name(arch), directory / f".{file_name(arch)}.download"
+    file = directory / file_name(arch)
+    draft = directory / f".{file_name(arch)}.download"
     with disk_errors(f"use {directory}"):
         if not file.is_file() or file_digest(file) != SHA256[arch]:
             with _downloading(arch, stopped) as (downloader, url):

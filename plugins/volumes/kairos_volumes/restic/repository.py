@@ -42,11 +42,14 @@ class Repository:
 
     def __init__(self, parts: Parts, work: Path, spool: Blobs, program: Path) -> None:
         self.files: dict[str, Blob] = {}
-        self.spool, self.password = spool, ""
+        self.spool = spool
+        self.password = ""
         self.sources: Sequence[PeerId] = ()
         self.on_saved: Callable[[str, Blob], Awaitable[None]] = _nothing
         self.before: Callable[[str, str], Awaitable[None]] = _nothing
-        self._parts, self._work, self._program = parts, work, program
+        self._parts = parts
+        self._work = work
+        self._program = program
         self._verified: dict[Blob, Path] = {}
         self._fetched: deque[Blob] = deque()
 
@@ -78,7 +81,8 @@ class Repository:
         directory = self.spool.store.directory
         if spare_space(directory, self._parts.host.engine) < size:
             raise OperationError(f"the disk of {self._parts.directory} is almost full. Free some space")
-        draft, digest = self._work / "tmp" / path.replace("/", "-"), hashlib.sha256()
+        draft = self._work / "tmp" / path.replace("/", "-")
+        digest = hashlib.sha256()
         with open(draft, "wb", opener=private) as file:  # noqa: ASYNC230 - only creates the file
             async for piece in pieces:
                 await asyncio.to_thread(file.write, piece)
@@ -145,7 +149,8 @@ async def open_repository(parts: Parts, work: Path) -> AsyncIterator[Repository]
         for name in ("spool", "tmp"):
             shutil.rmtree(work / name, ignore_errors=True)
 
-    program, spool = await restic_program(parts), parts.open_store(work / "spool")
+    program = await restic_program(parts)
+    spool = parts.open_store(work / "spool")
     spool.client = parts.client
     try:
         with disk_errors(f"use {work}"):

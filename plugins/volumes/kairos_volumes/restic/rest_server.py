@@ -66,7 +66,8 @@ async def serving(backend: Backend, directory: Path) -> AsyncIterator[asyncio.Fu
 
 def _listener(directory: Path) -> socket.socket:
     (directory / "socket").unlink(missing_ok=True)
-    listener, handle = socket.socket(socket.AF_UNIX), os.open(directory, os.O_PATH)
+    listener = socket.socket(socket.AF_UNIX)
+    handle = os.open(directory, os.O_PATH)
     try:
         listener.bind(f"/proc/self/fd/{handle}/socket")  # the real path may exceed 107 bytes
     except OSError:
@@ -106,7 +107,8 @@ async def _answer(backend: Backend, reader: asyncio.StreamReader, writer: asynci
     elif method == "HEAD":
         reply(200, backend.files[path].size)
     else:
-        part, size = re.fullmatch(r"bytes=(\d+)-(\d*)", headers.get("range", "")), backend.files[path].size
+        part = re.fullmatch(r"bytes=(\d+)-(\d*)", headers.get("range", ""))
+        size = backend.files[path].size
         start, end = (int(part[1]), min(int(part[2] or size) + 1, size)) if part else (0, size)
         with await backend.open(path) as file:
             reply(206, max(0, end - start))

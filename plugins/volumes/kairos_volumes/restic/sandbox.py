@@ -21,7 +21,8 @@ def main(program: str, work: str, volume: str, *arguments: str) -> None:
 
     VOLUME must not be a link: a pod can reach the directory of a restore if its volume is a mount point.
     """
-    libc, root = ctypes.CDLL(None, use_errno=True), f"{work}/root"
+    libc = ctypes.CDLL(None, use_errno=True)
+    root = f"{work}/root"
 
     def check(result: int) -> None:
         if result:

@@ -25,7 +25,8 @@ async def access(world: World) -> None:
 
 async def _publish(world: World) -> None:
     """A new Ingress gets a certificate from the root that the devices already trust, even after a restore."""
-    model, name = world.model, f"app-{world.number()}"
+    model = world.model
+    name = f"app-{world.number()}"
     host = f"{name}.kairos"
     await world.terminal.run("https", "enable")
     model.root_certificate = model.root_certificate or await world.terminal.read("https", "certificate")

@@ -15,7 +15,8 @@ from kairos_testing.lifecycle.world import World
 async def back_up(world: World) -> None:
     """The operator takes a backup, and downloads it."""
     output = await perform(world, "backup", "create", "--json")
-    name, file = json.JSONDecoder().raw_decode(output, output.index("{"))[0]["id"], world.new_path("backup.age")
+    name = json.JSONDecoder().raw_decode(output, output.index("{"))[0]["id"]
+    file = world.new_path("backup.age")
 
     async def is_downloaded() -> bool:  # a machine that holds it may still be starting after a fault
         return not (await world.terminal.attempt("backup", "download", name, "--output", str(file))).code
@@ -28,7 +29,8 @@ async def prove(world: World) -> None:
     """The operator tests a backup of the running version, by its file. The cluster must not notice."""
     version = world.model.definition.version
     if not any(each.contents.definition.version == version for each in world.model.backups):
-        fault, world.fault = world.fault, None
+        fault = world.fault
+        world.fault = None
         await back_up(world)
         world.fault = fault
     backup = world.random.choice([each for each in world.model.backups if each.contents.definition.version == version])
@@ -45,7 +47,8 @@ async def restore_in_place(world: World) -> None:
 
 async def restore_elsewhere(world: World) -> None:
     """The masters are lost, and a backup is restored on a worker or a reinstalled master. The others may return."""
-    backup, masters = await _any_backup(world), await world.masters()
+    backup = await _any_backup(world)
+    masters = await world.masters()
     variant = world.random.choice(["they return", "they are dead", "one is reinstalled"])
     [target] = masters[:1] if variant == "one is reinstalled" else await membership.ensure_workers(world, 1)
     await membership.switch_off(world, *masters, loses_disk=variant != "they return")
@@ -62,7 +65,8 @@ async def restore_elsewhere(world: World) -> None:
 
 async def restore_on_new_machines(world: World) -> None:
     """All machines are lost, and perhaps the laptop. Two new ones, with old or new names, get a downloaded backup."""
-    backup, lost = await _any_backup(world), list(world.hosts.values())
+    backup = await _any_backup(world)
+    lost = list(world.hosts.values())
     await membership.switch_off(world, *lost, loses_disk=True)
     world.absent.clear()
     world.model.sent.clear()
@@ -116,7 +120,8 @@ async def _any_backup(world: World) -> Backup:
     """Return a backup whose version of Kubernetes the machines can get. Take one if there is none."""
     if usable := [each for each in world.model.backups if world.can_return_to(each.contents.definition.version)]:
         return world.random.choice(usable)
-    fault, world.fault = world.fault, None
+    fault = world.fault
+    world.fault = None
     await back_up(world)
     await create_object(world)
     world.fault = fault

@@ -36,7 +36,8 @@ async def replace(world: World) -> None:
 
 async def remove(world: World) -> None:
     """A machine is removed while it is online or offline."""
-    host, masters = await _dispensable(world), await world.masters()
+    host = await _dispensable(world)
+    masters = await world.masters()
     if len(masters) == 1 and world.random.random() < 0.3:
         await world.refuse("node", "remove", masters[0].name, "--yes")
     if world.random.random() < 0.4:

@@ -13,7 +13,8 @@ async def move(world: World) -> None:
     """The only master moves to a worker. Several masters first become one, by a restore."""
     masters = await world.masters()
     if len(masters) > 1:
-        fault, world.fault = world.fault, None
+        fault = world.fault
+        world.fault = None
         await world.refuse("cluster", "move-master", masters[0].name, "--yes")
         await back_up(world)
         await restore(world, world.model.backups[-1], masters[0])

@@ -25,7 +25,8 @@ async def write(world: World) -> None:
     name = world.random.choice(sorted(model.contents.objects))
     await _change(world, f"delete {name}", "DELETE", f"{OBJECTS}/{name}", None)
     model.contents = replace(model.contents, objects=model.contents.objects - {name})
-    host, cordons = world.random.choice(world.live), dict(model.contents.cordons)
+    host = world.random.choice(world.live)
+    cordons = dict(model.contents.cordons)
     if is_cordoning := cordons.pop(host.name, None) is None:
         cordons[host.name] = host.disk
     patch = {"metadata": {}, "spec": {"unschedulable": is_cordoning or None}}
@@ -36,7 +37,8 @@ async def write(world: World) -> None:
 
 async def create_object(world: World) -> None:
     """Create an object. The runner does so before every step, so that each has something to lose."""
-    model, name = world.model, f"{OBJECT_PREFIX}{world.number()}"
+    model = world.model
+    name = f"{OBJECT_PREFIX}{world.number()}"
     body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}
     await _change(world, f"create {name}", "POST", OBJECTS, body)
     model.contents = replace(model.contents, objects=model.contents.objects | {name})
@@ -44,7 +46,8 @@ async def create_object(world: World) -> None:
 
 async def access(world: World) -> None:
     """A new colleague gets a kubeconfig, and one may lose it. The operator selects the cluster by its name."""
-    model, name = world.model, f"colleague-{world.number()}"
+    model = world.model
+    name = f"colleague-{world.number()}"
     listed = json.loads(await world.terminal.run("cluster", "list", "--json"))
     if [(row["name"], row["bridge"]) for row in listed] != [(CLUSTER, "running")]:
         raise Violation(f"`kairos cluster list` does not show the laptop's bridge: {listed}")

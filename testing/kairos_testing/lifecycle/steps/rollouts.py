@@ -64,7 +64,8 @@ async def _reboot_after_updates(world: World) -> None:
     """A worker's updates ask for a reboot, and only that machine gets one."""
     await ensure_workers(world, 1)
     host = world.random.choice(await world.workers())
-    words, marker = ("restart", "--reboot", "--needed", "--yes"), host.machine.path("/run/reboot-required")
+    words = ("restart", "--reboot", "--needed", "--yes")
+    marker = host.machine.path("/run/reboot-required")
     marker.touch()
     world.terminal.note(f"  {host.name}: an update asks for a reboot")
 
@@ -95,7 +96,8 @@ async def apply_bad(world: World) -> None:
     """A bad setting is refused, or its rollout halts. The operator may leave it so until after the next step."""
     model = world.model
     settings = world.random.choice([*_BAD_FOR_AGENTS, *world.engine.bad_settings(world.lab.directory)])
-    before, last = await world.fingerprint(), await world.rollout("settings")
+    before = await world.fingerprint()
+    last = await world.rollout("settings")
     is_disturbed = world.fault is not None
     outcome = await attempt(world, "apply", _file(world, settings), "--yes", seconds=6)
     rollout = await world.rollout("settings")
@@ -124,7 +126,8 @@ async def interrupt(world: World) -> None:
         or change.result == world.model.definition
     ):
         change = await _settings(world, roles=("",))  # the engine has no patch version
-    kind, ending = change.kind, world.random.choice(["resume", "abort", "abort at once", "undo"])
+    kind = change.kind
+    ending = world.random.choice(["resume", "abort", "abort at once", "undo"])
     await world.terminal.run(*change.words, "--no-wait")
 
     async def has_begun() -> bool:
@@ -163,7 +166,8 @@ async def interrupt(world: World) -> None:
 async def undo(world: World) -> None:
     """The last upgrade or change of settings is undone. For a minor version, that restores the backup before it."""
     model = world.model
-    fault, world.fault = world.fault, None
+    fault = world.fault
+    world.fault = None
     while True:
         if (before := model.undoable.get("kubernetes")) and not world.can_return_to(before.definition.version):
             del model.undoable["kubernetes"]
@@ -192,7 +196,9 @@ def _upgrade(world: World, *, is_minor: bool) -> _Change:
 
 
 async def _settings(world: World, roles: tuple[str, ...] = ("", "master", "worker", "reset")) -> _Change:
-    definition, role, count = world.model.definition, world.random.choice(roles), 110 + world.number()
+    definition = world.model.definition
+    role = world.random.choice(roles)
+    count = 110 + world.number()
     if role == "reset" and definition != Definition(version=definition.version):
         return _Change("settings", ("apply", "--reset", "--yes"), Definition(version=definition.version))
     if role == "worker":

@@ -31,7 +31,8 @@ async def restore(world: World) -> None:
     """A volume goes back to its backup, on any node. If it was on a worker, that may have lost its disk."""
     claim, host = await _any_volume(world)
     await _back_up(world, claim, host)
-    volume, target = world.model.volumes[claim], world.random.choice(world.live)
+    volume = world.model.volumes[claim]
+    target = world.random.choice(world.live)
     written = _write(world, claim, host)
     arguments = [volume.backup, "--to", target.name]
     if world.random.random() < 0.5 and host in await world.workers():
@@ -53,7 +54,8 @@ async def restore(world: World) -> None:
 async def move(world: World) -> None:
     """A volume moves to another node, with the writes after its last backup."""
     claim, host = await _any_volume(world)
-    target, written = world.random.choice([each for each in world.live if each is not host]), _write(world, claim, host)
+    target = world.random.choice([each for each in world.live if each is not host])
+    written = _write(world, claim, host)
     if world.random.random() < 0.3:
         await world.refuse("volume", "move", claim, host.name, "--yes")
     words = ("volume", "move", claim, target.name, "--yes")
@@ -71,7 +73,8 @@ async def export(world: World) -> None:
     """The operator exports a new backup, and opens it with plain restic as the manual says."""
     claim, host = await _any_volume(world)
     await _back_up(world, claim, host)
-    repository, opened = await _export(world, claim, is_main=True), world.new_path("opened")
+    repository = await _export(world, claim, is_main=True)
+    opened = world.new_path("opened")
     command = (world.restic, "--no-cache", "-r", repository, f"--password-command=kairos volume password {repository}")
     await world.laptop.machine.run(*command, "restore", "latest:/data", f"--target={opened}", env=ENVIRONMENT)
     if (found := int((opened / data_file(claim).name).read_text())) != world.model.volumes[claim].saved:
@@ -116,7 +119,8 @@ async def _any_volume(world: World) -> tuple[str, Host]:
 
 
 async def _create(world: World, host: Host) -> None:
-    model, name = world.model, f"data-{world.number()}"
+    model = world.model
+    name = f"data-{world.number()}"
     claim = f"default/{name}"
     world.terminal.note(f"  kubectl: create the claim {name} on {host.name}")
     host.machine.path(str(data_file(claim).parent)).mkdir(parents=True)
@@ -145,7 +149,8 @@ async def _run(world: World, *words: str, is_main: bool, needs: list[Host]) -> s
 
 
 async def _back_up(world: World, claim: str, host: Host, *, is_main: bool = False) -> None:
-    written, other = _write(world, claim, host), next(each for each in world.live if each is not host)
+    written = _write(world, claim, host)
+    other = next(each for each in world.live if each is not host)
     await _run(world, "volume", "backup", claim, is_main=is_main, needs=[host, other])
     await _remember_backup(world, claim, host, written)
 
@@ -160,7 +165,10 @@ async def _remember_backup(world: World, claim: str, host: Host, saved: int) -> 
         if backup is None or backup["id"] == volume.backup:
             return False
         holders = frozenset(each.disk for each in world.live if each.name in backup["holders"])
-        volume.backup, volume.saved, volume.disk, volume.holders = backup["id"], saved, host.disk, holders
+        volume.backup = backup["id"]
+        volume.saved = saved
+        volume.disk = host.disk
+        volume.holders = holders
         return True
 
     await world.until(f"the list shows {claim} on {host.name}, with a new backup", find)
