@@ -158,6 +158,17 @@ async def test_each_boot_line_gets_one_word_and_a_copy_and_the_cluster_forms(sit
     await assert_unchanged()
 
 
+async def test_a_reboot_works_without_a_shared_ssh_login_as_on_windows(site):
+    site.publish_fake_k3s()
+    pi = await add_pi(site, "pi")
+
+    async with rebooting(pi):  # a control socket's path must not contain a percent sign
+        result = await site.sh("mkdir 100%; TMPDIR=$PWD/100% kairos deploy pi --enable-cgroup")
+
+    assert "pi  ready (master)" in result.stdout
+    assert pi.cmdline.read_bytes() == LINE + WORD
+
+
 async def test_a_refusal_or_another_machines_problem_changes_nothing(site):
     site.publish_fake_k3s()
     pi = await add_pi(site, "pi")
