@@ -61,6 +61,17 @@ class Cluster:
 
         self.kubectl = self.workload.kubectl = await eventually(fetch, TIMEOUT)
 
+    async def restart_with(self, **p2p):
+        """Restart the agents with these settings added to sections of `p2p`, and wait until the cluster works."""
+        for agent in self.agents:
+            config = yaml.safe_load(agent.machine.path(CONFIG).read_text())
+            for section, settings in p2p.items():
+                config["p2p"].setdefault(section, {}).update(settings)
+            await agent.stop()
+            agent.configure("#cloud-config\n" + yaml.safe_dump(config))
+            await agent.start()
+        await self.until_working()
+
     async def uid(self):
         return (await self.kubectl.get("namespace", "kube-system"))["metadata"]["uid"]
 
