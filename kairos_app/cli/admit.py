@@ -9,6 +9,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.progress import confirm, yes_option
 from kairos_app.cli.rotate import Row, await_secret, find_row, labels
 from kairos_app.cli.signing import Signer
 from kairos_core.errors import ControlError
@@ -20,7 +21,7 @@ CAUTION = "Anyone with the token can ask to join under any name. Compare the pee
 
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option()
 @api_option
 @json_option
 def admit(nodes: tuple[str, ...], yes: bool, api: str | None, as_json: bool = False) -> None:
@@ -48,8 +49,7 @@ def admit(nodes: tuple[str, ...], yes: bool, api: str | None, as_json: bool = Fa
     rows = [_choose(signer, waiting, node) for node in nodes]
     if not yes and any(row["peer"] not in nodes for row in rows):
         click.echo(f"{_table(rows)}\n{CAUTION}", err=True)
-        if not click.confirm("Admit?", default=False, err=True):
-            raise ControlError("nothing was changed. To skip the confirmation, give the full peer id or use --yes.")
+        confirm("Admit?", yes=yes, advice="To skip the confirmation, give the full peer id or use --yes.")
     signer.send(*eras.admit(PeerId.parse(row["peer"]) for row in rows))
     click.echo(f"Admitted: {labels(rows)}. To undo this: kairos revoke NODE", err=as_json)
     late = await_secret(client, [row for row in rows if row in waiting])

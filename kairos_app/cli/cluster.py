@@ -7,10 +7,12 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import Cluster, known_clusters, selected_name
 from kairos_app.api.on_demand import ClusterBridge
+from kairos_app.cli import progress
 from kairos_app.cli.group import SuggestingGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json, print_result, printable
 from kairos_app.cli.plugin_commands import find_plugin_command, plugin_command_names
+from kairos_app.cli.progress import yes_option
 from kairos_app.cli.signing import Signer
 from kairos_app.cli.sudo import runnable
 from kairos_core.errors import ControlError, KairosError
@@ -77,7 +79,7 @@ def _bridge_state(known: Cluster) -> str:
 
 
 @cluster.command("new-generation")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option()
 @click.option("--force", is_flag=True, help="Proceed even if a master of the cluster is running and ready.")
 @api_option
 @json_option
@@ -88,7 +90,8 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
     draft = client.post({"force": force}, "drafts", "cluster") if signer else {}
     masters = printable(", ".join(draft.get("masters", ())))
     if not yes:
-        _confirm(client, masters)
+        _explain_new_generation(client, masters)
+    progress.confirm("Abandon the cluster?", yes=yes)
     if signer:
         signer.confirm(draft)
     answer = draft or client.post({"force": force}, "cluster", "new-generation")
@@ -105,15 +108,13 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
         )
 
 
-def _confirm(client: ApiClient, masters: str) -> None:
-    """Explain what replacing the cluster does, and ask the user to confirm. Raises ControlError unless they say yes."""
+def _explain_new_generation(client: ApiClient, masters: str) -> None:
+    """Explain what replacing the cluster does."""
     status = client.get("status")
     names = {"cluster": printable(status["cluster_id"] or "(none yet)"), "generation": status["generation"]}
     click.echo(WHAT_IT_DOES.format(**names), err=True)
     if masters:
         click.echo(f"The new masters: {masters}. To choose others, first run: kairos role spare NODE", err=True)
-    if not click.confirm("Abandon the cluster?", default=False, err=True):
-        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
 
 
 @cluster.command("confirm")

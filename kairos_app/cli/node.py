@@ -14,7 +14,7 @@ from kairos_app.cli.leave import wait_until_left
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, printable, text_beside_json
 from kairos_app.cli.plugin_commands import plugin_command_names, run_after_loss, run_before_loss
-from kairos_app.cli.progress import Progress, wait_option
+from kairos_app.cli.progress import Progress, confirm, wait_option, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
 from kairos_core.errors import ControlError, KairosError
@@ -31,7 +31,7 @@ def node() -> None:
 
 @node.command()
 @click.argument("name", shell_complete=complete_nodes)
-@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @click.option("--force", is_flag=True, help="Do not first copy the backups that it holds to other machines.")
 @wait_option("5m", "How long to wait. The removal continues afterwards.")
@@ -56,8 +56,7 @@ def remove(  # noqa: PLR0913 - one parameter for each option
             click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal)))))
             run_before_loss(api, removal["peer"], dry_run=True, wait=wait if will_save else 0)
         if not dry_run:
-            if not yes and not click.confirm(f"Remove {_label(removal)}?", default=False, err=True):
-                raise ControlError("nothing was changed")
+            confirm(f"Remove {_label(removal)}?", yes=yes)
             if will_save:
                 with text_beside_json(as_json):
                     run_before_loss(api, removal["peer"], dry_run=False, wait=wait)
@@ -166,7 +165,7 @@ def _outcome(removal: Removal) -> str:
 @node.command()
 @click.argument("name", shell_complete=complete_nodes)
 @click.option("--with", "successor", default="", metavar="MACHINE", help="The new machine.  [default: the namesake]")
-@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @wait_option("10m", "How long to wait. The replacement continues afterwards.")
 @api_option
@@ -187,8 +186,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
             click.echo("\n".join(map(printable, _replacement_plan(client, plan))))
             run_before_loss(api, plan["peer"], dry_run=True, wait=0)
         if not dry_run:
-            if not yes and not click.confirm(f"Replace {_label(plan)}?", default=False, err=True):
-                raise ControlError("nothing was changed")
+            confirm(f"Replace {_label(plan)}?", yes=yes)
             _request_replacement(client, signer, plan)
     elif dry_run:
         click.echo(f"The replacement of {_label(plan)} is already requested.", err=as_json)

@@ -12,6 +12,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.operator_key import ensure_key, key_files, parse_phrase, read_keys, read_phrase, save_key
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, print_result, printable
+from kairos_app.cli.progress import confirm, yes_option
 from kairos_app.cli.rotate import find_row, plan_rotation, rotate
 from kairos_app.cli.signing import Signer, read_book
 from kairos_app.cli.status_text import machine_names
@@ -83,7 +84,7 @@ def orders(api: str | None, as_json: bool = False) -> None:
 
 @operator.command()
 @click.option("--without", multiple=True, metavar="NODE", help="Do not give this machine the new secret.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option()
 @api_option
 def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
     """Replace a lost operator key: sign its orders again with a new key.
@@ -112,8 +113,7 @@ def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
         click.echo(f"  {printable(line)}")
     for line in plan.lines if plan else ():
         click.echo(line)
-    if not yes and not click.confirm("Are these orders and machines yours?", default=False, err=True):
-        raise ControlError("nothing was changed. To exclude a machine, add: --without NODE")
+    confirm("Are these orders and machines yours?", yes=yes, advice="To exclude a machine, add: --without NODE")
     latest = int(time.time() * 1000)  # a stolen key may have signed a serial that no later order could exceed
     copies = (replace(order, serial=min(order.serial, latest)) for order in inherited)
     signer.send(*(sign_order(order, signer.key, signer.network) for order in copies))

@@ -1,19 +1,21 @@
-"""Shows the progress of a command that waits, and provides the `--wait` option that limits the wait."""
+"""Asks the user before a command acts, shows its progress, and provides the options that control both."""
 
 from __future__ import annotations
 
 import re
+import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import redirect_stdout, suppress
 from math import inf
 from typing import Any, TypeVar
 
 import click
 
 from kairos_app.cli.output import printable
+from kairos_core.errors import ControlError
 
-__all__ = ["Progress", "WholeSeconds", "duration_option", "wait_option"]
+__all__ = ["Progress", "WholeSeconds", "ask", "confirm", "duration_option", "wait_option", "yes_option"]
 
 QUIET_TIME = 1.0
 """Seconds before the first progress message, so that a fast command prints only its result."""
@@ -28,6 +30,26 @@ _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _PART = r"([0-9]{1,9}(?:\.[0-9]{1,9})?)([smhd])"
 
 _F = TypeVar("_F", bound=Callable[..., Any])
+
+
+def yes_option(help: str = "Do not ask for confirmation.") -> Callable[[_F], _F]:
+    """Return the option `--yes`, or `-y`. The command passes its parameter `yes` to `confirm`."""
+    return click.option("--yes", "-y", is_flag=True, help=help)
+
+
+def confirm(question: str, *, yes: bool, advice: str = "To skip the confirmation, use --yes.") -> None:
+    """Return only if the user agrees to a change, in advance with `--yes` or by answering the question.
+
+    Raises ControlError, which ends with `advice`, if the answer is no.
+    """
+    if not yes and not ask(question):
+        raise ControlError(f"nothing was changed. {advice}")
+
+
+def ask(question: str, *, default: bool | None = False) -> bool:
+    """Ask a question on standard error, and return whether the answer is yes. With `default=None`, Enter repeats it."""
+    with redirect_stdout(sys.stderr):  # `input` writes the end of the prompt to standard output, which may be JSON
+        return click.confirm(printable(question), default=default, err=True)
 
 
 def parse_duration(text: str) -> float:

@@ -13,7 +13,7 @@ from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.key_holders import key_holder_reason
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress
+from kairos_app.cli.progress import Progress, confirm, yes_option
 from kairos_app.cli.rotate import RotationPlan, find_row, plan_rotation, rotate
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.node_name import kubernetes_name
@@ -52,7 +52,7 @@ operator key before you enable HTTPS again."""
 @click.argument("node", shell_complete=complete_nodes)
 @click.option("--without", multiple=True, metavar="NODE", help="Also withhold the new secret from this machine.")
 @click.option("--force", is_flag=True, help="Revoke the machine even if it is a master.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @api_option
 def revoke(  # noqa: PLR0913 - one for each option
@@ -72,8 +72,11 @@ def revoke(  # noqa: PLR0913 - one for each option
     click.echo("\n".join(_announcement(subject, plan, past)))
     if dry_run:
         return
-    if not yes and not click.confirm("Revoke it? Say no if a machine above is not yours", default=False, err=True):
-        raise ControlError("nothing was changed. To also exclude an unknown machine, add: --without NODE")
+    confirm(
+        "Revoke it? Say no if a machine above is not yours",
+        yes=yes,
+        advice="To also exclude an unknown machine, add: --without NODE",
+    )
     signer.send(signer.sign(REVOKE, subject["peer"], _body(signer, subject)))
     click.echo(f"{_label(subject)} is revoked.")
     if plan is not None:

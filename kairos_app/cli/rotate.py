@@ -12,7 +12,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress
+from kairos_app.cli.progress import Progress, confirm, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.machine_names import name_suggestion
 from kairos_core.errors import ControlError
@@ -43,7 +43,7 @@ class RotationPlan:
 @click.command("rotate")
 @click.option("--without", multiple=True, metavar="NODE", help="Exclude this machine; it then needs approval.")
 @click.option("--force", is_flag=True, help="Exclude the workers that could not use the new secret.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option()
 @api_option
 def rotate_command(without: tuple[str, ...], yes: bool, api: str | None, *, force: bool = False) -> None:
     """Rotate the network secret without downtime.
@@ -58,8 +58,7 @@ def rotate_command(without: tuple[str, ...], yes: bool, api: str | None, *, forc
     if left_out:
         click.echo(f"Left out: {labels(left_out)}.")
     click.echo("\n".join(plan.lines))
-    if not yes and not click.confirm("Are all these machines yours?", default=False, err=True):
-        raise ControlError("nothing was changed. To exclude a machine: kairos rotate --without NODE")
+    confirm("Are all these machines yours?", yes=yes, advice="To exclude a machine: kairos rotate --without NODE")
     rotate(signer, plan)
     click.echo(LIMITS)
 

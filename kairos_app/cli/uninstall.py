@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.engine import configuration, configured_engine
+from kairos_app.cli.progress import confirm, yes_option
 from kairos_app.cli.start import DEFAULT_RUN
 from kairos_app.install import trial_service
 from kairos_app.install.definition import AgentService
@@ -19,7 +20,7 @@ from kairos_app.install.installer import Installation
 from kairos_app.install.purge import Leftovers, remove_all
 from kairos_core.agent.assembly import make_engine, make_networks, remove_jobs
 from kairos_core.agent.state_directory import DEFAULT_STATE
-from kairos_core.errors import ControlError, KairosError
+from kairos_core.errors import KairosError
 from kairos_sdk.firewall.port_filter import remove_port_filter
 
 WHAT_IT_DOES = """\
@@ -34,7 +35,7 @@ HERE = Path("/")
 
 @click.command()
 @click.option("--purge", is_flag=True, help="Also delete the agent's state and Kubernetes, permanently.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option()
 @click.option(
     "--state",
     type=click.Path(path_type=Path, file_okay=False),
@@ -70,7 +71,8 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
     agent = installation.installed() if installation else None
     state = (state or Path(agent.state if agent else "/var/lib/kairos")).absolute()
     if purge and not yes:
-        _confirm(state)
+        click.echo(WHAT_IT_DOES.format(state=state), err=True)
+        confirm("Remove it?", yes=yes)
     done = trial_service.uninstall(is_agent=False) if running else []
     if purge:
         done += relays.uninstall(purge=True) if relays else []
@@ -100,13 +102,6 @@ def _stop_without_kairos(agent: AgentService | None) -> str:
     if shutil.which("systemctl"):
         return f"{sudo}systemctl disable --now {service.name}"
     return f"{sudo}rc-service {service.name} stop; {sudo}rc-update delete {service.name} default"
-
-
-def _confirm(state: Path) -> None:
-    """Print the consequences of --purge, and ask for consent. Raises ControlError unless the answer is yes."""
-    click.echo(WHAT_IT_DOES.format(state=state), err=True)
-    if not click.confirm("Remove it?", default=False, err=True):
-        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
 
 
 def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:

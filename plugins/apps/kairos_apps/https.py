@@ -18,7 +18,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import print_or_save, printable
-from kairos_app.cli.progress import Progress
+from kairos_app.cli.progress import Progress, ask, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_apps.authority import INTERMEDIATE_RENEWAL, ONLY_KAIROS, Authority, is_valid, parse, public_key_of
 from kairos_apps.listing import AUTHORITIES
@@ -33,8 +33,6 @@ WAIT = 30.0
 
 T = TypeVar("T")
 
-_yes_option = click.option("--yes", is_flag=True, help="Trust the root certificate without asking.")
-
 
 @click.group("https")
 def group() -> None:
@@ -42,7 +40,7 @@ def group() -> None:
 
 
 @group.command()
-@_yes_option
+@yes_option("Trust the root certificate without asking.")
 @api_option
 def enable(yes: bool, api: str | None) -> None:
     """Create or renew the cluster's CA, and offer to trust it on this device."""
@@ -196,7 +194,7 @@ def _offer_trust(client: ApiClient, *, yes: bool) -> bool:
         if not (missing := [store for store in stores if not store.is_trusting()]):
             return False
         question = "Make your browsers trust the cluster's root certificate? It is valid only for names below .kairos."
-        if not yes and not (sys.stdin.isatty() and click.confirm(question, default=True, err=True)):
+        if not yes and not (sys.stdin.isatty() and ask(question, default=True)):
             raise ControlError("your browsers do not trust the cluster's certificates. Run: kairos https trust")
         _note_unreached()
         for store in _change_each(missing, is_trusted=True):

@@ -12,7 +12,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.browser import open_browser
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress, wait_option
+from kairos_app.cli.progress import Progress, wait_option, yes_option
 from kairos_apps.https import ensure_https, root_certificate
 from kairos_apps.proxy.browsers import Visit, find_browser, start_browser
 from kairos_apps.proxy.connector import Connector
@@ -37,7 +37,7 @@ CONNECT_TIMEOUT = 2.0
 @click.argument("name", required=False)
 @click.option("--open/--no-open", "should_open", default=True, help="Start the browser, or only print the link.")
 @wait_option("2m", "How long to wait for the name, the certificate and a ready pod.")
-@click.option("--yes", is_flag=True, help="Trust the cluster's root certificate without asking.")
+@yes_option("Trust the cluster's root certificate without asking.")
 @json_option
 @api_option
 def open_application(  # noqa: PLR0913, PLR0917 - one for each option

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from kairos_app.cli.progress import WholeSeconds
+from kairos_app.cli.progress import WholeSeconds, yes_option
 from kairos_core import ConfigError
 from kairos_core.system.event_loop import on_signals
 from kairos_deploy.config_file import default_path
@@ -58,7 +58,7 @@ def _checked_release(location: str | None, key: Path | None) -> Release | None:
 )
 @click.option("--bring-k3s", is_flag=True, help="Copy k3s and its images even to machines that can download them.")
 @click.option("--update", is_flag=True, help="Also replace the file and Kairos on installed machines, one at a time.")
-@click.option("--yes", "-y", is_flag=True, help="Let a blank machine replace its offline namesake, without asking.")
+@yes_option("Let a blank machine replace its offline namesake, without asking.")
 @click.option("--open-firewall", is_flag=True, help="Let the cluster through the machines' firewalls, without asking.")
 @click.option(
     "--enable-cgroup", is_flag=True, help="Turn on the memory cgroup of Raspberry Pis and reboot them, without asking."

@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from kairos_app.cli.output import print_or_save
+from kairos_app.cli.progress import ask, yes_option
 from kairos_app.cli.sudo import runnable
 from kairos_core import ConfigError
 from kairos_deploy.config_file import ConfigFile, default_path
@@ -61,7 +62,7 @@ sh -c "$script" install.sh "$from" &&
 @click.option(
     "--output", type=click.Path(path_type=Path, dir_okay=False), help="With --cloud-init: write to this new file."
 )
-@click.option("--yes", is_flag=True, help="Ask nothing, and use the defaults.")
+@yes_option("Ask nothing, and use the defaults.")
 def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool, **chosen: Any) -> None:
     """Write a commented configuration file for a new cluster.
 
@@ -114,16 +115,18 @@ def user_data(config: ConfigFile, release_url: str | None, *, join: bool = False
 
 
 def _ask(given: Choices) -> Choices:
-    def ask(value: Any, question: str, default: Any, kind: Any = None) -> Any:
+    def prompt(value: Any, question: str, default: Any, kind: Any = None) -> Any:
         return click.prompt(question, default, type=kind, err=True) if value is None else value
 
-    nodes = ask(given.nodes, "Number of machines", 3, click.IntRange(1, 1999))
+    nodes = prompt(given.nodes, "Number of machines", 3, click.IntRange(1, 1999))
     counts = click.Choice([str(count) for count in range(1, min(nodes, 5) + 1, 2)])
-    masters = int(ask(given.masters, "Masters; 3 survive the loss of one", "1", counts)) if nodes > 2 else given.masters
-    engine = ask(given.engine, "Kubernetes engine (k3s, k0s, kubeadm)", "k3s")
-    version = ask(given.k3s_version, "k3s version or channel", "stable") if engine == "k3s" else given.k3s_version
-    name = ask(given.name, "Name of the cluster", "kairos")
-    dns = click.confirm("Provide DNS names such as node-2.kairos?", True, err=True) if given.dns is None else given.dns
+    masters = (
+        int(prompt(given.masters, "Masters; 3 survive the loss of one", "1", counts)) if nodes > 2 else given.masters
+    )
+    engine = prompt(given.engine, "Kubernetes engine (k3s, k0s, kubeadm)", "k3s")
+    version = prompt(given.k3s_version, "k3s version or channel", "stable") if engine == "k3s" else given.k3s_version
+    name = prompt(given.name, "Name of the cluster", "kairos")
+    dns = ask("Provide DNS names such as node-2.kairos?", default=True) if given.dns is None else given.dns
     return replace(given, nodes=nodes, masters=masters, engine=engine, k3s_version=version, name=name, dns=dns)
 
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 import click
 
 from kairos_app.cli.output import printable
+from kairos_app.cli.progress import ask
 from kairos_core import KairosError
 from kairos_deploy.boot_line import WORD
 from kairos_deploy.boot_partition import BootChange, no_effect, plan_change
@@ -55,7 +56,7 @@ class MemoryCgroups:
         for machine, change in self.pending.items():
             click.echo(printable(f"{machine.name}: {CGROUP_OFF} To turn it on: {change}."[:MAX_LINE]), err=True)
         with interruptible():
-            if click.confirm("Turn on the memory cgroup, and reboot these machines?", default=False, err=True):
+            if ask("Turn on the memory cgroup, and reboot these machines?"):
                 return {}
         return {machine: _not_allowed(change) for machine, change in self.pending.items()}
 

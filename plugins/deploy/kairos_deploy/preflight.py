@@ -12,6 +12,7 @@ from ipaddress import ip_address
 import click
 
 from kairos_app.cli.output import printable
+from kairos_app.cli.progress import ask
 from kairos_core import Address, Finding, KairosError, Severity
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.facts import Facts, find_problems
@@ -208,4 +209,4 @@ def _confirm_opening(blocked: Mapping[Machine, Sequence[Finding]]) -> bool:
         for each in found:
             click.echo(printable(f"{machine.name}: {each.message}. To open it: {each.remedy}"[:MAX_LINE]), err=True)
     with interruptible():
-        return click.confirm("Open the firewall with these commands?", default=False, err=True)
+        return ask("Open the firewall with these commands?")

@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from kairos_app.cli.output import printable
+from kairos_app.cli.progress import ask
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.machine import Machine, on_each, raise_for
 from kairos_deploy.processes import KAIROS, DeployError, interruptible, run, run_kairos
@@ -183,4 +184,4 @@ async def _shared_name(machine: Machine, bridge: Bridge) -> str | None:
 
 def _confirm(name: str) -> bool:
     with interruptible():
-        return sys.stdin.isatty() and click.confirm(f"Replace {printable(name)}?", default=False, err=True)
+        return sys.stdin.isatty() and ask(f"Replace {name}?")

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import sys
-from contextlib import redirect_stdout
 
 import click
 
 from kairos_app.cli.output import printable
+from kairos_app.cli.progress import ask
 
 
 def say(*lines: str) -> None:
@@ -20,5 +20,4 @@ def confirm(question: str) -> bool:
     """Ask a question. Without a terminal, the answer is no."""
     if sys.stdin is None or not (sys.stdin.isatty() and sys.stderr.isatty()):
         return False
-    with redirect_stdout(sys.stderr):  # `input` writes the end of the prompt to standard output
-        return click.confirm(question, default=False, err=True)
+    return ask(question)

@@ -9,8 +9,8 @@ import click
 
 from kairos_app.api.client import NotFoundError
 from kairos_app.cli.options import api_option
+from kairos_app.cli.progress import ask, yes_option
 from kairos_core import ControlError, KairosError
-from kairos_volumes.cli.backing_up import yes_option
 from kairos_volumes.cli.client import Document, VolumeClient, say
 from kairos_volumes.cli.directing import carry_out, wait_for_pods, wait_until_scheduled
 from kairos_volumes.cli.plans import Plan
@@ -21,7 +21,7 @@ WAIT = 6 * 3600
 
 
 @click.command()
-@yes_option
+@yes_option()
 @api_option
 def restore_stranded(yes: bool, api: str | None) -> None:
     """Offer to restore the volumes of lost machines."""
@@ -90,7 +90,7 @@ def _offer(client: VolumeClient, volume: Document, *, yes: bool) -> Plan | None:
     plan = choose_plan(application, Source(client), (), None, yes=yes)
     explain(plan)
     warn_of_offline_holders(client, plan)
-    if not (yes or click.confirm(f"Restore {plan.claims}?", default=volume["is_stranded"], err=True)):
+    if not (yes or ask(f"Restore {plan.claims}?", default=volume["is_stranded"])):
         say(f"To restore it later: kairos volume restore {claim}")
         return None
     carry_out(client, plan, WAIT, yes=yes)

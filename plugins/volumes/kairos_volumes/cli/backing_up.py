@@ -9,15 +9,14 @@ from collections.abc import Sequence
 import click
 
 from kairos_app.cli.options import api_option
-from kairos_app.cli.progress import duration_option, wait_option
+from kairos_app.cli.progress import confirm, duration_option, wait_option, yes_option
 from kairos_core import ControlError
 from kairos_volumes.cli.choices import owner_of
-from kairos_volumes.cli.client import Backup, Document, VolumeClient, confirm, format_time, parse_claim, say
+from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
 from kairos_volumes.orders import BackupOrder
 from kairos_volumes.topics import report_key
 
 claim_argument = click.argument("claim", callback=parse_claim)
-yes_option = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
 
 
 @click.command()
@@ -114,7 +113,7 @@ def _say_result(backup: Backup, report: Document) -> None:
 
 
 @click.command()
-@yes_option
+@yes_option()
 @api_option
 def enable(yes: bool, api: str | None) -> None:
     """Turn the regular backups of volumes on."""
@@ -139,7 +138,7 @@ def disable(api: str | None) -> None:
 @click.command()
 @claim_argument
 @duration_option("--older-than", default="0s", help="Keep the backups that are younger than this.")
-@yes_option
+@yes_option()
 @api_option
 def forget(claim: str, older_than: float, yes: bool, api: str | None) -> None:
     """Delete the backups of a claim from all machines, also from those that are offline now."""

@@ -17,10 +17,12 @@ from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
-from kairos_core import ControlError, ProtocolError, unseal
+from kairos_core import ControlError, ProtocolError, keep_old_names, unseal
 from kairos_sdk.text import format_size
 from kairos_volumes import orders
 from kairos_volumes.record import CLAIM, PASSWORD_CONTEXT, Record
+
+keep_old_names(__name__)
 
 Document: TypeAlias = Mapping[str, Any]
 
@@ -77,12 +79,6 @@ def format_time(unix_time: float) -> str:
 def say(line: str) -> None:
     """Print a line that may contain the names that peers have chosen."""
     click.echo(printable(line))
-
-
-def confirm(question: str, *, yes: bool) -> None:
-    """Return only if the user agrees."""
-    if not yes and not click.confirm(question, default=False, err=True):
-        raise ControlError("nothing was changed. To skip the confirmation, use --yes")
 
 
 def parse_claim(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:

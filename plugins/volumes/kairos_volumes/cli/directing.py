@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import click
 
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress
+from kairos_app.cli.progress import Progress, ask
 from kairos_core import ControlError, PeerId, seal_for
 from kairos_volumes import orders
 from kairos_volumes.cli.choices import is_on
@@ -119,9 +119,9 @@ def _decide(plan: Plan, word: str, message: str, *, yes: bool) -> str:
     if can_ask(yes=yes):
         click.echo(printable(f"{message}."), err=True)
         # There is no default: they may be an intact disk, or a new database that a pod has just created.
-        if may_keep and click.confirm("Use these files, and not the backup?", default=None, err=True):
+        if may_keep and ask("Use these files, and not the backup?", default=None):
             return orders.KEEP
-        if click.confirm("Go on without them? They stay on the disk.", default=False, err=True):
+        if ask("Go on without them? They stay on the disk."):
             return orders.REPLACE
         raise ControlError("nothing was changed")
     command = _command(plan)

@@ -11,12 +11,12 @@ import click
 
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import wait_option
+from kairos_app.cli.progress import confirm, wait_option, yes_option
 from kairos_core import ControlError
 from kairos_volumes import orders
-from kairos_volumes.cli.backing_up import claim_argument, take_backups, yes_option
+from kairos_volumes.cli.backing_up import claim_argument, take_backups
 from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_on
-from kairos_volumes.cli.client import Application, Backup, VolumeClient, confirm, parse_claim, password_of, say
+from kairos_volumes.cli.client import Application, Backup, VolumeClient, parse_claim, password_of, say
 from kairos_volumes.cli.directing import can_ask, carry_out, wait_for_pods
 from kairos_volumes.cli.export import exported_backups, uploaded
 from kairos_volumes.cli.new_claims import provide_claim
@@ -56,7 +56,7 @@ _replace_option = click.option(
 @click.option("--only", is_flag=True, help="Do not take the other claims of its pods back too.")
 @click.option("--keep-existing", is_flag=True, help="Use the files that are on the node, and not the backup.")
 @_replace_option
-@yes_option
+@yes_option()
 @_wait_option
 @api_option
 def restore(  # noqa: PLR0913 - one parameter for each option
@@ -221,7 +221,7 @@ def _destination(client: VolumeClient, claim: str, backup: Backup, node: str | N
 @click.argument("node", shell_complete=complete_nodes)
 @click.option("--force", is_flag=True, help="Move it even if its pods cannot run on NODE.")
 @_replace_option
-@yes_option
+@yes_option()
 @_wait_option
 @api_option
 def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
