@@ -45,7 +45,7 @@ _IMPORTED_LATE = (
     "kairos_apps.master",
     "kairos_engine_k3s.datastore",
     "kairos_fleet.backup.master",
-    "kairos_fleet.definition.start",
+    "kairos_fleet.first_start",
     "kairos_fleet.routes",
     "kairos_volumes.cluster.master",
 )

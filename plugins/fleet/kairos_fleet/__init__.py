@@ -36,18 +36,18 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
-    register("apply", lambda: import_module("kairos_fleet.apply.command").apply)
-    register("backup", lambda: import_module("kairos_fleet.backup.commands").group)
-    register("upgrade", lambda: import_module("kairos_fleet.upgrade_command").group)
-    register("rollout", lambda: import_module("kairos_fleet.rollout.commands").group)
-    register("restart", lambda: import_module("kairos_fleet.restart.command").restart)
-    register("logs", lambda: import_module("kairos_fleet.remote.commands").logs)
-    register("doctor.nodes", lambda: import_module("kairos_fleet.remote.commands").doctor_nodes)
-    register("restore", lambda: import_module("kairos_fleet.restore.commands").restore)
-    register("cluster.move-master", lambda: import_module("kairos_fleet.restore.commands").move_master)
-    register("cluster.definition", lambda: import_module("kairos_fleet.definition.command").definition)
-    register("cluster.defragment", lambda: import_module("kairos_fleet.etcd.command").defragment)
-    register("cluster.grow", lambda: import_module("kairos_fleet.restore.commands").grow)
+    register("apply", lambda: import_module("kairos_fleet.cli.apply").apply)
+    register("backup", lambda: import_module("kairos_fleet.cli.backup").group)
+    register("upgrade", lambda: import_module("kairos_fleet.cli.upgrade").group)
+    register("rollout", lambda: import_module("kairos_fleet.cli.rollout").group)
+    register("restart", lambda: import_module("kairos_fleet.cli.restart").restart)
+    register("logs", lambda: import_module("kairos_fleet.cli.remote").logs)
+    register("doctor.nodes", lambda: import_module("kairos_fleet.cli.remote").doctor_nodes)
+    register("restore", lambda: import_module("kairos_fleet.cli.restore").restore)
+    register("cluster.move-master", lambda: import_module("kairos_fleet.cli.restore").move_master)
+    register("cluster.definition", lambda: import_module("kairos_fleet.cli.definition").definition)
+    register("cluster.defragment", lambda: import_module("kairos_fleet.cli.defragment").defragment)
+    register("cluster.grow", lambda: import_module("kairos_fleet.cli.restore").grow)
 
 
 @hookimpl

@@ -70,7 +70,7 @@ class FleetJob(Job):
     async def before_kubernetes(self, plan: NodePlan) -> None:
         """Give this machine the cluster's definition."""
         if (await self._started()).cluster is not None:
-            from kairos_fleet.definition.start import before_kubernetes  # noqa: PLC0415 - keeps the agent's start fast
+            from kairos_fleet.first_start import before_kubernetes  # noqa: PLC0415 - keeps the agent's start fast
 
             await before_kubernetes(self.open(), plan)
 

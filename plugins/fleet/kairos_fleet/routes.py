@@ -14,7 +14,7 @@ from kairos_core import PeerId, ProtocolError
 from kairos_fleet.errors import FleetError
 from kairos_fleet.job import fleet_of
 from kairos_fleet.restore.job import RestoreJob
-from kairos_fleet.restore.requests import TOPIC, Progress
+from kairos_fleet.restore_requests import TOPIC, Progress
 
 if TYPE_CHECKING:
     from kairos_fleet.backup.record import Listed

@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 from kairos_fleet.backup import master
-from kairos_fleet.backup.client import BackupClient
-from kairos_fleet.backup.commands import group
 from kairos_fleet.backup.packing import unpack
+from kairos_fleet.cli.backup import group
+from kairos_fleet.cli.backup_client import BackupClient
 from kairos_fleet.files import file_digest
 from kairos_fleet.job import fleet_of
 

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kairos_fleet.definition import rules
 from kairos_fleet.definition.differences import Report, differences, findings
+from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.record import MAX_NAME, MAX_SHARED, MAX_SHOWN, Definition, Outcome, Shared
-from kairos_fleet.kubernetes.target import Target
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.state import Progress, State, Step
 from kairos_fleet.rollout.view import View, halt_reason

@@ -4,9 +4,9 @@ import re
 from importlib.resources import files
 
 import pytest
+from kairos_fleet.cli.defragment import repair
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd import grpc
-from kairos_fleet.etcd.command import repair
 from kairos_fleet.etcd.space import Space
 from kairos_fleet.remote.request import Query
 from kairos_fleet.rollout.planning import Machine

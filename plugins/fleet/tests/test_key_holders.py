@@ -5,10 +5,10 @@ import time
 
 import pytest
 from kairos_fleet.backup import archive
-from kairos_fleet.backup.client import _as_ssh_key
+from kairos_fleet.cli.backup_client import _as_ssh_key
 from kairos_fleet.errors import FleetError
 from kairos_fleet.keys import set_aside
-from kairos_fleet.restore.requests import Request, Task
+from kairos_fleet.restore_requests import Request, Task
 
 from kairos_core import Identity
 

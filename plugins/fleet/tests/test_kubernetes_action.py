@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_engine_k3s.engine import K3sEngine
+from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.errors import FleetError
 from kairos_fleet.kubernetes.action import KubernetesUpgrade
-from kairos_fleet.kubernetes.target import Target
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
 

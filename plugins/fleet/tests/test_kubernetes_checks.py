@@ -3,10 +3,10 @@
 import os
 
 import pytest
+from kairos_fleet.cli.kubernetes_release import ReleaseSource
+from kairos_fleet.cli.upgrade_kubernetes import _upgrader_of
+from kairos_fleet.definition.kubernetes_target import cluster_problems
 from kairos_fleet.errors import FleetError
-from kairos_fleet.kubernetes.command import _upgrader_of
-from kairos_fleet.kubernetes.release import ReleaseSource
-from kairos_fleet.kubernetes.target import cluster_problems
 from kairos_fleet.rollout.planning import Machine
 
 from kairos_core import Identity, load_engine

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Iterable
 from types import SimpleNamespace
 
 import pytest
+from kairos_fleet.cli.remote_client import RemoteClient
 from kairos_fleet.errors import FleetError
 from kairos_fleet.remote import answer, relay
-from kairos_fleet.remote.client import RemoteClient
 from kairos_fleet.remote.request import MAX_LINE, Query, to_sign
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.settings import BackupSettings, FleetSettings

@@ -2,7 +2,7 @@
 
 import pytest
 from click.testing import CliRunner
-from kairos_fleet.restart.command import restart
+from kairos_fleet.cli.restart import restart
 
 
 @pytest.mark.parametrize(

@@ -5,10 +5,10 @@ from dataclasses import asdict, replace
 
 import pytest
 from click.testing import CliRunner
-from kairos_fleet.backup.client import BackupClient, BackupFile
 from kairos_fleet.backup.record import Listed, Record
-from kairos_fleet.restore import commands
-from kairos_fleet.restore.requests import Progress
+from kairos_fleet.cli import restore as commands
+from kairos_fleet.cli.backup_client import BackupClient, BackupFile
+from kairos_fleet.restore_requests import Progress
 
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, Identity, Snapshot
@@ -119,7 +119,7 @@ def test_a_command_says_for_what_it_waits_while_a_request_blocks(api, monkeypatc
         if "Still waiting" in line:
             reminded.set()
 
-    monkeypatch.setattr("kairos_fleet.restore.session.REMINDER", 0.01)
+    monkeypatch.setattr("kairos_fleet.cli.restore_session.REMINDER", 0.01)
     monkeypatch.setattr(commands, "_say", say)
     monkeypatch.setattr(api, "get", slow_get)
     CliRunner().invoke(commands.restore, ["--yes"])

@@ -11,11 +11,11 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_fleet.restore.choices import Cluster, Machine, choose_additional, choose_target
+from kairos_fleet.cli.restore_choices import Cluster, Machine, choose_additional, choose_target
 from kairos_fleet.restore.job import RestoreJob
-from kairos_fleet.restore.requests import PREFIX, TOPIC, Progress, Request, Task
-from kairos_fleet.restore.staging import Staging
 from kairos_fleet.restore.tasks import carry_out
+from kairos_fleet.restore_requests import PREFIX, TOPIC, Progress, Request, Task
+from kairos_fleet.staging import Staging
 
 from kairos_core import ClusterInfo, ControlError, EngineError, EngineState, PeerId, Role, SecretStr, Snapshot, seal_for
 from kairos_sdk.datastore.files import SPARE_SPACE

@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from kairos_fleet.definition.keeper import Definitions
+from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.master_settings import encode
 from kairos_fleet.definition.named_files import add_to_backup
 from kairos_fleet.definition.record import KUBERNETES, Definition
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
-from kairos_fleet.kubernetes.target import Target
 from kairos_fleet.storage import BlobStore
 from kairos_sdk.blobs.store import Blob
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from itertools import groupby
 
 from kairos_core import Finding, PeerId, Severity
+from kairos_fleet.definition.kubernetes_target import sort_key
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared, may_be_same
-from kairos_fleet.kubernetes.target import sort_key
 from kairos_fleet.rollout.order import Mode
 from kairos_fleet.rollout.state import Step
 from kairos_fleet.rollout.view import View

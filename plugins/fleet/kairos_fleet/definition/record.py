@@ -10,7 +10,7 @@ from typing import Any
 
 from kairos_core import ProtocolError
 from kairos_core.interfaces.cluster_settings import SettingScope
-from kairos_fleet.kubernetes.target import Target
+from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.messages import number
 from kairos_fleet.rollout.state import MAX_KINDS, MAX_REASON
 from kairos_sdk.blobs.store import Blob

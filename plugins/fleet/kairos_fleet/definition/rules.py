@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Any
 
 from kairos_fleet.definition.differences import Report
+from kairos_fleet.definition.kubernetes_target import Target, minor_of, sort_key
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Outcome
-from kairos_fleet.kubernetes.target import Target, minor_of, sort_key
 from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import Progress, Step
 from kairos_fleet.rollout.summary import summarize

@@ -10,7 +10,7 @@ from contextlib import suppress
 from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity, safe_name
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.masters import NEVER
-from kairos_fleet.restore.requests import PREFIX, Request, Task
+from kairos_fleet.restore_requests import PREFIX, Request, Task
 
 logger = logging.getLogger(__name__)
 

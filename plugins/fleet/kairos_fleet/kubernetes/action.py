@@ -11,10 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import EngineError, EngineState, KairosError, Upgrader
-from kairos_fleet.errors import FleetError, disk_errors
-from kairos_fleet.files import write_file
-from kairos_fleet.fleet import Fleet
-from kairos_fleet.kubernetes.target import (
+from kairos_fleet.definition.kubernetes_target import (
     KIND,
     Target,
     architecture_of,
@@ -23,6 +20,9 @@ from kairos_fleet.kubernetes.target import (
     sort_key,
     step_problem,
 )
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import write_file
+from kairos_fleet.fleet import Fleet
 from kairos_fleet.rollout.health import wait_until_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order

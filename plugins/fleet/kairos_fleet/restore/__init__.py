@@ -1,5 +1,6 @@
-"""Restores a cluster from a backup, moves its master, and adds masters.
+"""A node's part in restoring a cluster from a backup, moving its master, and adding masters.
 
-A command asks nodes to prepare (`requests`), and they do so in a job (`job`). Only then does the command begin the
-generation that changes the masters (`session`). So a bad backup or an unsuitable machine changes nothing.
+A command asks nodes to prepare (`restore_requests`), and they do so in a job (`job`). Only then does the command begin
+the generation that changes the masters (`cli.restore_session`). So a bad backup or an unsuitable machine changes
+nothing.
 """

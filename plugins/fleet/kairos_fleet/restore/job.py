@@ -8,8 +8,8 @@ import time
 from dataclasses import asdict, replace
 
 from kairos_core import ClusterInfo, EngineError, EngineState, Job, JobHost, KairosError, Role
-from kairos_fleet.restore.requests import MAX_MESSAGE, PREFIX, TOPIC, Progress, Request, State, Task
-from kairos_fleet.restore.staging import Staging
+from kairos_fleet.restore_requests import MAX_MESSAGE, PREFIX, TOPIC, Progress, Request, State, Task
+from kairos_fleet.staging import Staging
 
 logger = logging.getLogger(__name__)
 

@@ -15,15 +15,15 @@ from typing import Any
 
 from kairos_core import EngineError, KairosError, Snapshot
 from kairos_fleet.definition.backups import DEFINITION, SETTINGS_FILE
+from kairos_fleet.definition.kubernetes_target import Target, architecture_of
 from kairos_fleet.definition.master_settings import MasterSettings, Table, decode
 from kairos_fleet.definition.named_files import NamedFile, changes, put_back, read_list
 from kairos_fleet.definition.record import KUBERNETES
 from kairos_fleet.errors import FleetError
 from kairos_fleet.files import file_digest, write_file
 from kairos_fleet.fleet import Fleet
-from kairos_fleet.kubernetes.target import Target, architecture_of
-from kairos_fleet.restore.requests import NEEDS_RELEASE
-from kairos_fleet.restore.staging import data_directory
+from kairos_fleet.restore_requests import NEEDS_RELEASE
+from kairos_fleet.staging import data_directory
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.compatibility import check_restorable
 

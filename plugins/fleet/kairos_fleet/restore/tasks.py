@@ -15,12 +15,12 @@ from kairos_core import (
     unseal,
 )
 from kairos_fleet.backup.packing import unpack
+from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.record import INVALID
 from kairos_fleet.job import fleet_of
-from kairos_fleet.kubernetes.target import Target
 from kairos_fleet.restore.preparation import prepare_restore
-from kairos_fleet.restore.requests import Request, Task
-from kairos_fleet.restore.staging import Staging
+from kairos_fleet.restore_requests import Request, Task
+from kairos_fleet.staging import Staging
 from kairos_sdk.blobs.store import Blob
 
 

@@ -9,11 +9,11 @@ from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
-from kairos_fleet.apply.command import _behind
+from kairos_fleet.cli import rollout as commands
+from kairos_fleet.cli.apply import _behind
+from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient
 from kairos_fleet.dashboard_actions import ACTIONS
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout import commands
-from kairos_fleet.rollout.client import Options, Proposal, RolloutClient
 
 from kairos_core import Identity, ProtocolError
 from kairos_core.trust.signed_orders import sign_order
@@ -165,7 +165,7 @@ async def test_watching_a_rollout_as_json_prints_one_line_for_each_change(cluste
         print_json(value, **options)
         cluster.loop.call_soon_threadsafe(gate.set)
 
-    monkeypatch.setattr("kairos_fleet.rollout.client.print_json", print_and_continue)
+    monkeypatch.setattr("kairos_fleet.cli.rollout_client.print_json", print_and_continue)
     gate.clear()
     await cluster.start(wait=False)
     lines = (await cluster.rollout("status", "-w", "-o", "json")).splitlines()
@@ -187,8 +187,8 @@ def test_the_dashboard_rejects_a_download_url_with_a_password_before_logging_the
 
 
 async def test_a_command_says_what_it_waits_for_and_gives_up_if_no_master_runs(cluster, monkeypatch, capsys):
-    monkeypatch.setattr("kairos_fleet.rollout.client.REMINDER", 0)
-    monkeypatch.setattr("kairos_fleet.rollout.client.LONGEST_STANDSTILL", 0.2)
+    monkeypatch.setattr("kairos_fleet.cli.rollout_client.REMINDER", 0)
+    monkeypatch.setattr("kairos_fleet.cli.rollout_client.LONGEST_STANDSTILL", 0.2)
     for node in cluster.nodes[:2]:
         await node.stop()
     assert "no progress for 0 min: waiting for a master that is offline" in await cluster.start()

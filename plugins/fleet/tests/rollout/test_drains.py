@@ -5,8 +5,8 @@ import json
 import re
 
 import pytest
+from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient
 from kairos_fleet.rollout import cordons, driver
-from kairos_fleet.rollout.client import Options, Proposal, RolloutClient
 
 from kairos_sdk.engine.drain import Kubectl
 from plugins.fleet.tests.rollout.fake_cluster import state_of

@@ -11,9 +11,9 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
+from kairos_fleet.cli.restore import undo_by_restore
+from kairos_fleet.cli.rollout_client import PRIORITY, Options, RolloutClient, rollout_options
 from kairos_fleet.errors import FleetError
-from kairos_fleet.restore.commands import undo_by_restore
-from kairos_fleet.rollout.client import PRIORITY, Options, RolloutClient, rollout_options
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
 from kairos_sdk.text import format_age

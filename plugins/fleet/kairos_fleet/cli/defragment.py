@@ -10,11 +10,11 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
+from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.cli.rollout_client import RolloutClient
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.space import COMMAND, FULL, LOW, MANUAL, Space, read_space
-from kairos_fleet.remote.client import RemoteClient
 from kairos_fleet.remote.request import Query
-from kairos_fleet.rollout.client import RolloutClient
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.text import format_size
 

@@ -19,11 +19,11 @@ from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
+from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.cli.rollout_client import RolloutClient
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import private
-from kairos_fleet.remote.client import RemoteClient
 from kairos_fleet.remote.request import MAX_LINES, Query
-from kairos_fleet.rollout.client import RolloutClient
 from kairos_fleet.rollout.planning import Machine
 
 PARALLEL = 8

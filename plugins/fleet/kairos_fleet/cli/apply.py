@@ -16,7 +16,6 @@ from kairos_app.cli.signing import Signer
 from kairos_app.doctor.partial_config import read_partial_config
 from kairos_core import PluginError, SecretStr, load_engine, load_yaml
 from kairos_core.interfaces.cluster_settings import ClusterSetting, SettingScope
-from kairos_fleet.apply.files import SettingsFile, open_layers, selects
 from kairos_fleet.apply.layers import (
     Layer,
     Selector,
@@ -29,12 +28,13 @@ from kairos_fleet.apply.layers import (
     with_successors,
 )
 from kairos_fleet.apply.sealing import KIND
+from kairos_fleet.cli.apply_files import SettingsFile, open_layers, selects
+from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.definition.differences import REPAIR
+from kairos_fleet.definition.kubernetes_target import minor_of
 from kairos_fleet.definition.master_settings import shown_text
 from kairos_fleet.definition.record import KUBERNETES, Definition, may_be_same
 from kairos_fleet.errors import FleetError
-from kairos_fleet.kubernetes.target import minor_of
-from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.rollout.summary import Status
 

@@ -15,14 +15,14 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.plugin_commands import run_after_loss
 from kairos_core import ControlError, PeerId
-from kairos_fleet.backup.client import BackupClient
+from kairos_fleet.cli.backup_client import BackupClient
+from kairos_fleet.cli.restore_choices import Machine, choose_additional, choose_target, restarted_pods
+from kairos_fleet.cli.restore_colleagues import Colleagues
+from kairos_fleet.cli.restore_definition import Rollback
+from kairos_fleet.cli.restore_session import Session, Source
+from kairos_fleet.cli.rollout_client import Options, RolloutClient
+from kairos_fleet.definition.kubernetes_target import KIND, minor_of
 from kairos_fleet.errors import FleetError
-from kairos_fleet.kubernetes.target import KIND, minor_of
-from kairos_fleet.restore.choices import Machine, choose_additional, choose_target, restarted_pods
-from kairos_fleet.restore.colleagues import Colleagues
-from kairos_fleet.restore.definition import Rollback
-from kairos_fleet.restore.session import Session, Source
-from kairos_fleet.rollout.client import Options, RolloutClient
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.text import clean, format_age
 

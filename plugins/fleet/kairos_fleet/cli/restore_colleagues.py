@@ -14,6 +14,8 @@ from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, load_yaml
+from kairos_fleet.cli.restore_choices import Machine
+from kairos_fleet.cli.restore_session import Session
 from kairos_fleet.restore.accounts import (
     PREFIX,
     Account,
@@ -23,8 +25,6 @@ from kairos_fleet.restore.accounts import (
     read_records,
     revoked_accounts,
 )
-from kairos_fleet.restore.choices import Machine
-from kairos_fleet.restore.session import Session
 
 WAIT = 20.0
 """Seconds for which a command tries to reach the new master's API server."""

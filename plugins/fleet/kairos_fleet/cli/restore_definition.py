@@ -13,16 +13,16 @@ from typing import Any
 import click
 
 from kairos_core import ControlError, PeerId
-from kairos_fleet.apply.files import SettingsFile, open_layers
 from kairos_fleet.apply.layers import with_successors
+from kairos_fleet.cli.apply_files import SettingsFile, open_layers
+from kairos_fleet.cli.restore_choices import Machine
+from kairos_fleet.cli.restore_session import Session, Source
+from kairos_fleet.cli.rollout_client import POLL, Proposal, RolloutClient, order_for
+from kairos_fleet.cli.upgrade_kubernetes import send_release
+from kairos_fleet.definition.kubernetes_target import Target, minor_of
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
-from kairos_fleet.kubernetes.command import send_release
-from kairos_fleet.kubernetes.target import Target, minor_of
-from kairos_fleet.restore.choices import Machine
-from kairos_fleet.restore.requests import NEEDS_RELEASE
-from kairos_fleet.restore.session import Session, Source
-from kairos_fleet.rollout.client import POLL, Proposal, RolloutClient, order_for
+from kairos_fleet.restore_requests import NEEDS_RELEASE
 from kairos_fleet.rollout.cordons import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches

@@ -14,12 +14,12 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json
-from kairos_fleet.backup.client import BackupClient, BackupFile, MissingKeyError
 from kairos_fleet.backup.record import Record
+from kairos_fleet.cli.backup_client import BackupClient, BackupFile, MissingKeyError
+from kairos_fleet.cli.restore_choices import Cluster, Machine
+from kairos_fleet.cli.restore_session import Session, Source
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import number
-from kairos_fleet.restore.choices import Cluster, Machine
-from kairos_fleet.restore.session import Session, Source
 from kairos_sdk.text import clean, format_age, format_size
 
 VOLUMES = "Backups contain the cluster's objects and keys. For the data in volumes, see: kairos volume list"

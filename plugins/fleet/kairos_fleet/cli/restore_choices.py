@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kairos_core import ControlError, PeerId, safe_name, unknown_name_message
-from kairos_fleet.restore.requests import Progress
+from kairos_fleet.restore_requests import Progress
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

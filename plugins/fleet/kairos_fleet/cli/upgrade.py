@@ -2,7 +2,7 @@
 
 import click
 
-from kairos_fleet.agent.command import agent
-from kairos_fleet.kubernetes.command import kubernetes
+from kairos_fleet.cli.upgrade_agent import agent
+from kairos_fleet.cli.upgrade_kubernetes import kubernetes
 
 group = click.Group("upgrade", [agent, kubernetes], help="Upgrade all machines of the cluster, in turns.")

@@ -13,11 +13,18 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
 from kairos_core import PeerId, Upgrader, load_engine
-from kairos_fleet.backup.client import BackupClient
+from kairos_fleet.cli.backup_client import BackupClient
+from kairos_fleet.cli.kubernetes_release import LocalFile, ReleaseSource
+from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.definition.kubernetes_target import (
+    KIND,
+    Target,
+    architecture_of,
+    cluster_problems,
+    minor_of,
+    sort_key,
+)
 from kairos_fleet.errors import FleetError
-from kairos_fleet.kubernetes.release import LocalFile, ReleaseSource
-from kairos_fleet.kubernetes.target import KIND, Target, architecture_of, cluster_problems, minor_of, sort_key
-from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.text import format_size
 

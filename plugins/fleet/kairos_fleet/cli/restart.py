@@ -8,7 +8,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
-from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.order import key_of
 
 _PLANS = {

@@ -14,10 +14,10 @@ from typing import Any
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
-from kairos_fleet.backup.client import BackupClient
 from kairos_fleet.backup.record import Listed
-from kairos_fleet.restore.choices import Cluster, Machine
-from kairos_fleet.restore.requests import PREFIX, Progress, Request, State, Task
+from kairos_fleet.cli.backup_client import BackupClient
+from kairos_fleet.cli.restore_choices import Cluster, Machine
+from kairos_fleet.restore_requests import PREFIX, Progress, Request, State, Task
 from kairos_sdk.blobs.store import Blob
 
 POLL = 0.25
