@@ -6,10 +6,12 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import lru_cache, wraps
 from ipaddress import ip_address
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, Self, TypeVar
 
 from kairos_core.errors import EngineError
 from kairos_core.settings import SecretStr
+
+__all__ = ["Command", "Remedy"]  # the other public names are exported by `kairos_core`
 
 API_PORT = 6443
 """The default port of the Kubernetes API, through which nodes join. An engine may use another."""
@@ -288,14 +290,49 @@ class Severity(StrEnum):
     WRONG = "wrong"
 
 
+class Remedy(str):
+    """Advice that knows which of its parts are commands: `Remedy("if it is lost: ", Command("kairos restore"))`.
+
+    The text is the parts, joined. Formatting it into another string gives plain text, so pass it on as a part instead.
+    """
+
+    commands: tuple[str, ...]
+
+    def __new__(cls, *parts: str) -> Self:
+        remedy = super().__new__(cls, "".join(parts))
+        remedy.commands = tuple(each for part in parts if isinstance(part, Remedy) for each in part.commands)
+        return remedy
+
+
+class Command(Remedy):
+    """A shell command that is a remedy, or a part of one. Quote every value in it that someone else has chosen."""
+
+    def __new__(cls, text: str) -> Self:
+        command = super().__new__(cls, text)
+        command.commands = (str(text),) if text else ()
+        return command
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `verdict` is its severity; `remedy` is a command or advice, or "" if none is needed."""
+    """The result of one check. `verdict` is its severity; `remedy` is a command or advice, or "" if none is needed.
+
+    `message` and `remedy` are for people, and their wording may change. Programs read the other fields: `code` and
+    `subject` together identify a problem for as long as it lasts. A `Remedy` or a `Command` sets `commands`.
+    """
 
     check: str
     verdict: Severity
     message: str
     remedy: str = ""
+    code: str = field(default="", kw_only=True)  # the kind of problem, such as "backup-too-old"
+    subject: str = field(default="", kw_only=True)  # the machine, volume, application or Service that has the problem
+    commands: tuple[str, ...] = field(default=(), kw_only=True)  # those that `remedy` names, in its order
+
+    def __post_init__(self) -> None:
+        if isinstance(self.remedy, Remedy):
+            object.__setattr__(self, "commands", self.remedy.commands)
+            object.__setattr__(self, "remedy", str(self.remedy))
 
 
 class EngineState(StrEnum):

@@ -59,6 +59,9 @@ class FindingShape:
     verdict: str
     message: str
     remedy: str
+    code: str = field(default="", kw_only=True)
+    subject: str = field(default="", kw_only=True)
+    commands: list[str] = field(default_factory=list, kw_only=True)
 
 
 @shape(title="Status")
@@ -172,7 +175,7 @@ def status_document(status: NodeStatus) -> dict[str, Any]:
 
 def finding_document(finding: Finding) -> dict[str, Any]:
     """Return a finding as JSON types."""
-    return _fields_of(finding, FindingShape)
+    return {**_fields_of(finding, FindingShape), "commands": list(finding.commands)}
 
 
 def _fields_of(value: object, described: Any) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -179,8 +180,7 @@ def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
 
 
 def _document(finding: Finding) -> dict[str, Any]:
-    verdict = finding.verdict.value
-    return {"check": finding.check, "verdict": verdict, "message": finding.message, "remedy": finding.remedy}
+    return {**asdict(finding), "verdict": finding.verdict.value, "commands": list(finding.commands)}
 
 
 def _without_repeats(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
