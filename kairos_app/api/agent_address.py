@@ -112,9 +112,9 @@ def bridge_sockets(environment: Mapping[str, str]) -> list[Path]:
     directories: list[Path] = []
     for default in defaults:
         services = sorted(default.parent.glob("kairos-*")) if default.name == "kairos" else []  # never in /tmp
+        directories += filter(_is_trusted, (default, *services))
         with suppress(OSError):
-            directories += [default, *services]
-            directories += sorted(default.iterdir())
+            directories += sorted(default.iterdir()) if _is_trusted(default) else []
     return [each / "api.sock" for each in directories if os.path.exists(each / "api.sock")]
 
 
@@ -156,6 +156,13 @@ def port_owner(connection: HTTPConnection) -> int | None:
     from kairos_app.api.socket_owner import listener_owner  # noqa: PLC0415 - most commands use a unix socket
 
     return listener_owner(*connection.sock.getpeername()[:2])
+
+
+def _is_trusted(directory: Path) -> bool:
+    """Return False for another user's directory, in which that user could replace a socket after it was checked."""
+    with suppress(OSError):
+        return directory.lstat().st_uid in trusted_users()
+    return False
 
 
 def _require_trusted(user: int | None) -> None:

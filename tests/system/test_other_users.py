@@ -134,3 +134,12 @@ def test_a_runtime_directory_that_is_not_private_is_avoided(
     make_private_directory(spare)
     usual.rename(tmp_path / "gone")
     assert directories.runtime_directory(environment) == spare, "a bridge that runs there must still be found"
+
+
+def test_no_bridge_is_searched_in_another_users_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(agent_address, "is_root", lambda: False)  # root's bridges are in /run
+    for name in ("kairos-mine", "kairos-theirs"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "api.sock").touch()
+    os.chown(tmp_path / "kairos-theirs", OTHER, OTHER)
+    assert agent_address.bridge_sockets({"XDG_RUNTIME_DIR": str(tmp_path)}) == [tmp_path / "kairos-mine/api.sock"]

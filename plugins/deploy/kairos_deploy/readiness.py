@@ -157,7 +157,7 @@ async def replace_namesakes(blank: Sequence[Machine], bridge: Bridge, *, yes: bo
                 await run_kairos(*command, "--yes", f"--wait={timeout:.0f}s", "--", name)
                 await machine.refresh_status()
             else:
-                later = bridge.shell_command(f"node replace {name}")
+                later = bridge.shell_command(f"node replace {name} --with {machine.status.peer[-8:]}")
                 machine.say(f"joins as a new machine. To replace the offline one later: {later}")
 
 
