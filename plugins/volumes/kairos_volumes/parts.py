@@ -5,98 +5,157 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from importlib import import_module
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Protocol, TypeVar, get_args
 
-from kairos_core import Finding, JobHost, KairosError, PeerId, Stream
+from kairos_core import JobHost, KairosError, PeerId, Stream
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message
-from kairos_volumes.peer_client import PeerClient
-from kairos_volumes.settings import NAME, VolumeSettings
+from kairos_volumes.settings import VolumeSettings
+from kairos_volumes.shared_parts import PartName, SharedParts
 
 if TYPE_CHECKING:
-    from kairos_sdk.blobs.transfer import Blobs
+    from kairos_volumes.backup.commands import Commands
+    from kairos_volumes.backup.owner import Owner
+    from kairos_volumes.cluster.master import Master
+    from kairos_volumes.holding.handover import Handover
+    from kairos_volumes.holding.holder import Holder
+    from kairos_volumes.provisioning.directories import Directories
+    from kairos_volumes.provisioning.storage_class import StorageClass
+    from kairos_volumes.restic.program import Supply
+    from kairos_volumes.restore.target import Target
+    from kairos_volumes.transfers import Transfers
 
 logger = logging.getLogger(__name__)
 
 RUN_AGAIN = 10.0
 """Seconds until a part that has failed runs again."""
 
-_PARTS = {
-    "master": "cluster.master:Master",
-    "owner": "backup.owner:Owner",
-    "holder": "holding.holder:Holder",
-    "handover": "holding.handover:Handover",
-    "target": "restore.target:Target",
-    "transfers": "transfers:Transfers",
-    "storage_class": "provisioning.storage_class:StorageClass",
-    "directories": "provisioning.directories:Directories",
-    "supply": "restic.program:Supply",
-    "commands": "backup.commands:Commands",
+
+class _Part(Protocol):
+    async def run(self) -> None: ...
+
+
+_P = TypeVar("_P", bound=_Part)
+
+_Handler = Callable[[PeerId, Message], Awaitable[Message]]
+
+_HANDLERS: dict[str, Callable[[Parts], _Handler]] = {
+    "volumes": lambda parts: parts.master.on_volumes,
+    "room": lambda parts: parts.holder.on_room,
+    "take": lambda parts: parts.holder.on_take,
+    "hold": lambda parts: parts.holder.on_hold,
+    "abandon": lambda parts: parts.holder.on_abandon,
+    "backups": lambda parts: parts.holder.on_backups,
+    "copy": lambda parts: parts.holder.on_copy,
+    "hand_over": lambda parts: parts.handover.on_hand_over,
+    "check": lambda parts: parts.target.on_check,
+    "stage": lambda parts: parts.target.on_stage,
+    "swap": lambda parts: parts.target.on_swap,
+    "abort": lambda parts: parts.target.on_abort,
+    "last_backup": lambda parts: parts.owner.on_last_backup,
+    "create_directory": lambda parts: parts.directories.on_create_directory,
+    "delete_directory": lambda parts: parts.directories.on_delete_directory,
+    "restic": lambda parts: parts.supply.on_restic,
+    "run_commands": lambda parts: parts.commands.on_run_commands,
 }
-"""The class of each part. It is created with `Parts`, has a method `run`, and owns the directory of its name."""
-
-_HANDLERS = {
-    "volumes": "master",
-    **dict.fromkeys(("room", "take", "hold", "abandon", "backups", "copy"), "holder"),
-    "hand_over": "handover",
-    **dict.fromkeys(("check", "stage", "swap", "abort"), "target"),
-    "last_backup": "owner",
-    **dict.fromkeys(("create_directory", "delete_directory"), "directories"),
-    "restic": "supply",
-    "run_commands": "commands",
-}
-"""The part that answers each request, in its method `on_REQUEST(caller, request)`."""
+"""Returns the method that answers each request. These are functions, so that only the part that is asked starts."""
 
 
-class Parts:
-    """The state that the parts on one machine share. `stores` are the file stores from which peers may fetch."""
+class Parts(SharedParts):
+    """The parts on one machine. The first use of a property imports its part, and runs it in the background."""
 
     def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, settings: VolumeSettings, unix_started: float) -> None:
-        self.host = host
-        self.settings = settings
-        self.me = host.identity.peer_id
-        self.unix_started = unix_started
-        self.directory = host.state_directory / NAME
-        self.stores: list[Blobs] = []
+        super().__init__(host, settings, unix_started)
         self._tasks = tasks
-        self.client = PeerClient(host)
-        self.findings: dict[str, Finding] = {}  # the problems of this machine, by the part that has found them
-        self._started: dict[str, Any] = {}
 
-    def start(self, name: str) -> Any:
-        """Return a part, which runs in the background from now on."""
-        if name not in self._started:
-            module, _, kind = _PARTS[name].partition(":")
-            part = self._started[name] = getattr(import_module(f"kairos_volumes.{module}"), kind)(self)
-            self._tasks.create_task(_keep_running(part.run))
-        return self._started[name]
+    @cached_property
+    def master(self) -> Master:
+        """The part that watches the volumes in Kubernetes, on a master."""
+        from kairos_volumes.cluster.master import Master  # noqa: PLC0415
+
+        return self._run(Master(self))
+
+    @cached_property
+    def owner(self) -> Owner:
+        """The part that backs up this node's volumes."""
+        from kairos_volumes.backup.owner import Owner  # noqa: PLC0415
+
+        return self._run(Owner(self))
+
+    @cached_property
+    def holder(self) -> Holder:
+        """The part that holds the backups of other nodes."""
+        from kairos_volumes.holding.holder import Holder  # noqa: PLC0415
+
+        return self._run(Holder(self))
+
+    @cached_property
+    def handover(self) -> Handover:
+        """The part that hands on this machine's backups before the machine is removed."""
+        from kairos_volumes.holding.handover import Handover  # noqa: PLC0415
+
+        return self._run(Handover(self))
+
+    @cached_property
+    def target(self) -> Target:
+        """The part that restores a volume onto this node."""
+        from kairos_volumes.restore.target import Target  # noqa: PLC0415
+
+        return self._run(Target(self))
+
+    @cached_property
+    def transfers(self) -> Transfers:
+        """The part that finds backups on other machines, and passes files to and from an export."""
+        from kairos_volumes.transfers import Transfers  # noqa: PLC0415
+
+        return self._run(Transfers(self))
+
+    @cached_property
+    def storage_class(self) -> StorageClass:
+        """The part that adds the StorageClass and provisions its volumes, on a master."""
+        from kairos_volumes.provisioning.storage_class import StorageClass  # noqa: PLC0415
+
+        return self._run(StorageClass(self))
+
+    @cached_property
+    def directories(self) -> Directories:
+        """The part that creates and deletes the directories of provisioned volumes."""
+        from kairos_volumes.provisioning.directories import Directories  # noqa: PLC0415
+
+        return self._run(Directories(self))
+
+    @cached_property
+    def supply(self) -> Supply:
+        """The part that provides the restic program."""
+        from kairos_volumes.restic.program import Supply  # noqa: PLC0415
+
+        return self._run(Supply(self))
+
+    @cached_property
+    def commands(self) -> Commands:
+        """The part that runs the pods' commands before a backup, on a master."""
+        from kairos_volumes.backup.commands import Commands  # noqa: PLC0415
+
+        return self._run(Commands(self))
+
+    def start(self, name: PartName) -> object:
+        return getattr(self, name)
 
     def resume(self) -> None:
         """Start the parts that have files from an earlier run."""
-        for name in _PARTS:
+        for name in get_args(PartName):
             if (self.directory / name).exists():
                 self.start(name)
 
-    def open_store(self, directory: Path, quota: int = 1 << 60) -> Blobs:
-        """Return a file store, and serve its files. They are encrypted, so any member that knows a hash may fetch."""
-        from kairos_sdk.blobs.store import BlobStore  # noqa: PLC0415 - a master may never need them
-        from kairos_sdk.blobs.transfer import Blobs  # noqa: PLC0415
+    def _run(self, part: _P) -> _P:
+        self._tasks.create_task(_keep_running(part.run))
+        return part
 
-        host = self.host
-        store = BlobStore(directory, quota, host.engine, setting="p2p.volumes.quota_mb", is_bridge=host.is_bridge)
-        self.stores.append(Blobs(self.host, store, service=NAME, may_read=lambda *_: True))
-        return self.stores[-1]
-
-    async def ask(self, peer: PeerId, request: Message, timeout: float | None = None) -> Message:
-        """Send a request to a member, which may be this machine. Raises KairosError."""
-        if peer == self.me:
-            return await self.handle(peer, request) or {}
-        return await self.client.ask(peer, request, timeout)
+    def _has_started(self, name: PartName) -> bool:
+        return name in vars(self)  # where `cached_property` keeps its result
 
     async def handle(self, caller: PeerId, request: Message, stream: Stream | None = None) -> Message | None:
-        """Answer a request. Raises KairosError."""
         name = str(request.get("request"))
         if name == "blob" and stream is not None:
             from kairos_volumes.record import read_blob  # noqa: PLC0415 - a master may never need it
@@ -106,23 +165,13 @@ class Parts:
             return await blobs.serve(stream, request) if blobs else {"state": "missing"}
         if name not in _HANDLERS:
             raise OperationError("the Kairos version on this machine does not know the request. Upgrade Kairos")
-        if name == "backups" and "holder" not in self._started:
+        # Any member may ask these two questions. An empty answer must not cost the memory of a part.
+        if name == "backups" and not self._has_started("holder"):
             return {"records": []}
         if name == "restic" and not (self.directory / "restic").exists():
             return {}
-        reply: Message = await getattr(self.start(_HANDLERS[name]), f"on_{name}")(caller, request)
-        return reply
-
-    def require_master(self, caller: PeerId) -> None:
-        """Raise OperationError unless the caller is a master of this machine's cluster."""
-        if (cluster := self.host.cluster) is None or caller not in cluster.masters:
-            raise OperationError("only a master of the cluster may ask for this")
-
-    def name_of(self, peer: PeerId) -> str:
-        """Return a machine's name, in a form that is safe to show."""
-        from kairos_core import safe_name  # noqa: PLC0415
-
-        return safe_name(next((each.name for each in self.host.members() if each.peer == peer), ""), peer)
+        handler = _HANDLERS[name](self)
+        return await handler(caller, request)
 
 
 async def _keep_running(run: Callable[[], Awaitable[None]]) -> None:

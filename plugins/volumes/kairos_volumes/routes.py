@@ -58,7 +58,7 @@ async def _hand_over(call: Call) -> Response:
         [peer] = read_peers([body.get("peer")])
     except ProtocolError:
         raise Refusal(400, "bad_body", "peer must be a peer ID") from None
-    handover = parts_of(call.control.job(NAME)).start("handover")
+    handover = parts_of(call.control.job(NAME)).handover
     return json_response(await handover.ask(peer, str(body.get("id")), is_trial=body.get("is_trial") is True))
 
 
@@ -102,8 +102,7 @@ async def _delete(call: Call) -> Response:
 
 
 def _transfers(call: Call) -> Transfers:
-    transfers: Transfers = parts_of(call.control.job(NAME)).start("transfers")
-    return transfers
+    return parts_of(call.control.job(NAME)).transfers
 
 
 def _body(call: Call) -> Document:

@@ -8,9 +8,9 @@ from typing import Any
 
 from kairos_core import KairosError, PeerId, ProtocolError, safe_name
 from kairos_volumes.holding.listing import pages
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
 from kairos_volumes.settings import NAME
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import is_online
 
 PATIENCE = 8.0
@@ -23,7 +23,7 @@ AT_ONCE = 64
 class Transfers:
     """`blobs` holds the files that are on their way to or from an export, for a day at most."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self.blobs = parts.open_store(parts.host.files_directory / NAME / "transfers")
 
@@ -59,7 +59,7 @@ class Transfers:
 class _Search:
     """The `holders` of each backup that was found so far, and the machines whose list is `complete`."""
 
-    def __init__(self, parts: Parts, claim: str) -> None:
+    def __init__(self, parts: SharedParts, claim: str) -> None:
         self.holders: dict[Record, dict[PeerId, None]] = {}
         self.complete: set[PeerId] = set()
         self._parts = parts

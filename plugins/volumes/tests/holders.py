@@ -9,11 +9,10 @@ from contextvars import ContextVar
 from dataclasses import replace
 from types import SimpleNamespace
 
-from kairos_volumes import orders
+from kairos_volumes import orders, steps
 from kairos_volumes.holding import copying, expiry, holder, owners, repair, room, shortages
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import format_files
-from kairos_volumes.restore import steps
 from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.topics import VOLUMES
 
@@ -50,10 +49,10 @@ class Machine(FakeJobHost):
 
     def restart(self):
         self.parts = Parts(self, SimpleNamespace(create_task=lambda work: work.close()), self.settings, 0)
-        self.parts._started["supply"] = SimpleNamespace(copy_from=lambda peer: asyncio.sleep(0))
-        self.parts._started["master"] = self.site
+        self.parts.supply = SimpleNamespace(copy_from=lambda peer: asyncio.sleep(0))
+        self.parts.master = self.site
         self.spool = self.parts.open_store(self.state_directory / "spool").store
-        self.holder = self.parts.start("holder")
+        self.holder = self.parts.holder
 
     @property
     def cluster(self):
@@ -204,7 +203,7 @@ class Site:
         """Return the final answer that `kairos node remove` would get."""
         CURRENT.set(self.master)
         while True:
-            reply = await self.master.parts.start("handover").ask(machine.peer, "id", is_trial=is_trial)
+            reply = await self.master.parts.handover.ask(machine.peer, "id", is_trial=is_trial)
             if reply["state"] != "working":
                 return reply
 

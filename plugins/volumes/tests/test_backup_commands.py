@@ -5,11 +5,11 @@ from dataclasses import asdict
 from types import SimpleNamespace
 
 import pytest
+from kairos_volumes import steps
 from kairos_volumes.backup import commands
 from kairos_volumes.backup.commands import Commands, run_backup_commands
-from kairos_volumes.backup.pod_commands import COMMAND, CONTAINER, TIMEOUT, plan_commands
 from kairos_volumes.parts import Parts
-from kairos_volumes.restore import steps
+from kairos_volumes.pod_commands import COMMAND, CONTAINER, TIMEOUT, plan_commands
 from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.volume import Volume
 
@@ -116,7 +116,7 @@ async def master(tmp_path, monkeypatch):
         it.runs += 1
         return await it.codes.get()
 
-    it.parts._started["master"] = SimpleNamespace(on_volumes=on_volumes)
+    it.parts.master = SimpleNamespace(on_volumes=on_volumes)
     monkeypatch.setattr(Commands, "_connect", lambda _: SimpleNamespace(list=list_pods))
     monkeypatch.setattr(commands, "run_in_pod", run_in_pod)
     monkeypatch.setattr(steps, "POLL_TIME", 0)

@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 
 import pytest
-from kairos_volumes.cluster.claims import BACKUP, MACHINES, MAX_MACHINES, RESTORE, describe, successor_of, users_of
+from kairos_volumes.claims import BACKUP, MACHINES, MAX_MACHINES, RESTORE, describe, successor_of, users_of
 from kairos_volumes.cluster.health import Facts, problem_of, summarize
 from kairos_volumes.topics import MAX_ENTRY
 from kairos_volumes.volume import Report, Volume

@@ -8,9 +8,9 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from kairos_volumes import orders
-from kairos_volumes.cluster.claims import MACHINES, RESTORE, annotations_of
-from kairos_volumes.restore import director, steps, switch, target
+from kairos_volumes import orders, steps
+from kairos_volumes.claims import MACHINES, RESTORE, annotations_of
+from kairos_volumes.restore import director, switch, target
 from kairos_volumes.restore.director import Director
 from kairos_volumes.restore.directories import Replacement
 from kairos_volumes.restore.saved_volumes import is_current, saved_volume

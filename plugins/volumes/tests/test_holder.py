@@ -273,7 +273,7 @@ async def test_a_search_returns_what_it_has_found_and_names_who_is_missing(site,
     fakes = {"timeout": timeout, "gather": asyncio.gather, "Semaphore": lambda count: asyncio.Semaphore(1)}
     monkeypatch.setattr(transfers, "asyncio", SimpleNamespace(**fakes))
     site.machines[slow.peer] = site.machines.pop(slow.peer)  # it is asked last
-    search = asyncio.create_task(node.parts.start("transfers").search("default/db"))
+    search = asyncio.create_task(node.parts.transfers.search("default/db"))
     await has_asked_again.wait()
     deadlines[0].reschedule(0)
     found = await search

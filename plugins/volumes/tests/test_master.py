@@ -7,12 +7,12 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from kairos_volumes.claims import BACKUP, MACHINES, successor_of
 from kairos_volumes.cluster import discovery, master, summary, tracker
-from kairos_volumes.cluster.claims import BACKUP, MACHINES, successor_of
 from kairos_volumes.cluster.listing import PAGE, ask_master
+from kairos_volumes.cluster.provisioned_claims import PROVISIONER, SELECTED_NODE, WANTED_PROVISIONER
 from kairos_volumes.parts import Parts
 from kairos_volumes.provisioning import directories, provisioner
-from kairos_volumes.provisioning.claims import PROVISIONER, SELECTED_NODE, WANTED_PROVISIONER
 from kairos_volumes.restore.saved_volumes import SAVED
 from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.topics import HEALTH, REPORTS, VOLUMES, of_master, report_key
@@ -62,7 +62,7 @@ class World:
         return self.cluster.add_at_once(volumes)
 
     async def ask(self, **request):
-        return await self.parts.start("master").on_volumes(TWO.peer, {"skip": 0, **request})
+        return await self.parts.master.on_volumes(TWO.peer, {"skip": 0, **request})
 
     async def volumes(self):
         listing = await ask_master(self.parts)
@@ -120,9 +120,7 @@ async def test_one_change_among_2000_costs_no_list_and_work_for_one_volume(world
     world.cluster.add_at_once(deployment(name, name) for name in names)
     world.host.engine = SimpleNamespace(needs_storage_class=True)
     world.parts.start("master")
-    await until(
-        lambda: world.entry(HEALTH).get("count") == 2000 and world.parts.start("storage_class")._class_turn is None
-    )
+    await until(lambda: world.entry(HEALTH).get("count") == 2000 and world.parts.storage_class._class_turn is None)
     described, judged = [], []
     for module, name, calls in ((discovery, "describe", described), (summary, "summarize", judged)):
         real = getattr(module, name)
@@ -260,7 +258,7 @@ async def test_only_a_volume_whose_annotation_is_refused_gets_a_finding(world, m
     monkeypatch.setattr(tracker, "FAILING_AFTER", 0)
     world.add_volumes("a", "b", "c", is_new=True)
     await world.volumes()
-    await until(lambda: world.parts.start("master")._tracker.inventory.unrecorded == {"default/a", "default/c"})
+    await until(lambda: world.parts.master._tracker.inventory.unrecorded == {"default/a", "default/c"})
     await until(lambda: world.entry(HEALTH).get("problems"))
     [(_, is_wrong, message, _)] = world.entry(HEALTH)["problems"]
     assert (is_wrong, message) == (True, "cannot record the machine of the volume default/a: a webhook denies it")
@@ -277,7 +275,7 @@ async def test_a_volume_stays_listed_in_whatever_order_a_restore_is_seen(world, 
     monkeypatch.setattr(discovery, "LOST_AFTER", 3600)
     [volume] = world.add_volumes("db")
     before = await world.volumes()
-    inventory = world.parts.start("master")._tracker.inventory
+    inventory = world.parts.master._tracker.inventory
     await world.cluster.delete(VOLUME, "db", "")
     await world.api.patch_status(CLAIM, "default", "db", {"phase": "Lost"})
     await until(lambda: inventory.missing_since)
@@ -299,7 +297,7 @@ async def test_a_new_master_describes_the_saved_volume_and_leaves_its_namesake_a
     [other] = await world.cluster.add(volume_object("db", "node-1", "/other", uid=volume["spec"]["claimRef"]["uid"]))
     world.add_volumes("later")
     await world.until_field("path", {"db": "/data/db", "later": "/data/later"})
-    assert world.parts.start("master")._volume_of(volume["spec"]["claimRef"]["uid"]).node == "node-2"
+    assert world.parts.master._volume_of(volume["spec"]["claimRef"]["uid"]).node == "node-2"
     assert await world.api.get(VOLUME, "", "db") == other
 
 

@@ -12,13 +12,13 @@ import pytest
 from kairos_engine_k0s.engine import K0sEngine
 from kairos_engine_k3s.engine import K3sEngine
 from kairos_engine_kubeadm.engine import KubeadmEngine
+from kairos_volumes.claims import MACHINES, successor_of
 from kairos_volumes.cluster import master
-from kairos_volumes.cluster.claims import MACHINES, successor_of
 from kairos_volumes.cluster.master import Master
+from kairos_volumes.cluster.provisioned_claims import KIND, PROVISIONER, SELECTED_NODE
 from kairos_volumes.parts import Parts
 from kairos_volumes.pods import Mount
 from kairos_volumes.provisioning import directories, provisioner
-from kairos_volumes.provisioning.claims import KIND, PROVISIONER, SELECTED_NODE
 from kairos_volumes.provisioning.provisioner import Provisioner
 from kairos_volumes.provisioning.storage_class import IS_DEFAULT, add_class
 from kairos_volumes.restore.directories import Replacement
@@ -97,7 +97,8 @@ class Cluster:
 
     async def start_master(self):
         """Run a new agent's master until it waits for changes."""
-        self.parts._started.clear()
+        for name in ("master", "storage_class", "directories"):
+            vars(self.parts).pop(name, None)
         self.parts.start("master")
         for _ in range(200):
             await asyncio.sleep(0)

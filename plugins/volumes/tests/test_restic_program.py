@@ -137,7 +137,7 @@ async def test_a_holder_with_another_cpu_passes_on_the_file_of_a_dead_node(add, 
     owner, holder, target = await add("owner"), await add("holder"), await add("target")
     owner.put(PACKED["amd64"])
     holder.put(PACKED["arm64"], release.file_name("arm64"))
-    await holder.jobs["volumes"].parts().start("supply").copy_from(owner.me.peer)
+    await holder.jobs["volumes"].parts().supply.copy_from(owner.me.peer)
     (owner.restic / NAME).unlink()
     assert (await target.program()).read_bytes() == PROGRAMS["amd64"]
     assert not server.asked

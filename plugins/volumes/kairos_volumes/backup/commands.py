@@ -20,10 +20,10 @@ from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.exec import run_in_pod
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
-from kairos_volumes.backup.pod_commands import MAX_TIMEOUT, TIMEOUT, PodCommand, plan_commands
-from kairos_volumes.parts import Parts
+from kairos_volumes.pod_commands import MAX_TIMEOUT, TIMEOUT, PodCommand, plan_commands
 from kairos_volumes.record import CLAIM, is_token
-from kairos_volumes.restore.steps import Steps
+from kairos_volumes.shared_parts import SharedParts
+from kairos_volumes.steps import Steps
 from kairos_volumes.topics import is_online
 from kairos_volumes.volume import Volume
 
@@ -37,7 +37,7 @@ ATTEMPTS = 3
 """Times that the owner asks for the result, if the connection to the master fails."""
 
 
-async def run_backup_commands(parts: Parts, volumes: Sequence[Volume]) -> bool:
+async def run_backup_commands(parts: SharedParts, volumes: Sequence[Volume]) -> bool:
     """Run the command of each pod of some claims that this machine owns, one pod after the other.
 
     Return True if every pod that writes to the claims has run one, so that no freeze is needed. Raises KairosError if a
@@ -56,7 +56,7 @@ async def run_backup_commands(parts: Parts, volumes: Sequence[Volume]) -> bool:
     return reply.get("replaces_freeze") is True
 
 
-async def _start(parts: Parts, request: Message) -> tuple[PeerId, Message]:
+async def _start(parts: SharedParts, request: Message) -> tuple[PeerId, Message]:
     """Return the first master that accepts the request, and its answer."""
     masters = parts.host.cluster.masters if parts.host.cluster else frozenset()
     reason = "no master is online"
@@ -68,7 +68,7 @@ async def _start(parts: Parts, request: Message) -> tuple[PeerId, Message]:
     raise OperationError(f"cannot run the backup command: {reason}")
 
 
-async def _ask_again(parts: Parts, master: PeerId, request: Message) -> Message:
+async def _ask_again(parts: SharedParts, master: PeerId, request: Message) -> Message:
     for _ in range(ATTEMPTS):
         with suppress(TransportError):
             return await parts.ask(master, request)
@@ -79,7 +79,7 @@ async def _ask_again(parts: Parts, master: PeerId, request: Message) -> Message:
 class Commands:
     """Runs commands on a master, only for the machine that owns their claims. Only the pods' annotations name them."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._steps = Steps()
         self._runs: dict[str, object] = {}  # one for each machine and claim, so a machine cannot pile them up

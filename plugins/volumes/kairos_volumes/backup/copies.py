@@ -20,8 +20,8 @@ from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import TIMEOUT, Message, number
 from kairos_sdk.text import format_size
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
+from kairos_volumes.shared_parts import SharedParts
 
 if TYPE_CHECKING:
     from kairos_volumes.restic.repository import Repository
@@ -76,7 +76,7 @@ class Copies:
     `uid` is that of the claim. With it, a holder tells apart the backups that one node sends at the same time.
     """
 
-    def __init__(self, parts: Parts, repository: Repository, tasks: asyncio.TaskGroup, uid: str = "") -> None:
+    def __init__(self, parts: SharedParts, repository: Repository, tasks: asyncio.TaskGroup, uid: str = "") -> None:
         self.holders: list[PeerId] = []
         self.problems: dict[PeerId, str] = {}
         self.sent = 0

@@ -8,8 +8,8 @@ from kairos_core import JobHost, KairosError, PeerId
 from kairos_volumes import orders
 from kairos_volumes.backup.breaks import Contents
 from kairos_volumes.backup.history import History
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import is_node
 from kairos_volumes.volume import Volume
 
@@ -39,11 +39,11 @@ def note_restore(host: JobHost, volume: Volume, history: History) -> bool:
     return True
 
 
-async def find_earlier_backups(parts: Parts, volume: Volume, history: History) -> None:
+async def find_earlier_backups(parts: SharedParts, volume: Volume, history: History) -> None:
     """Go on from the last backup of an earlier claim of this name, or of a history that was lost."""
     forgotten = orders.read(parts.host, "forget", volume.claim) or 0
     records = []
-    for found in await parts.start("transfers").backups(volume.claim):
+    for found in await parts.transfers.backups(volume.claim):
         record = Record.from_json(found["record"])
         holders = map(PeerId.parse, found["holders"])
         is_credible = any(
@@ -60,13 +60,13 @@ async def find_earlier_backups(parts: Parts, volume: Volume, history: History) -
     history.before_break = newest.before_break
 
 
-async def follow_holders(parts: Parts, volume: Volume, history: History) -> bool:
+async def follow_holders(parts: SharedParts, volume: Volume, history: History) -> bool:
     """Look for the copies of the last backup if a holder has left the cluster. Return True if it has looked."""
     departed = frozenset(peer for peer in history.holders if peer != parts.me and not parts.host.is_member(peer))
     if history.last is None or departed <= history.departed:
         return False
     holders = [peer for peer in history.holders if peer not in departed]
-    for found in await parts.start("transfers").backups(volume.claim):
+    for found in await parts.transfers.backups(volume.claim):
         if found["record"]["text"] == history.last.text:
             holders += [peer for peer in map(PeerId.parse, found["holders"]) if is_node(parts.host, peer)]
     history.departed = departed

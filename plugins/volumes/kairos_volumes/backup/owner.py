@@ -26,9 +26,9 @@ from kairos_volumes.backup.queues import Queues, time_limits
 from kairos_volumes.backup.runs import Runs
 from kairos_volumes.cluster.listing import ask_master
 from kairos_volumes.orders import BackupOrder
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import is_token
-from kairos_volumes.restore.steps import Steps, require_stopped
+from kairos_volumes.shared_parts import SharedParts
+from kairos_volumes.steps import Steps, require_stopped
 from kairos_volumes.topics import MAX_ENTRY, REPORTS, VOLUMES, of_master, report_key
 from kairos_volumes.volume import Report, Volume
 
@@ -63,7 +63,7 @@ class _Assignment(NamedTuple):
 class Owner:
     """Runs one task for each group of claims on this machine."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._host = parts.host
         self._settings = parts.settings

@@ -17,7 +17,7 @@ from kairos_volumes.backup.freeze import Freeze, freeze_limit
 from kairos_volumes.backup.group import Group
 from kairos_volumes.backup.history import History
 from kairos_volumes.backup.taking import Plan, take_backup
-from kairos_volumes.parts import Parts
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.volume import Volume
 
 logger = logging.getLogger(__name__)
@@ -30,7 +30,11 @@ class Runs:
     """`volumes` and `histories` are those of this machine, by UID. `report` is called when a history has changed."""
 
     def __init__(
-        self, parts: Parts, volumes: Mapping[str, Volume], histories: Mapping[str, History], report: Callable[[], None]
+        self,
+        parts: SharedParts,
+        volumes: Mapping[str, Volume],
+        histories: Mapping[str, History],
+        report: Callable[[], None],
     ) -> None:
         self._parts = parts
         self._volumes = volumes

@@ -22,11 +22,11 @@ from kairos_volumes.backup.copies import COPIES, Copies, rank_holders
 from kairos_volumes.backup.disks import directory_id, left_out_mounts, require_disk
 from kairos_volumes.backup.group import Group, Moment
 from kairos_volumes.backup.history import History
-from kairos_volumes.parts import Parts
 from kairos_volumes.pods import touch_mapped_files, writers
 from kairos_volumes.record import PASSWORD_CONTEXT, Record, format_files
 from kairos_volumes.restic.repository import Repository, open_repository
 from kairos_volumes.restore.directories import OWN_NAMES
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.volume import MISSING_FILES, Volume
 
 logger = logging.getLogger(__name__)
@@ -77,7 +77,7 @@ class _Reading:
     is_final: bool = True
 
 
-async def take_backup(parts: Parts, volume: Volume, history: History, plan: Plan) -> bool:
+async def take_backup(parts: SharedParts, volume: Volume, history: History, plan: Plan) -> bool:
     """Back up a volume, wait until other machines hold the backup, and update `history`. Raises KairosError.
 
     Return False if another claim of the group was not ready, and needs one more backup of this one.
@@ -101,7 +101,9 @@ async def take_backup(parts: Parts, volume: Volume, history: History, plan: Plan
 
 
 class _Backup:
-    def __init__(self, parts: Parts, volume: Volume, history: History, repository: Repository, copies: Copies) -> None:
+    def __init__(
+        self, parts: SharedParts, volume: Volume, history: History, repository: Repository, copies: Copies
+    ) -> None:
         self._parts = parts
         self._volume = volume
         self._history = history

@@ -11,7 +11,7 @@ from kairos_core import ControlError
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.placement import placement_of
 from kairos_volumes.cli.client import VolumeClient
-from kairos_volumes.provisioning.claims import SELECTED_NODE
+from kairos_volumes.cluster.provisioned_claims import SELECTED_NODE
 
 PATIENCE = 120.0
 """Seconds that a provisioner may take. That of k3s first pulls an image."""

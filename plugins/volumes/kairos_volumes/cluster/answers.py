@@ -17,7 +17,7 @@ from kairos_sdk.kubernetes.workloads import Use
 from kairos_sdk.peers.messages import Message, number
 from kairos_sdk.text import clean
 from kairos_volumes import orders
-from kairos_volumes.cluster.claims import path_of
+from kairos_volumes.claims import path_of
 from kairos_volumes.cluster.groups import taken_paths
 from kairos_volumes.cluster.health import problem_of
 from kairos_volumes.cluster.listing import PAGE

@@ -13,7 +13,7 @@ from kairos_sdk.kubernetes.machines import NodeMachines
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.kubernetes.workloads import Use
 from kairos_sdk.text import clean
-from kairos_volumes.cluster.claims import (
+from kairos_volumes.claims import (
     MACHINES,
     Object,
     annotations_of,

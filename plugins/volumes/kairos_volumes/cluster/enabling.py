@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kairos_volumes import orders
-from kairos_volumes.parts import Parts
+from kairos_volumes.shared_parts import SharedParts
 
 NAMESPACE = "kube-system"
 
@@ -11,7 +11,7 @@ ON_BY_DEFAULT = "kairos-volumes-on-by-default"
 """The empty ConfigMap of a cluster that has had this plugin from its start."""
 
 
-def is_enabled(parts: Parts, *, is_on_by_default: bool) -> bool:
+def is_enabled(parts: SharedParts, *, is_on_by_default: bool) -> bool:
     """Return True if scheduled backups are on. An order overrides the default, and the setting `false` both."""
     setting = parts.settings.enable
     ordered = orders.read(parts.host, "enable")

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from kairos_core import Member, safe_name
-from kairos_volumes.cluster.claims import BACKUP, MACHINES
+from kairos_volumes.claims import BACKUP, MACHINES
 from kairos_volumes.topics import MAX_ENTRY
 from kairos_volumes.volume import Report, Volume
 

@@ -13,14 +13,14 @@ from typing import Any
 
 from kairos_core import Drop, KairosError, ProtocolError
 from kairos_sdk.errors import OperationError
-from kairos_volumes.parts import Parts
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import VOLUMES, is_online, of_master
 
 PAGE, MAX_PAGES = 50, 400
 """Volumes in one answer, and answers for one list."""
 
 
-async def ask_master(parts: Parts, **query: object) -> dict[str, Any]:
+async def ask_master(parts: SharedParts, **query: object) -> dict[str, Any]:
     """Return the answer of the responsible master, or else of another one, with all volumes. Raises KairosError."""
     cluster = parts.host.cluster
     responsible = of_master(parts.host, VOLUMES)[0]

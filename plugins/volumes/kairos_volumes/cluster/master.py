@@ -16,8 +16,8 @@ from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.peers.messages import Message
 from kairos_volumes.cluster import outlines
 from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
-from kairos_volumes.parts import Parts
 from kairos_volumes.restore.restores import Restores
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import VOLUMES, of_master
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ PATIENCE = 7.0
 class Master:
     """Without volumes, this only watches for the first PersistentVolume, and loads little else."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._host = parts.host
         self._tables: tuple[Table[Any], ...] = ()

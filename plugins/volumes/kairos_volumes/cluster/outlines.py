@@ -6,8 +6,8 @@ from collections.abc import Collection, Hashable, Iterator
 from typing import Any
 
 from kairos_sdk.kubernetes.cache import Query
-from kairos_volumes.cluster.claims import BACKUP, MACHINES, RESTORE, Object, annotations_of, claim_of, is_ephemeral
-from kairos_volumes.provisioning.claims import (
+from kairos_volumes.claims import BACKUP, MACHINES, RESTORE, Object, annotations_of, claim_of, is_ephemeral
+from kairos_volumes.cluster.provisioned_claims import (
     PROVISIONED_BY,
     SELECTED_NODE,
     WANTED_PROVISIONER,

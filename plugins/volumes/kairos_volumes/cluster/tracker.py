@@ -17,13 +17,13 @@ from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.machines import NodeMachines, NodeTables, follow_nodes
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.text import clean
-from kairos_volumes.cluster.claims import MACHINES, Object, annotations_of
+from kairos_volumes.claims import MACHINES, Object, annotations_of
 from kairos_volumes.cluster.discovery import LOST_AFTER, Inventory, Sources
 from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
 from kairos_volumes.cluster.entries import MAX_FINDINGS
 from kairos_volumes.cluster.outlines import CLAIMS, SAVED, VOLUMES
 from kairos_volumes.cluster.summary import Summary
-from kairos_volumes.parts import Parts
+from kairos_volumes.shared_parts import SharedParts
 
 RETRY = 1.0
 """Seconds until an annotation that is still missing is written again."""
@@ -34,7 +34,7 @@ _ON_BY_DEFAULT = Query("ConfigMap", bool, namespace=NAMESPACE, fields=f"metadata
 class Tracker:
     """Its `inventory` and `summary` may be incomplete until it `is_complete`. After that, they may only be outdated."""
 
-    def __init__(self, parts: Parts, sources: Sources, nodes: NodeTables, on_by_default: Table[bool]) -> None:
+    def __init__(self, parts: SharedParts, sources: Sources, nodes: NodeTables, on_by_default: Table[bool]) -> None:
         self.inventory = Inventory(sources)
         self.summary = Summary(parts.host, self.inventory)
         self.tables: tuple[Table[Any], ...] = (*sources.tables, *nodes.tables, on_by_default)
@@ -133,7 +133,7 @@ def _show(claim: str) -> str:
 
 
 @asynccontextmanager
-async def track(parts: Parts, changed: Callable[[], None]) -> AsyncIterator[Tracker]:
+async def track(parts: SharedParts, changed: Callable[[], None]) -> AsyncIterator[Tracker]:
     """Provide a tracker, and call `changed` whenever it needs an `update`."""
     cache = cache_of(parts.host)
     tables: dict[Query[Object], Table[Object]] = {}

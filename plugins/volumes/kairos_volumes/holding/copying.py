@@ -24,8 +24,8 @@ from kairos_volumes.holding.owners import Owned, Owners, is_confirmed
 from kairos_volumes.holding.retention import MAX_PLACE, Entry, Series, in_order
 from kairos_volumes.holding.room import Room, Upload
 from kairos_volumes.holding.shelf import Shelf
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import CLAIM, Record, read_peers
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import is_node
 
 POLL_TIME = 2.0
@@ -50,7 +50,7 @@ UNKNOWN_SHARE = 1 / 2
 class Copying:
     """Fetches copies in the background, and the files that damaged backups have lost."""
 
-    def __init__(self, parts: Parts, shelf: Shelf, expiry: Expiry, room: Room) -> None:
+    def __init__(self, parts: SharedParts, shelf: Shelf, expiry: Expiry, room: Room) -> None:
         self.owners = Owners(parts)
         self.has_copied = asyncio.Event()
         self._parts = parts

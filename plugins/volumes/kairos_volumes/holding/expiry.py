@@ -29,7 +29,7 @@ from kairos_volumes.holding.retention import (
     retained,
 )
 from kairos_volumes.holding.shelf import Shelf
-from kairos_volumes.parts import Parts
+from kairos_volumes.shared_parts import SharedParts
 
 logger = logging.getLogger(__name__)
 
@@ -48,7 +48,7 @@ _SHORT = 16  # hexadecimal digits that name a deleted backup
 class Expiry:
     """Hold `Shelf.changing` while calling a method that is async. They raise OperationError if the disk fails."""
 
-    def __init__(self, parts: Parts, shelf: Shelf) -> None:
+    def __init__(self, parts: SharedParts, shelf: Shelf) -> None:
         self._host = parts.host
         self._shelf = shelf
         self._file = parts.directory / "holder/expiry.json"

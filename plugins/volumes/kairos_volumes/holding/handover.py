@@ -22,9 +22,9 @@ from kairos_volumes.backup.copies import COPIES
 from kairos_volumes.holding.listing import ask_holder
 from kairos_volumes.holding.owners import Owned, Owners
 from kairos_volumes.holding.spreading import Spread, Spreader, candidates
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import CLAIM, Record, read_peers
-from kairos_volumes.restore.steps import Steps
+from kairos_volumes.shared_parts import SharedParts
+from kairos_volumes.steps import Steps
 from kairos_volumes.topics import HOLDERS, VOLUMES, is_online, of_master
 
 MAX_CLAIMS = 300
@@ -47,7 +47,7 @@ class Outcome(NamedTuple):
 class Handover:
     """Directs the work, and finds a machine to direct it for a command."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._host = parts.host
         self._owners = Owners(parts)

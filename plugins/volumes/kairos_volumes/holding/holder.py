@@ -30,8 +30,8 @@ from kairos_volumes.holding.repair import Repair
 from kairos_volumes.holding.retention import Entry, Series, latest, next_place
 from kairos_volumes.holding.room import Room, Upload
 from kairos_volumes.holding.shelf import Shelf
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record, is_token, read_blob, read_peers
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import has_volumes
 
 TURN = 15.0
@@ -52,7 +52,7 @@ _UNKNOWN = "the master has not told it about this volume"
 class Holder:
     """Keeps the backups of other nodes, within `p2p.volumes.quota_mb`. No volume displaces another's backups."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._host = parts.host
         blobs = parts.open_store(parts.directory / "holder/files", parts.settings.quota_mb * 1_000_000)
@@ -136,7 +136,7 @@ class Holder:
         await self._require_own_volume(record)
         if self._expiry.has_deleted(record.claim, record.digest):
             raise OperationError("it has deleted this backup")
-        await self._parts.start("supply").copy_from(caller)
+        await self._parts.supply.copy_from(caller)
         self._room.forgive(caller, record.uid)
         upload = self._upload(caller, record.uid)
         blobs = await self._room.open(upload, record, [caller, *holders])

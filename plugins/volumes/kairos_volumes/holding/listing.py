@@ -16,7 +16,7 @@ from typing import Any
 
 from kairos_core import Drop, PeerId, ProtocolError, TransportError
 from kairos_sdk.peers.messages import Message
-from kairos_volumes.parts import Parts
+from kairos_volumes.shared_parts import SharedParts
 
 PAGE = 80
 """Records in one answer."""
@@ -47,7 +47,7 @@ class Holding:
         return {digest for digest, item in self.items.items() if not item.get("is_damaged")}
 
 
-async def pages(parts: Parts, peer: PeerId, claim: str) -> AsyncIterator[Message]:
+async def pages(parts: SharedParts, peer: PeerId, claim: str) -> AsyncIterator[Message]:
     """Yield a machine's answers, each with a list of `records`. Raises KairosError, also if there are too many."""
     skip = 0
     for _ in range(MAX_PAGES_OF_CLAIM if claim else MAX_PAGES):
@@ -62,7 +62,7 @@ async def pages(parts: Parts, peer: PeerId, claim: str) -> AsyncIterator[Message
     raise ProtocolError(Drop.MALFORMED, "the list of backups")
 
 
-async def ask_holder(parts: Parts, peer: PeerId, claim: str) -> Holding:
+async def ask_holder(parts: SharedParts, peer: PeerId, claim: str) -> Holding:
     """Return a machine's backups of a claim, or the latest ones of all claims. Raises KairosError."""
     holding = Holding()
     try:

@@ -11,7 +11,7 @@ from typing import Any
 from kairos_core import Drop, ProtocolError
 from kairos_volumes.cluster.listing import ask_master
 from kairos_volumes.holding.retention import Series
-from kairos_volumes.parts import Parts
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import VOLUMES, of_master
 
 FRESH = 60.0
@@ -51,7 +51,7 @@ def is_in_use(series: Series, volume: Owned | None, holder: str) -> bool | None:
 class Owners:
     """Keeps the master's list for a short time, because each of many copies needs it."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._volumes: dict[str, Owned] = {}
         self._version: object = None

@@ -23,8 +23,8 @@ from kairos_volumes.holding.owners import Owned, is_confirmed, is_in_use
 from kairos_volumes.holding.retention import HOUR, PROTECTED, Series
 from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.holding.spreading import Spread, Spreader, candidates
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import DAMAGED, FEW, HOLDERS, MAX_ENTRY, OWN_MACHINE, VOLUMES, of_master
 
 logger = logging.getLogger(__name__)
@@ -71,7 +71,7 @@ class _State:
 class Repair:
     """Checks the claims that are due, and publishes the shortages that it cannot fix."""
 
-    def __init__(self, parts: Parts, shelf: Shelf, expiry: Expiry, copying: Copying) -> None:
+    def __init__(self, parts: SharedParts, shelf: Shelf, expiry: Expiry, copying: Copying) -> None:
         self._parts = parts
         self._host = parts.host
         self._shelf = shelf

@@ -19,8 +19,8 @@ from kairos_volumes.backup.copies import too_large
 from kairos_volumes.holding.expiry import Expiry
 from kairos_volumes.holding.retention import DAY, Series
 from kairos_volumes.holding.shelf import Shelf
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record, parse_files
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import is_online
 
 KEEP_FREE = 2_000_000_000
@@ -69,7 +69,7 @@ class Upload:
 class Room:
     """A backup that does not fit fails alone, and its files are deleted at once. Methods raise OperationError."""
 
-    def __init__(self, parts: Parts, blobs: Blobs, shelf: Shelf, expiry: Expiry) -> None:
+    def __init__(self, parts: SharedParts, blobs: Blobs, shelf: Shelf, expiry: Expiry) -> None:
         self._parts = parts
         self._blobs = blobs
         self._store = blobs.store

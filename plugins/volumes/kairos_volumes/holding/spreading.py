@@ -11,8 +11,8 @@ from kairos_core import KairosError, Member, PeerId
 from kairos_volumes.backup.copies import COPIES, rank_holders
 from kairos_volumes.holding.listing import Holding, ask_holder
 from kairos_volumes.holding.owners import Owned
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
+from kairos_volumes.shared_parts import SharedParts
 
 
 @dataclass(slots=True, kw_only=True)
@@ -48,7 +48,7 @@ class Spread:
         ]
 
 
-def candidates(parts: Parts, claim: str, volume: Owned | None, known: Collection[PeerId] = ()) -> list[PeerId]:
+def candidates(parts: SharedParts, claim: str, volume: Owned | None, known: Collection[PeerId] = ()) -> list[PeerId]:
     """Rank the online machines that could hold a claim's backups, as its node does. All holders get the same order.
 
     The holders of its newest backup, and those that are `known` to have older ones, need the fewest files.
@@ -65,7 +65,7 @@ def candidates(parts: Parts, claim: str, volume: Owned | None, known: Collection
 class Spreader:
     """Works on one claim after the other. A machine that does not list its backups is `silent`, and not asked again."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self.silent: dict[PeerId, str] = {}
         self._parts = parts
 

@@ -17,10 +17,10 @@ from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
-from kairos_volumes.parts import Parts
 from kairos_volumes.pods import mounts_of
-from kairos_volumes.restore.steps import Steps
 from kairos_volumes.settings import LOCAL_PATH
+from kairos_volumes.shared_parts import SharedParts
+from kairos_volumes.steps import Steps
 
 ROOT = Path(LOCAL_PATH)
 
@@ -33,7 +33,7 @@ _NAME = re.compile(r"pvc-[-0-9a-f]{36}")
 class Directories:
     """Touches only ROOT/pvc-UID. The directories that a restore leaves beside it have other names."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._steps = Steps()
 

@@ -16,9 +16,8 @@ from kairos_core import EngineError, KairosError, Member
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.machines import read_machine
-from kairos_volumes.cluster.claims import MACHINES, annotations_of, path_of
-from kairos_volumes.parts import Parts
-from kairos_volumes.provisioning.claims import (
+from kairos_volumes.claims import MACHINES, annotations_of, path_of
+from kairos_volumes.cluster.provisioned_claims import (
     KIND,
     PROVISIONED_BY,
     PROVISIONER,
@@ -27,6 +26,7 @@ from kairos_volumes.provisioning.claims import (
     selected_node,
 )
 from kairos_volumes.provisioning.directories import ROOT
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import is_online
 
 logger = logging.getLogger(__name__)
@@ -40,7 +40,7 @@ _HOST_NAME = "kubernetes.io/hostname"
 class Provisioner:
     """One pass over some claims and volumes. A failure becomes an Event, which `kubectl describe` shows."""
 
-    def __init__(self, parts: Parts, api: KubernetesClient) -> None:
+    def __init__(self, parts: SharedParts, api: KubernetesClient) -> None:
         self._parts = parts
         self._api = api
         self._slots = asyncio.Semaphore(AT_ONCE)

@@ -17,10 +17,9 @@ from kairos_sdk.kubernetes.cache import cache_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.tables import Table
 from kairos_volumes.cluster.enabling import NAMESPACE
-from kairos_volumes.cluster.master import Master
 from kairos_volumes.cluster.outlines import CLAIMS, RELEASED, VOLUMES, WAITING
-from kairos_volumes.parts import Parts
-from kairos_volumes.provisioning.claims import CLASS, KIND, PROVISIONER, is_released, selected_node
+from kairos_volumes.cluster.provisioned_claims import CLASS, KIND, PROVISIONER, is_released, selected_node
+from kairos_volumes.shared_parts import SharedParts
 
 logger = logging.getLogger(__name__)
 
@@ -49,9 +48,9 @@ class _Turn(NamedTuple):
 class StorageClass:
     """Hands each claim and each volume to the provisioner when it has changed, and again while work on it is left."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
-        self._master: Master = parts.start("master")
+        self._master = parts.master
         self._changed: set[str] = set()
         self._turns: dict[str, _Turn] = {}  # by key, which has a namespace for a claim and none for a volume
         self._class_turn: _Turn | None = _Turn()

@@ -25,9 +25,9 @@ from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import in_thread
 from kairos_sdk.host.files import commit, file_digest, make_directory
 from kairos_sdk.peers.messages import Message, number
-from kairos_volumes.parts import Parts
 from kairos_volumes.restic import release
 from kairos_volumes.settings import NAME
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import is_online
 
 logger = logging.getLogger(__name__)
@@ -39,11 +39,10 @@ COPY_WAIT = 5.0
 """Seconds that a holder delays its confirmation of a backup for the copy of restic. A slower copy continues later."""
 
 
-async def restic_program(parts: Parts) -> Path:
+async def restic_program(parts: SharedParts) -> Path:
     """Return the path of restic. Raises KairosError."""
     if not (path := parts.settings.restic):
-        supply: Supply = parts.start("supply")
-        return await supply.program()
+        return await parts.supply.program()
     if not await asyncio.to_thread(lambda: os.path.isfile(path) and os.access(path, os.X_OK)):
         raise OperationError(f"p2p.volumes.restic is {path}, which is not a program. Install it, or remove the setting")
     return Path(path)
@@ -60,7 +59,7 @@ class _ReleaseStore(BlobStore):
 class Supply:
     """Keeps the release files, and the unpacked program, in the directory `restic`."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._directory = parts.directory / "restic"
         store = _ReleaseStore(self._directory, 1 << 60, parts.host.engine)

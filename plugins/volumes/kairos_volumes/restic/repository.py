@@ -19,12 +19,12 @@ from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory, private
 from kairos_sdk.host.processes import child_process
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record, parse_files
 from kairos_volumes.restic import sandbox
 from kairos_volumes.restic.output import Touched, summary_of, touched_paths
 from kairos_volumes.restic.program import restic_program
 from kairos_volumes.restic.rest_server import serving
+from kairos_volumes.shared_parts import SharedParts
 
 KEPT_PACKS = 8
 """Fetched files that stay on the disk, because restic may read another part of them. Each has about 16 MB."""
@@ -40,7 +40,7 @@ class Repository:
     `sources` are the machines that have the files. `on_saved` gets each new file, and `before` each request of restic.
     """
 
-    def __init__(self, parts: Parts, work: Path, spool: Blobs, program: Path) -> None:
+    def __init__(self, parts: SharedParts, work: Path, spool: Blobs, program: Path) -> None:
         self.files: dict[str, Blob] = {}
         self.spool = spool
         self.password = ""
@@ -142,7 +142,7 @@ class Repository:
 
 
 @asynccontextmanager
-async def open_repository(parts: Parts, work: Path) -> AsyncIterator[Repository]:
+async def open_repository(parts: SharedParts, work: Path) -> AsyncIterator[Repository]:
     """Provide an empty repository. Only restic's cache stays in `work`. Raises KairosError, also for an OSError."""
 
     def clean_up() -> None:

@@ -31,11 +31,11 @@ from kairos_sdk.kubernetes.machines import read_machine
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
 from kairos_volumes import orders
-from kairos_volumes.cluster.claims import MACHINES, Object, path_of, successor_of, users_of, with_owner
+from kairos_volumes.claims import MACHINES, Object, path_of, successor_of, users_of, with_owner
 from kairos_volumes.orders import Restore
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
 from kairos_volumes.restore.switch import Switch
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import is_online
 from kairos_volumes.volume import Volume
 
@@ -70,7 +70,7 @@ class Director:
 
     def __init__(
         self,
-        parts: Parts,
+        parts: SharedParts,
         group: Sequence[Restore],
         connect: Callable[[], KubernetesClient],
         volume_of: Callable[[str], Volume | None],

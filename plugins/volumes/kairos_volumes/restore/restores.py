@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_volumes import orders
 from kairos_volumes.orders import Restore
-from kairos_volumes.parts import Parts
+from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.volume import Volume
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ class Restores:
     """`volume_of` returns the master's present description of a volume, given the UID of its claim."""
 
     def __init__(
-        self, parts: Parts, connect: Callable[[], KubernetesClient], volume_of: Callable[[str], Volume | None]
+        self, parts: SharedParts, connect: Callable[[], KubernetesClient], volume_of: Callable[[str], Volume | None]
     ) -> None:
         self._parts = parts
         self._connect = connect

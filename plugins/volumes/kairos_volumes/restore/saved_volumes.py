@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 
-from kairos_volumes.cluster.claims import RESTORE, Object, annotations_of
+from kairos_volumes.claims import RESTORE, Object, annotations_of
 
 NAMESPACE = "kube-system"
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from kairos_core import EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient
-from kairos_volumes.cluster.claims import MACHINES, RESTORE, Object, annotations_of, successor_of
+from kairos_volumes.claims import MACHINES, RESTORE, Object, annotations_of, successor_of
 from kairos_volumes.orders import Restore
 from kairos_volumes.restore.saved_volumes import NAMESPACE, SAVED, is_current, saved_volume
 from kairos_volumes.volume import Volume

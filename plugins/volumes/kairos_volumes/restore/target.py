@@ -32,12 +32,12 @@ from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import format_size
 from kairos_volumes import orders
 from kairos_volumes.orders import Restore
-from kairos_volumes.parts import Parts
 from kairos_volumes.record import PASSWORD_CONTEXT, Record, read_peers
 from kairos_volumes.restic.repository import Repository, open_repository
 from kairos_volumes.restore.comparison import describe_files, has_files, newer_files
 from kairos_volumes.restore.directories import Replacement, provide_directory
-from kairos_volumes.restore.steps import Steps, require_stopped
+from kairos_volumes.shared_parts import SharedParts
+from kairos_volumes.steps import Steps, require_stopped
 
 SELINUX = Path("/sys/fs/selinux/enforce")
 
@@ -50,7 +50,7 @@ _GONE = {"state": "refused", "message": "the restored files are gone. Run the co
 class Target:
     """Restores volumes on this machine."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._directory = parts.directory / "target"
         self._steps = Steps()

@@ -1,4 +1,4 @@
-"""Runs a node's long steps of a restore in the background, while the master asks for the result again and again."""
+"""Runs a node's long steps in the background, while another machine asks for the result again and again."""
 
 from __future__ import annotations
 
