@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, cast
 from kairos_app.install.trial import Trial
 from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
+from kairos_fleet.definition.restoring import put_files_back, read_staged
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
-from kairos_fleet.restore.preparation import put_files_back, read_staged
 from kairos_fleet.rollout.state import Step
 
 if TYPE_CHECKING:

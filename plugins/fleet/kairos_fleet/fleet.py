@@ -7,7 +7,7 @@ import hashlib
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from kairos_core import APPLIED_SETTINGS, Finding, JobHost, Stream
 from kairos_fleet.backup.backups import Backups
@@ -22,9 +22,10 @@ from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
 from kairos_fleet.messages import Message
 from kairos_fleet.reachability import answer_ping
-from kairos_fleet.rollout.cordons import DrainLosses
-from kairos_fleet.rollout.driver import Rollouts
+from kairos_fleet.rollout.drain_losses import DrainLosses
+from kairos_fleet.rollout.driver import Callbacks, Rollouts
 from kairos_fleet.rollout.kinds import Actions
+from kairos_fleet.rollout.view import View
 from kairos_fleet.settings import BackupSettings, FleetSettings
 from kairos_fleet.storage import Blobs, BlobStore
 from kairos_fleet.turns.local_turns import LocalTurns
@@ -38,6 +39,10 @@ POLL_TIME = 5.0
 
 MAX_OPERATIONS = 16
 """Long operations that API clients may have started, and whose results they have not read."""
+
+
+class _SettingsAction(Protocol):
+    async def serve_key(self, stream: Stream, request: Message) -> Message: ...
 
 
 class Fleet:
@@ -56,12 +61,13 @@ class Fleet:
         files = host.files_directory / "fleet" / scope / "blobs"
         store = BlobStore(files, settings.quota_mb * 1_000_000, host.engine, is_bridge=host.is_bridge)
         self.blobs = Blobs(host, store)
-        self.backups = Backups(Holdings(host, self.blobs, self.directory), self.inventory, backup)
-        self.rollouts = Rollouts(host, self.directory, self.blobs, self.backups, Actions(self, settings.accepts))
+        # The definition and the backups are built on the rollouts, which call them back only once they run.
+        callbacks = Callbacks(take_backup=self._take_backup, in_force=self._in_force)
+        self.rollouts = Rollouts(host, self.directory, self.blobs, Actions(self, settings.accepts), callbacks)
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
-        self.backups.holdings.definition = BackupDefinition(self.definitions, self.blobs.store)
-        self.rollouts.in_force = self.definitions.in_force
-        self.key_holders = KeyHolders(self.backups.holdings)
+        holdings = Holdings(host, self.blobs, self.directory, BackupDefinition(self.definitions, store))
+        self.backups = Backups(holdings, self.inventory, backup)
+        self.key_holders = KeyHolders(holdings)
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
         self.drain_losses = DrainLosses(host, self.rollouts.view)
         self.etcd = EtcdWatch(host)
@@ -70,7 +76,7 @@ class Fleet:
         self.handlers: dict[str, Callable[[Stream, Message], Awaitable[Message | None]]] = {
             "blob": self.blobs.serve,
             "ping": partial(answer_ping, host),
-            "settings-key": lambda *call: cast("Any", self.rollouts.actions.of("settings")).serve_key(*call),
+            "settings-key": self._serve_settings_key,
             "master-settings": self.definitions.serve_master_settings,
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             "usage": lambda *_: self.usage.of(host.me.peer),
@@ -138,6 +144,16 @@ class Fleet:
         if task.cancelled():
             raise FleetError("the agent has stopped the operation. Try again")
         return {"done": True, "result": task.result()}
+
+    async def _take_backup(self) -> None:
+        await self.backups.create()
+
+    def _in_force(self, view: View) -> View:
+        return self.definitions.in_force(view)
+
+    async def _serve_settings_key(self, stream: Stream, request: Message) -> Message:
+        action = cast("_SettingsAction", self.rollouts.actions.of("settings"))
+        return await action.serve_key(stream, request)
 
     def _forget_one(self) -> None:
         if len(self._operations) >= MAX_OPERATIONS:

@@ -5,7 +5,8 @@ import time
 from dataclasses import replace
 
 import pytest
-from kairos_fleet.certificates.renewal_window import DAY, Expiry, examine, expiry_of, read_expiry
+from kairos_fleet.certificates.renewal_window import DAY, examine, expiry_of
+from kairos_fleet.inventory.certificate_expiry import Expiry, read_expiry
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
 from kairos_core import Certificate, Certificates, EngineError, EngineState, EngineStatus, Role

@@ -26,12 +26,12 @@ logger = logging.getLogger(__name__)
 class Catalogue:
     """A directory with one metadata file per backup. It includes newer backups that only other machines store."""
 
-    def __init__(self, directory: Path, store: BlobStore) -> None:
+    def __init__(self, directory: Path, store: BlobStore, shared_key: PeerId | None = None) -> None:
         self._directory = directory
         self._store = store
         self._records: dict[str, Record] = {}
         self._lock = asyncio.Lock()
-        self.shared_key: PeerId | None = None
+        self.shared_key = shared_key
         """The key of the backups that every member can open."""
         for file in directory.glob("[0-9a-f]*.json"):
             try:

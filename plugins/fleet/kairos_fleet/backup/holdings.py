@@ -6,22 +6,17 @@ import logging
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Protocol
 
 from kairos_core import Identity, JobHost, PeerId
 from kairos_fleet.backup.announcements import TOPIC, Announcements
 from kairos_fleet.backup.catalogue import Catalogue
 from kairos_fleet.backup.masters import KnownMasters
 from kairos_fleet.backup.record import Record
+from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.storage import Blobs
 
 logger = logging.getLogger(__name__)
-
-
-class _Definition(Protocol):
-    def targets(self) -> Mapping[str, Any]: ...
-    async def add_to(self, directory: Path) -> Mapping[str, Any]: ...
 
 
 class Holdings:
@@ -30,21 +25,20 @@ class Holdings:
     The name of `directory` (the scope) identifies the network and the cluster that the backups belong to.
     """
 
-    def __init__(self, host: JobHost, blobs: Blobs, directory: Path) -> None:
+    def __init__(self, host: JobHost, blobs: Blobs, directory: Path, definition: BackupDefinition) -> None:
         self.host = host
         self.blobs = blobs
         self.scope = directory.name
         self.work_directory = directory / "work"
         shutil.rmtree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot
-        self.catalogue = Catalogue(directory / "records", blobs.store)
-        self.catalogue.shared_key = Identity(self.network_seed).peer_id
+        self.catalogue = Catalogue(directory / "records", blobs.store, Identity(self.network_seed).peer_id)
         self.masters = KnownMasters(directory / "masters.json")
         self.announcements = Announcements(host, self.masters, self.scope)
         self.announcements.update()
         self.master_report: Mapping[str, object] = {}
         """The fields that this machine adds to its announcement while it is a master."""
-        self.definition: _Definition | None = None
-        """The cluster's definition, which every backup contains. See `BackupDefinition`."""
+        self.definition = definition
+        """The cluster's definition, which every backup contains."""
 
     @property
     def network_seed(self) -> bytes:

@@ -185,7 +185,7 @@ class MasterDuties:
             if missing := holdings.catalogue.make_work_room(self._work_size()):
                 raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
         snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))
-        targets = await holdings.definition.add_to(files) if holdings.definition else {}
+        targets = await holdings.definition.add_to(files)
         blob, key = await packing.pack(files, snapshot, now, recipient, packed, targets=targets)
         self._snapshot_size = sum(each.stat().st_size for each in files.iterdir())
         await asyncio.to_thread(shutil.rmtree, files, ignore_errors=True)
@@ -200,7 +200,7 @@ class MasterDuties:
             snapshot=snapshot,
             recipient=recipient,
             targets=targets,
-            omitted=describe_omitted(getattr(holdings.definition, "omitted", {})),
+            omitted=describe_omitted(holdings.definition.omitted),
             sealed_key=seal_for(recipient, key.encode(), KEY_CONTEXT, os.urandom(32)),
         ).sign(self._host.identity)
         holdings.catalogue.make_room(record)
@@ -255,8 +255,7 @@ class MasterDuties:
             return True
         if newest.master == me and newest.recipient != self._holdings.recipient:  # the operator key has changed
             return True
-        definition = self._holdings.definition
-        if newest.master == me and definition and newest.targets != definition.targets():
+        if newest.master == me and newest.targets != self._holdings.definition.targets():
             return True  # a restore of the newest backup must not undo an upgrade or applied settings
         is_lost = not any(map(seen.is_reachable, seen.holders(newest)))
         # Masters whose clocks differ would otherwise find each other's backups old, and take turns without a pause.

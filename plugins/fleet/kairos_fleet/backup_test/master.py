@@ -15,9 +15,9 @@ from kairos_fleet.backup.packing import unpack
 from kairos_fleet.backup_test.sandbox import NamespaceSandbox
 from kairos_fleet.definition.master_settings import Table
 from kairos_fleet.definition.named_files import SOCKET, NamedFile, is_of_the_system, put_back
+from kairos_fleet.definition.restoring import read_backup
 from kairos_fleet.errors import FleetError
 from kairos_fleet.fleet import Fleet
-from kairos_fleet.restore.preparation import read_backup
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.operations import finish_in_thread

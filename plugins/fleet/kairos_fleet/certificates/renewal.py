@@ -13,9 +13,10 @@ from pathlib import Path
 
 from kairos_core import Certificates, EngineState, Finding, JobHost, KairosError, Metric, Severity
 from kairos_fleet.certificates import renewal_window
-from kairos_fleet.certificates.renewal_window import DAY, Expiry, expiry_of
+from kairos_fleet.certificates.renewal_window import DAY, expiry_of
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
+from kairos_fleet.inventory.certificate_expiry import Expiry
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.rollout.health import wait_until_ready
 from kairos_fleet.turns.local_turns import LocalTurns

@@ -3,60 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any
 
-from kairos_core import Certificate, Finding, Metric, Severity
+from kairos_core import Certificate, Finding, Metric, Severity, keep_old_names
+from kairos_fleet.inventory.certificate_expiry import LATEST, Expiry
 
 DAY = 86400
 
 WINDOW = 80 * DAY
 """How long before their end certificates are due, at most. k3s renews only those that end within 90 days."""
 
-LATE = 3 / 8
-"""The remaining part of the window at which a missing renewal is a problem: 30 of 80 days."""
-
 AUTHORITY_NOTE, AUTHORITY_WRONG = 365 * DAY, 90 * DAY
 """How long before its end a certificate authority gives a note, and a warning."""
 
-RENEWAL_TIME = 600
-"""Seconds after its planned start in which a renewal counts as being on time."""
-
-LATEST = 253402300799
-"""The end of the year 9999, the latest time in a certificate."""
 
 _MANUAL = "docs/how-to/certificates.md"
-
-
-@dataclass(frozen=True, slots=True)
-class Expiry:
-    """A machine's earliest certificate expiry (`ends`), renewal time (`due`) and CA expiry (`authority`).
-
-    A value is 0 if the machine has no such certificate. `is_automatic` is False if it refuses renewals. `planned` is
-    the time at which a pending renewal starts, or 0.
-    """
-
-    ends: int = 0
-    due: int = 0
-    authority: int = 0
-    is_automatic: bool = True
-    planned: int = field(default=0, kw_only=True)
-
-    def renews_at(self, share: float) -> float:
-        """Return the time at which to renew the certificates, in the first half of the renewal period.
-
-        `share` (0 to 1) selects the point in that half, so that workers renew at different times.
-        """
-        return self.due + share * (self.ends - self.due) / 2
-
-    def is_late(self, now: float) -> bool:
-        """Return True if the certificates should have been renewed by now."""
-        return self.ends > 0 and now >= self.ends - LATE * (self.ends - self.due)
-
-    def is_renewal_planned(self, now: float) -> bool:
-        """Return True if the machine is waiting for the planned time of its renewal, or has just started to renew."""
-        return self.planned > 0 and now < self.planned + RENEWAL_TIME
 
 
 def expiry_of(certificates: Sequence[Certificate], *, is_automatic: bool) -> Expiry:
@@ -69,16 +30,6 @@ def expiry_of(certificates: Sequence[Certificate], *, is_automatic: bool) -> Exp
     due = min((each.not_after - min(WINDOW, (each.not_after - each.not_before) / 3) for each in leaves), default=0)
     authority = min((each.not_after for each in certificates if each.is_authority), default=0)
     return Expiry(int(ends), int(due), int(authority), is_automatic)
-
-
-def read_expiry(value: Any) -> Expiry | None:
-    """Parse the certificates in a peer's inventory. Return None if they are missing or invalid."""
-    if not isinstance(value, dict):
-        return None
-    times: list[Any] = [value.get(name) for name in ("ends", "due", "authority")] + [value.get("planned", 0)]
-    if not all(type(each) is int and 0 <= each <= LATEST for each in times):
-        return None
-    return Expiry(times[0], times[1], times[2], value.get("is_automatic") is True, planned=times[3])
 
 
 def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
@@ -135,3 +86,6 @@ def metrics(own: Expiry) -> Iterator[Metric]:
 
 def _expire(end: int, now: float) -> str:
     return f"{'expire' if end > now else 'expired'} on {datetime.fromtimestamp(end, UTC):%Y-%m-%d}"
+
+
+keep_old_names(__name__)

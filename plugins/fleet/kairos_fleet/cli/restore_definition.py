@@ -23,7 +23,7 @@ from kairos_fleet.definition.kubernetes_target import Target, minor_of
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.restore_requests import NEEDS_RELEASE
-from kairos_fleet.rollout.cordons import general_warning
+from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches
 

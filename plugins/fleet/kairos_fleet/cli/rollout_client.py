@@ -17,7 +17,7 @@ from kairos_app.cli.output import print_json
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, unknown_name_message
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout.cordons import MAX_MACHINES, general_warning
+from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
 from kairos_fleet.rollout.order import Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from kairos_core import Finding, PeerId, Severity
-from kairos_fleet.certificates.renewal_window import Expiry
+from kairos_fleet.inventory.certificate_expiry import Expiry
 
 MAX_KUBELET_LAG = 3
 """Minor versions by which a kubelet may be older than an API server. Before Kubernetes 1.25 it was two."""

@@ -5,44 +5,24 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import os
 import platform
-from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
-from kairos_core import EngineError, KairosError, Snapshot
+from kairos_core import EngineError, KairosError, Snapshot, keep_old_names
 from kairos_fleet.definition.backups import DEFINITION, SETTINGS_FILE
 from kairos_fleet.definition.kubernetes_target import Target, architecture_of
-from kairos_fleet.definition.master_settings import MasterSettings, Table, decode
-from kairos_fleet.definition.named_files import NamedFile, changes, put_back, read_list
 from kairos_fleet.definition.record import KUBERNETES
+from kairos_fleet.definition.restoring import check_settings, read_backup, read_content
 from kairos_fleet.errors import FleetError
 from kairos_fleet.files import file_digest, write_file
 from kairos_fleet.fleet import Fleet
 from kairos_fleet.restore_requests import NEEDS_RELEASE
-from kairos_fleet.staging import data_directory
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.compatibility import check_restorable
 
 logger = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class Staged:
-    """The parts of a backup that a master needs before the restore. An older backup has no `master_settings`.
-
-    `version` is the Kubernetes to install first, if any, and `kubernetes` the one that wrote the backup.
-    """
-
-    master_settings: Table | None = None
-    version: str = ""
-    kubernetes: str = field(default="", kw_only=True)
-    directory: Path = field(default=Path(), kw_only=True)
-    files: Sequence[NamedFile] = field(default=(), kw_only=True)
-    omitted: Mapping[str, str] = field(default_factory=dict, kw_only=True)
 
 
 async def prepare_restore(fleet: Fleet, directory: Path, snapshot: Snapshot, release: Target | None) -> str:
@@ -57,7 +37,7 @@ async def prepare_restore(fleet: Fleet, directory: Path, snapshot: Snapshot, rel
     datastore = host.engine.datastore()
     upgrader = host.engine.upgrader()
     assert datastore is not None
-    await asyncio.to_thread(_check_settings, masters, await asyncio.to_thread(read_backup, directory))
+    await asyncio.to_thread(check_settings, masters, await asyncio.to_thread(read_backup, directory))
     if (file := directory / SETTINGS_FILE).exists():  # the operator encrypts these settings for the new machines
         await fleet.blobs.store.add(Blob(file_digest(file), file.stat().st_size), file)
     installed = (await upgrader.installed() if upgrader else None) or ""
@@ -82,48 +62,9 @@ async def prepare_restore(fleet: Fleet, directory: Path, snapshot: Snapshot, rel
             misfit = misfit and EngineError(f"{misfit} ({error})")
     if misfit and not version:
         raise FleetError(f"{NEEDS_RELEASE}: {misfit}")
-    content = await asyncio.to_thread(_read, directory) | {"version": version, "kubernetes": snapshot.version}
+    content = await asyncio.to_thread(read_content, directory) | {"version": version, "kubernetes": snapshot.version}
     await asyncio.to_thread(write_file, directory / DEFINITION, json.dumps(content).encode())
     return version or installed
-
-
-def read_backup(directory: Path) -> Staged:
-    """Read the definition in an unpacked backup. Blocks. Raises FleetError."""
-    content = _read(directory)
-    omitted = content.get("omitted")
-    return Staged(
-        decode(content.get("master_settings")),
-        str(content.get("version", "")),
-        kubernetes=str(content.get("kubernetes", "")),
-        directory=directory,
-        files=read_list(content.get("files"), directory),
-        omitted=omitted if isinstance(omitted, dict) else {},
-    )
-
-
-def read_staged(state_directory: Path, origin: str) -> Staged | None:
-    """Return what `prepare_restore` has left for the restore with this ID, or None if that is not on this machine."""
-    if not origin or not (directory := data_directory(state_directory, origin)).is_dir():
-        return None
-    return read_backup(directory)
-
-
-def put_files_back(masters: MasterSettings, backup: Staged, *, replaces: bool) -> None:
-    """Write the files that a backup's settings name. Without `replaces`, only missing ones. Raises KairosError."""
-    for file in _changes(masters, backup, replaces=replaces):
-        put_back(file, backup.directory, Path(file.path))
-
-
-def _changes(masters: MasterSettings, backup: Staged, *, replaces: bool = True) -> list[NamedFile]:
-    files = [each for each in backup.files if not masters.is_generated(each.path)]
-    files = [each for each in files if replaces or not os.path.lexists(each.path)]
-    return changes(files, backup.directory, masters.files().contents) if files else []
-
-
-def _check_settings(masters: MasterSettings, backup: Staged) -> None:
-    _changes(masters, backup)
-    if backup.master_settings is not None:
-        masters.check(backup.master_settings, {each.path for each in backup.files})
 
 
 async def _fetch(fleet: Fleet, release: Target) -> dict[str, Path]:
@@ -139,10 +80,4 @@ def _size(directory: Path) -> int:
     return sum(path.stat().st_size for path in directory.iterdir())
 
 
-def _read(directory: Path) -> dict[str, Any]:
-    try:
-        return dict(json.loads((directory / DEFINITION).read_bytes()))
-    except FileNotFoundError:
-        return {}
-    except (OSError, ValueError, TypeError):
-        raise FleetError("the definition in the backup is damaged. Use another backup: kairos backup list") from None
+keep_old_names(__name__)

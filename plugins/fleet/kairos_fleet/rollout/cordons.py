@@ -1,42 +1,32 @@
-"""Drains the nodes of a rollout, and uncordons them afterwards. For a plan, finds out what a drain deletes for ever.
+"""Drains the nodes of a rollout, and uncordons them afterwards.
 
 A label marks the nodes that a rollout has cordoned. So any master can uncordon them after a crash, and a node that an
 administrator has cordoned stays cordoned.
 
-Source: kubernetes.io, reference/kubectl/generated/kubectl_drain; k8s.io/kubectl, pkg/drain/filters.go.
+Source: kubernetes.io, reference/kubectl/generated/kubectl_drain.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
-from typing import Any
 
-from kairos_core import Drainer, Drop, JobHost, KairosError, PeerId, ProtocolError, safe_name
+from kairos_core import Drainer, JobHost, KairosError, PeerId, keep_old_names, safe_name
 from kairos_fleet.errors import FleetError
-from kairos_fleet.messages import Message, ask
 from kairos_fleet.rollout.order import Mode
 from kairos_fleet.rollout.view import View, changing
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.service.supervisor import run_program
-from kairos_sdk.text import clean
 
 LABEL = "kairos.io/cordoned-by-rollout"
 
-TRIES, PAUSE = 4, 5.0
-"""How often a turn tries to uncordon, and the seconds in between. A webhook's pod may just have been evicted."""
+TRIES = 4
+"""How often a turn tries to uncordon. A try can fail because the drain has just evicted the pod of a webhook."""
 
-REQUEST = "drain-losses"
-
-MAX_MACHINES, MAX_PODS, MAX_LINE = 50, 20, 240
-"""Limits of an answer: the machines that a master examines, the pods that it names, and the characters of a line."""
-
-TIME_LIMIT = 15.0
-"""Seconds in which a master examines machines. The answer has a general warning for those that it did not reach."""
-
-LOST = "pods that have no controller, and the data in emptyDir volumes"
+PAUSE = 5.0
+"""Seconds between two tries, in which such a pod can start again."""
 
 
 async def has_cordons(host: JobHost) -> bool:
@@ -124,8 +114,10 @@ async def _try_to_uncordon(drainer: Drainer, kept: Collection[str]) -> None:
             await drainer.uncordon(name, LABEL)
         except KairosError as error:
             problems.append(f"{name} is still cordoned: {error}")
+    if len(problems) > 1:
+        raise FleetError(f"{problems[0]} (and {len(problems) - 1} more nodes)")
     if problems:
-        raise FleetError(problems[0] + (f" (and {len(problems) - 1} more nodes)" if problems[1:] else ""))
+        raise FleetError(problems[0])
 
 
 def _reported_names(host: JobHost, view: View) -> dict[PeerId, str]:
@@ -134,86 +126,4 @@ def _reported_names(host: JobHost, view: View) -> dict[PeerId, str]:
     return {peer: safe_name(name, peer).lower() for peer, name in reported.items() if safe_name(name, peer) == name}
 
 
-def general_warning(nodes: str = "each node") -> str:
-    """Return the line of a plan for nodes whose pods are unknown."""
-    return f"On {nodes}, a drain permanently deletes {LOST}. Check for them: kubectl get pods -A -o wide"
-
-
-class DrainLosses:
-    """Asks a master what drains would delete, and answers that question on a master."""
-
-    def __init__(self, host: JobHost, view: Callable[[], View]) -> None:
-        self._host = host
-        self._view = view
-        self._busy = asyncio.Lock()
-
-    async def describe(self, machines: Sequence[PeerId]) -> list[str]:
-        """Return the lines of a plan that drains these machines."""
-        view = self._view()
-        request = {"request": REQUEST, "peers": list(map(str, machines[: MAX_MACHINES + 1]))}
-        for master in sorted(view.masters & view.alive, key=lambda peer: (peer != view.me, peer)):
-            with suppress(KairosError):
-                answer = await (self.answer(request) if master == view.me else ask(self._host, master, request))
-                if isinstance(lines := answer.get("lines"), list):
-                    return [clean(line, MAX_LINE) for line in lines[: MAX_PODS + 3]]
-        return [general_warning()]
-
-    async def answer(self, request: Message) -> Message:
-        """Answer the request of `describe`, one at a time. Raises KairosError."""
-        try:
-            machines = [PeerId.parse(each) for each in request["peers"][: MAX_MACHINES + 1]]
-        except (KeyError, TypeError, ValueError, AttributeError):
-            raise ProtocolError(Drop.MALFORMED, "peers") from None
-        if self._busy.locked():
-            raise FleetError("the master is already listing pods")
-        async with self._busy:
-            return {"lines": await self._lines(machines)}
-
-    async def _lines(self, machines: Sequence[PeerId]) -> list[str]:
-        drainer = await drainer_of(self._host)
-        view = self._view()
-        if not isinstance(drainer, Kubectl):
-            raise FleetError("the engine cannot list pods")
-        found: list[tuple[bool, str]] = []
-        is_whole = False
-        with suppress(TimeoutError):
-            async with asyncio.timeout(TIME_LIMIT):
-                nodes = await nodes_to_drain(self._host, view, drainer, machines[:MAX_MACHINES])
-                if not nodes:
-                    return ["The only node is not drained, because its pods have nowhere to go."]
-                for node in nodes:
-                    found += await _losses_on(drainer, node)
-                is_whole = len(machines) <= MAX_MACHINES
-        lines = [f"  {line}" for _, line in sorted(found)[:MAX_PODS]]
-        if len(found) > MAX_PODS:
-            lines.append(f"  and {len(found) - MAX_PODS} more pods")
-        if lines:
-            lines.insert(0, "The drains permanently delete:")
-        if not is_whole:
-            lines.append(general_warning("the other nodes" if lines else "each node"))
-        return lines or [f"A drain permanently deletes {LOST}. These nodes have none now."]
-
-
-async def _losses_on(kubectl: Kubectl, node: str) -> list[tuple[bool, str]]:
-    query = ("get", "pods", "--all-namespaces", f"--field-selector=spec.nodeName={node}", "--output=json")
-    _, output = await run_program(*kubectl.command, *query)
-    try:
-        return list(_losses(node, json.loads(output)["items"]))
-    except (ValueError, KeyError, TypeError, AttributeError):
-        raise FleetError(f"cannot list the pods of {node}: the answer is not a list of pods") from None
-
-
-def _losses(node: str, pods: Sequence[Any]) -> Iterator[tuple[bool, str]]:
-    """Yield a line for each pod that loses something, after a flag that sorts Kubernetes' own pods last."""
-    for pod in pods:
-        metadata = pod["metadata"]
-        controllers = [each["kind"] for each in metadata.get("ownerReferences", ()) if each.get("controller")]
-        is_kept = "DaemonSet" in controllers or "kubernetes.io/config.mirror" in metadata.get("annotations", {})
-        if is_kept or pod.get("status", {}).get("phase") in ("Succeeded", "Failed"):
-            continue
-        name = f"{metadata['namespace']}/{metadata['name']}"
-        is_system = metadata["namespace"] == "kube-system"
-        if not controllers:
-            yield is_system, f"{node}: the pod {name}, which has no controller"
-        elif any("emptyDir" in each for each in pod["spec"].get("volumes", ())):
-            yield is_system, f"{node}: the emptyDir data of the pod {name}"
+keep_old_names(__name__)

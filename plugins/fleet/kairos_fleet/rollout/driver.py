@@ -6,14 +6,13 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity, safe_name
-from kairos_fleet.backup.backups import Backups
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_padded
 from kairos_fleet.rollout import cordons, lock, rules
@@ -57,13 +56,24 @@ CORDON_CHECK_DELAY = 10.0
 """Seconds after a turn at which a master looks for nodes that are still cordoned, and between two tries."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Callbacks:
+    """What the rollouts need from the parts that are built on them."""
+
+    take_backup: Callable[[], Awaitable[object]]
+    """Backs up the cluster on this master."""
+
+    in_force: Callable[[View], View]
+    """Removes the orders that the cluster's definition has superseded, and adds the halts that it records."""
+
+
 class Rollouts:
     """Runs this node's part of all rollouts. It stays idle until a rollout is ordered or this master must restart."""
 
-    def __init__(self, host: JobHost, directory: Path, blobs: Blobs, backups: Backups, actions: Actions) -> None:
+    def __init__(self, host: JobHost, directory: Path, blobs: Blobs, actions: Actions, callbacks: Callbacks) -> None:
         self._host = host
         self._blobs = blobs
-        self._backups = backups
+        self._callbacks = callbacks
         self.actions = actions
         self._file = directory / "rollout.json"
         self._state: State | None = None
@@ -75,12 +85,11 @@ class Rollouts:
         self._wake = asyncio.Event()
         self._local_lock = asyncio.Lock()
         self._request = asyncio.Event()  # the latest request for a local turn; it is set when the turn is granted
-        self._is_ready = self._has_cordons = False
+        self._is_ready = False
+        self._has_cordons = False
         self._last_ready = time.monotonic()
         self.without_turns: frozenset[PeerId] = frozenset()
         """The masters that a local turn does not wait for, because their agents do not take turns."""
-        self.in_force: Callable[[View], View] = lambda view: view
-        """Removes the orders that the cluster's definition has superseded, and adds the halts that it records."""
         blobs.store.pins.append(lambda: actions.files(self.orders().values()))
 
     async def run(self) -> None:
@@ -109,7 +118,7 @@ class Rollouts:
 
     def view(self) -> View:
         """Return this node's knowledge of the rollouts: the orders in force, the machines and their progress."""
-        return self.in_force(self.full_view())
+        return self._callbacks.in_force(self.full_view())
 
     def full_view(self) -> View:
         """Like `view`, but with all signed orders."""
@@ -200,7 +209,10 @@ class Rollouts:
             if running.done() and task in rules.tasks_of(view, state):
                 finished.append(task)
                 result = f"the step {task.work} was interrupted" if running.cancelled() else running.result()
-                state = rules.finish(state, task, *(("", result) if isinstance(result, Need) else (result,)))
+                if isinstance(result, Need):
+                    state = rules.finish(state, task, "", result)
+                else:
+                    state = rules.finish(state, task, result)
         while (decided := rules.decide(view, state)) != state:
             state = decided
         if state != saved or self._save_error:
@@ -293,7 +305,7 @@ class Rollouts:
         elif task.work is Work.BACKUP:
             if self._host.engine_state is not EngineState.READY:  # a busy master may miss a health check
                 await wait_until_ready(self._host)
-            await self._backups.create()
+            await self._callbacks.take_backup()
         elif task.work is Work.WAIT:
             await asyncio.sleep(TURN_TIMEOUT)
             raise FleetError(f"{', '.join(map(view.name, task.machines))}: no result after {TURN_TIMEOUT / 60:.0f} min")
@@ -313,9 +325,8 @@ class Rollouts:
         else:
             assert order is not None
             action = await self.actions.load(order.kind)
-            return await {Work.PREPARE: action.prepare, Work.APPLY: action.apply, Work.REVERT: action.revert}[
-                task.work
-            ](order)
+            methods = {Work.PREPARE: action.prepare, Work.APPLY: action.apply, Work.REVERT: action.revert}
+            return await methods[task.work](order)
         return None
 
     async def _watch_changes(self) -> None:

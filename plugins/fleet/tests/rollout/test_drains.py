@@ -6,7 +6,7 @@ import re
 
 import pytest
 from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient
-from kairos_fleet.rollout import cordons, driver
+from kairos_fleet.rollout import drain_losses, driver
 
 from kairos_sdk.engine.drain import Kubectl
 from plugins.fleet.tests.rollout.fake_cluster import state_of
@@ -141,7 +141,7 @@ async def test_the_plan_names_only_the_pods_that_lose_something_in_a_drain(clust
 async def test_the_plan_is_short_and_has_a_general_warning_if_no_master_can_list_pods(cluster, tmp_path, capsys):
     many = await drain_plan(cluster, tmp_path, capsys, [pod(f"shell-{at}\x1b") for at in range(500)])
     assert ("and 480 more pods" in many, "\x1b" in many, len(many.splitlines())) == (True, False, 25)
-    assert cordons.general_warning() in await drain_plan(cluster, tmp_path, capsys, [{"metadata": 1}])
+    assert drain_losses.general_warning() in await drain_plan(cluster, tmp_path, capsys, [{"metadata": 1}])
     for node in cluster.nodes[:2]:
-        del node.fleet.handlers[cordons.REQUEST]  # as in version 0.2.0
-    assert cordons.general_warning() in await drain_plan(cluster, tmp_path, capsys, [pod("shell")])
+        del node.fleet.handlers[drain_losses.REQUEST]  # as in version 0.2.0
+    assert drain_losses.general_warning() in await drain_plan(cluster, tmp_path, capsys, [pod("shell")])
