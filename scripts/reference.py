@@ -67,7 +67,7 @@ def attribute_docstrings(source: ModuleType | type) -> dict[str, str]:
 
 
 def commands(context: click.Context | None = None) -> Iterator[str]:
-    """Yield a section with the usage, help and options of each command, in the order of `kairos --help`."""
+    """Yield a section with the usage, help, options and examples of each command."""
     context = context or click.Context(kairos, info_name="kairos")
     command = context.command
     yield f"{'###' if context.command_path.count(' ') < 2 else '####'} {context.command_path}\n"
@@ -77,6 +77,8 @@ def commands(context: click.Context | None = None) -> Iterator[str]:
         if isinstance(option, click.Option) and (record := option.get_help_record(context)):
             yield f"- `{record[0]}`: {inline(record[1])}"
     yield ""
+    if command.epilog:
+        yield from paragraphs(command.epilog)
     if isinstance(command, click.Group):
         for name in command.list_commands(context):
             child = command.get_command(context, name)

@@ -10,7 +10,15 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.progress import confirm, yes_option
-from kairos_app.cli.rotate import Row, await_secret, find_row, labels
+from kairos_app.cli.rotate import (
+    CONFIRMATION_TIME,
+    Row,
+    await_secret,
+    find_row,
+    labels,
+    secret_no_wait_option,
+    secret_timeout_option,
+)
 from kairos_app.cli.signing import Signer
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
@@ -22,9 +30,19 @@ CAUTION = "Anyone with the token can ask to join under any name. Compare the pee
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @yes_option()
+@secret_timeout_option
+@secret_no_wait_option
 @api_option
 @json_option
-def admit(nodes: tuple[str, ...], yes: bool, api: str | None, as_json: bool = False) -> None:
+def admit(  # noqa: PLR0913 - one parameter for each option
+    nodes: tuple[str, ...],
+    yes: bool,
+    api: str | None,
+    as_json: bool = False,
+    *,
+    timeout: float = CONFIRMATION_TIME,
+    no_wait: bool = False,
+) -> None:
     """List or approve the machines that wait to join.
 
     NODE is a machine name, a peer id, or the last eight characters of a peer id. With a full peer id, you can approve a
@@ -52,7 +70,7 @@ def admit(nodes: tuple[str, ...], yes: bool, api: str | None, as_json: bool = Fa
         confirm("Admit?", yes=yes, advice="To skip the confirmation, give the full peer id or use --yes.")
     signer.send(*eras.admit(PeerId.parse(row["peer"]) for row in rows))
     click.echo(f"Admitted: {labels(rows)}. To undo this: kairos revoke NODE", err=as_json)
-    late = await_secret(client, [row for row in rows if row in waiting])
+    late = await_secret(client, [row for row in rows if row in waiting], 0 if no_wait else timeout)
     late = [row for row in rows if row in late or row not in waiting]
     if as_json:
         print_json([{"name": row["name"], "peer": row["peer"], "has_joined": row not in late} for row in rows])

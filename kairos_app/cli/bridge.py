@@ -15,6 +15,7 @@ import click
 
 from kairos_app.api.clusters import selected_cluster
 from kairos_app.cli.bridge_files import files_directory
+from kairos_app.cli.examples import examples
 from kairos_app.cli.ignored_flags import GoFlags, pass_over
 from kairos_app.cli.local_agent import (
     BRIDGE_RUN,
@@ -81,7 +82,15 @@ def joining_options(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-@click.command(cls=GoFlags, context_settings={"ignore_unknown_options": True})
+_EXAMPLES = examples(
+    {
+        "sudo kairos bridge": "Join the VPN until Ctrl-C.",
+        "sudo kairos bridge --config home.yaml": "Join the network of another cloud-config.",
+    }
+)
+
+
+@click.command(cls=GoFlags, context_settings={"ignore_unknown_options": True}, epilog=_EXAMPLES)
 @joining_options
 @click.option("--network-id", default=None, help="Which cluster, where several share the token.  [default: kairos]")
 @click.option("--address", default=None, help="A fixed VPN address such as 10.1.0.254/24.  [default: a free one]")

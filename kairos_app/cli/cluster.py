@@ -8,7 +8,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import Cluster, known_clusters, selected_name
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.cli import progress
-from kairos_app.cli.group import SuggestingGroup
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json, print_result, printable
 from kairos_app.cli.plugin_commands import find_plugin_command, plugin_command_names
@@ -25,7 +25,7 @@ This abandons the cluster {cluster} (generation {generation}) and creates a new,
 Do this only if the master is permanently lost and has no backup. To keep the data, run instead: kairos restore"""
 
 
-class _ClusterGroup(SuggestingGroup):
+class _ClusterGroup(CommandGroup):
     """The command group `kairos cluster`, including the subcommands that plugins register as `cluster.NAME`."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:

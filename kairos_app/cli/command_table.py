@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 SECTIONS = {
-    "everyday": "Everyday commands",
     "setup": "Set up a cluster",
+    "everyday": "Use a cluster",
     "machines": "Manage machines",
     "maintenance": "Upgrade, change and back up",
     "network": "Network",
@@ -18,7 +18,28 @@ SECTIONS = {
     "inspect": "Inspect this machine",
     "other": "Other commands",
 }
-"""The headings of `kairos --help`, by the key with which a command selects its section."""
+"""The headings of `kairos help --all`, by the key with which a command selects its section."""
+
+EVERYDAY = (
+    "deploy",
+    "status",
+    "get-kubeconfig",
+    "doctor",
+    "logs",
+    "ping",
+    "dashboard",
+    "open",
+    "forward",
+    "bridge",
+    "image",
+    "node",
+    "apply",
+    "upgrade",
+    "backup",
+    "restore",
+    "volume",
+)
+"""The commands that `kairos --help` lists if they are installed, in this order. The section "everyday" follows them."""
 
 
 class Builtin(NamedTuple):

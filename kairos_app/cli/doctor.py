@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import AgentError, ApiClient, LeftError
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import PLACES, api_option, complete_nodes, config_option, json_option
 from kairos_app.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
 from kairos_app.cli.sudo import runnable, sudo_command
@@ -20,7 +21,15 @@ from kairos_core.system import IS_LINUX, require_linux
 _MARKS = {"ok": "ok", "note": "note", "wrong": "WRONG"}
 
 
-@click.command()
+_EXAMPLES = examples(
+    {
+        "kairos doctor --all": "Check every machine of the cluster.",
+        "kairos doctor node-2 --bundle support.tar.gz": "Save a support bundle of one machine.",
+    }
+)
+
+
+@click.command(epilog=_EXAMPLES)
 @click.argument("node", required=False, shell_complete=complete_nodes)
 @click.option("--all", "all_nodes", is_flag=True, help="Check every machine of the cluster, and show the problems.")
 @config_option(f"Cloud-config of this machine; may be repeated.  [default: {PLACES}]")

@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import config_option, json_option
 from kairos_app.cli.output import print_result, printable
 from kairos_app.install.init_system import installed_init, running_init
@@ -31,7 +32,7 @@ _engine_option = config_option(
 )
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def engine() -> None:
     """Manage the Kubernetes service on this machine."""
 

@@ -1,10 +1,10 @@
-"""The top-level click command group. It imports a subcommand only when it is called, and prints errors in one line."""
+"""Groups of commands. The top one imports a subcommand only when it is called, and prints errors in one line."""
 
 from __future__ import annotations
 
 import sys
 import traceback
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 from importlib import import_module
 from typing import Any
@@ -12,17 +12,34 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
+from kairos_app.cli.command_table import ALIASES, COMMANDS, EVERYDAY, SECTIONS
 from kairos_app.cli.output import printable_lines
+from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import KairosError
 from kairos_core.system import IS_LINUX, require_linux
+
+__all__ = ["CommandGroup"]
+
+keep_old_names(__name__)
+
+SHOW_ALL = "kairos.show_all"
+"""The key in click's `Context.meta` that makes the top-level help list every command."""
 
 _RESOLVED = "kairos.resolved"
 """The key in click's `Context.meta` for the subcommand that runs and its arguments."""
 
 
-class SuggestingGroup(click.Group):
-    """A command group that suggests the nearest name for a misspelt command, including the commands of plugins."""
+class CommandGroup(click.Group):
+    """A click group that describes each subcommand in a whole sentence, and suggests a name for a misspelt one."""
+
+    group_class = type  # tells click to use this class for nested groups too
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        commands = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
+        rows = [(name, _summary(command)) for name, command in commands.items() if command and not command.hidden]
+        if rows:
+            with formatter.section("Commands"):
+                formatter.write_dl(rows)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -36,7 +53,7 @@ class SuggestingGroup(click.Group):
             raise click.UsageError(f"{error.message} Did you mean {near[0]!r}?", ctx) from None
 
 
-class LazyGroup(SuggestingGroup):
+class LazyGroup(CommandGroup):
     """Finds built-in commands in a table and other commands in plugins, and imports only the command that runs."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -93,12 +110,15 @@ class LazyGroup(SuggestingGroup):
         from kairos_app.cli.plugin_commands import plugin_command_sections
 
         sections = plugin_command_sections() | {name: builtin.section for name, builtin in COMMANDS.items()}
-        rows = list(self._rows())
-        width = max(len(name) for name, _ in rows)
-        for section, heading in SECTIONS.items():
-            if listed := [(name.ljust(width), text) for name, text in rows if sections.get(name, "other") == section]:
-                with formatter.section(heading):
-                    formatter.write_dl(listed)
+        rows = sorted(self._rows(), key=lambda row: _rank(row[0]))
+        if ctx.meta.get(SHOW_ALL):
+            _write_sections(formatter, rows, sections)
+            return
+        with formatter.section("Everyday commands"):
+            formatter.write_dl([row for row in rows if row[0] in EVERYDAY or sections.get(row[0]) == "everyday"])
+        formatter.write_paragraph()
+        formatter.write_text(f"To list all {len(rows)} commands: kairos help --all")
+        formatter.write_text("To see the options and examples of one: kairos help COMMAND")
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         items = [CompletionItem(name, help=text) for name, text in self._rows() if name.startswith(incomplete)]
@@ -112,9 +132,26 @@ class LazyGroup(SuggestingGroup):
         for name, help_text in plugin_command_names().items():
             offer = None if help_text is not None else find_plugin_command(name)
             try:
-                yield name, help_text or (offer.create().get_short_help_str(70) if offer else "")
+                yield name, help_text or (_summary(offer.create()) if offer else "")
             except KairosError as error:
                 print(f"Warning: {error}", file=sys.stderr)
+
+
+def _summary(command: click.Command) -> str:
+    """Return the first sentence of a command's help. With a limit, click would cut it off with "..."."""
+    return command.get_short_help_str(limit=sys.maxsize)
+
+
+def _rank(name: str) -> int:
+    return EVERYDAY.index(name) if name in EVERYDAY else len(EVERYDAY)
+
+
+def _write_sections(formatter: click.HelpFormatter, rows: list[tuple[str, str]], sections: Mapping[str, str]) -> None:
+    width = max(len(name) for name, _ in rows)
+    for section, heading in SECTIONS.items():
+        if listed := [(name.ljust(width), text) for name, text in rows if sections.get(name, "other") == section]:
+            with formatter.section(heading):
+                formatter.write_dl(listed)
 
 
 def _needs_linux(name: str) -> click.Command | None:

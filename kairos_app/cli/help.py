@@ -5,6 +5,8 @@ from __future__ import annotations
 import click
 from click.shell_completion import CompletionItem, get_completion_class
 
+from kairos_app.cli.group import SHOW_ALL
+
 
 def _find_command(root: click.Context, words: tuple[str, ...]) -> click.Context:
     """Return the context of a command, given its name and the names of its groups. Raises click.UsageError."""
@@ -30,9 +32,11 @@ def _complete_commands(context: click.Context, _: click.Parameter, incomplete: s
 
 @click.command("help")
 @click.argument("words", nargs=-1, metavar="[COMMAND]...", shell_complete=_complete_commands)
+@click.option("--all", "show_all", is_flag=True, help="List all commands, not only the everyday ones.")
 @click.pass_context
-def help_command(context: click.Context, words: tuple[str, ...]) -> None:
+def help_command(context: click.Context, words: tuple[str, ...], show_all: bool = False) -> None:
     """Show the help of a command."""
+    context.meta[SHOW_ALL] = show_all
     click.echo(_find_command(context.find_root(), words).get_help())
 
 

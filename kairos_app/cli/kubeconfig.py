@@ -11,9 +11,10 @@ from typing import Any
 import click
 
 from kairos_app.api.client import AgentError, ApiClient, LeftError, NotFoundError
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, checked_network, json_option, network_option
 from kairos_app.cli.output import print_json
-from kairos_app.cli.progress import Progress, duration_option
+from kairos_app.cli.progress import Progress, duration_option, timeout_option
 from kairos_core.errors import ConfigError, ControlError
 
 __all__ = ["fetch_kubeconfig"]
@@ -27,7 +28,15 @@ _MAX_FILE = 64 << 20
 """Bytes of a kubeconfig to merge into: ten thousand clusters with embedded certificates."""
 
 
-@click.command("get-kubeconfig")
+_EXAMPLES = examples(
+    {
+        "kairos get-kubeconfig --merge --timeout 5m": "Set up kubectl as soon as a master is ready.",
+        "kairos get-kubeconfig --user sam --role view > sam.yaml": "Give a colleague read-only access.",
+    }
+)
+
+
+@click.command("get-kubeconfig", epilog=_EXAMPLES)
 @api_option
 @network_option
 @click.option("--direct", is_flag=True, help="Use a master's own address, for a machine without an agent or bridge.")
@@ -39,7 +48,7 @@ _MAX_FILE = 64 << 20
 )
 @click.option("--context", metavar="NAME", help="With --merge: the name for the context, cluster and user.")
 @click.option("--replace", is_flag=True, help="With --merge: replace another cluster's entries of that name.")
-@duration_option("--wait", help="Wait this long for the agent and a ready master (example: 5m).")
+@timeout_option(None, "How long to wait for the agent and a ready master.  [default: do not wait]", parameter="wait")
 @click.option("--user", metavar="NAME", help="Create a kubeconfig for a colleague, which `kairos access` can revoke.")
 @click.option("--role", type=click.Choice(["view", "edit", "admin"]), help="With --user: the role.  [default: view]")
 @duration_option("--ttl", help="With --user: how long the kubeconfig is valid.  [default: 30d]")

@@ -10,16 +10,17 @@ from kairos_app.api.client import ApiClient, HungAgentError
 from kairos_app.cli.options import api_option, json_option, state_option
 from kairos_app.cli.output import print_result, printable, text_beside_json
 from kairos_app.cli.plugin_commands import run_before_loss
-from kairos_app.cli.progress import Progress, duration_option
+from kairos_app.cli.progress import Progress, no_wait_option, timeout_option
 from kairos_core.errors import ControlError
 
 
 @click.command()
 @click.option("--force", is_flag=True, help="Leave immediately, without waiting for a master to remove the node.")
-@duration_option("--wait", "--timeout", "timeout", default="5m", help="How long to wait. The removal then continues.")
+@timeout_option("5m", "How long to wait. The removal continues afterwards.")
+@no_wait_option("Return when the removal is requested.")
 @api_option
 @json_option
-def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
+def leave(force: bool, timeout: float, api: str | None, as_json: bool, no_wait: bool = False) -> None:
     """Remove this machine from the cluster and the network.
 
     A master drains and deletes the node, and removes its datastore member. Then Kubernetes and its data are deleted
@@ -33,8 +34,11 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
             run_before_loss(api, peer, dry_run=True, wait=timeout)
             run_before_loss(api, peer, dry_run=False, wait=timeout)
     answer = client.post({"force": force}, "leave")
-    wait_until_left(client, Progress(timeout))
-    text = "This machine has left the network. To remove the agent: kairos uninstall. To rejoin: kairos join"
+    if no_wait:
+        text = "This machine is leaving the network. To follow it: kairos status --watch"
+    else:
+        wait_until_left(client, Progress(timeout))
+        text = "This machine has left the network. To remove the agent: kairos uninstall. To rejoin: kairos join"
     print_result(answer, text, as_json=as_json)
 
 

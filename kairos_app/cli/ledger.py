@@ -10,11 +10,12 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.api.json_codec import parse_json
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def ledger() -> None:
     """Read, write and watch the ledger."""
 

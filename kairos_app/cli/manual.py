@@ -37,17 +37,23 @@ def _section(context: click.Context) -> Iterator[str]:
     """Yield the lines for a command and its subcommands, in the format of man(7)."""
     command = context.command
     yield f'.SS "{_escaped(" ".join((context.command_path, *command.collect_usage_pieces(context))))}"'
-    for paragraph in inspect.cleandoc(command.help or "").partition("\f")[0].split("\n\n"):
-        is_verbatim = paragraph.startswith("\b")  # click's mark for a paragraph that must not be rewrapped
-        lines = map(_escaped, paragraph.lstrip("\b\n").splitlines())
-        yield from (".PP", ".nf", *lines, ".fi") if is_verbatim else (".PP", *lines)
+    yield from _paragraphs(command.help or "")
     options = (parameter for parameter in command.params if isinstance(parameter, click.Option))
     for record in filter(None, (option.get_help_record(context) for option in options)):
         yield from (".TP", f"\\fB{_escaped(record[0])}\\fR", _escaped(" ".join(record[1].split())))
+    if command.epilog:
+        yield from _paragraphs(command.epilog)
     if isinstance(command, click.Group):
         for name in command.list_commands(context):
             if (child := command.get_command(context, name)) and not child.hidden:
                 yield from _section(click.Context(child, info_name=name, parent=context))
+
+
+def _paragraphs(text: str) -> Iterator[str]:
+    for paragraph in inspect.cleandoc(text).partition("\f")[0].split("\n\n"):
+        is_verbatim = paragraph.startswith("\b")  # click's mark for a paragraph that must not be rewrapped
+        lines = map(_escaped, paragraph.lstrip("\b\n").splitlines())
+        yield from (".PP", ".nf", *lines, ".fi") if is_verbatim else (".PP", *lines)
 
 
 def _escaped(line: str) -> str:

@@ -9,12 +9,14 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.examples import examples
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.key_holders import key_holder_reason
 from kairos_app.cli.leave import wait_until_left
 from kairos_app.cli.options import api_option, complete_nodes, json_option
-from kairos_app.cli.output import print_json, printable, text_beside_json
+from kairos_app.cli.output import print_json, print_result, printable, text_beside_json
 from kairos_app.cli.plugin_commands import plugin_command_names, run_after_loss, run_before_loss
-from kairos_app.cli.progress import Progress, confirm, wait_option, yes_option
+from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
 from kairos_core.errors import ControlError, KairosError
@@ -24,7 +26,15 @@ Removal = Mapping[str, Any]
 """The plan and the progress of a removal, as `api.node_removal.RemovalShape` describes them."""
 
 
-@click.group()
+_EXAMPLES = examples(
+    {
+        "kairos node remove node-3 --dry-run": "Show what the removal of a machine would do.",
+        "kairos node replace node-3 --with node-7": "Let the blank machine node-7 take over from the dead node-3.",
+    }
+)
+
+
+@click.group(cls=CommandGroup, epilog=_EXAMPLES)
 def node() -> None:
     """Remove a machine, or replace a dead one."""
 
@@ -34,11 +44,20 @@ def node() -> None:
 @yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @click.option("--force", is_flag=True, help="Do not first copy the backups that it holds to other machines.")
-@wait_option("5m", "How long to wait. The removal continues afterwards.")
+@timeout_option("5m", "How long to wait. The removal continues afterwards.", parameter="wait")
+@no_wait_option("Return when the removal is requested, and restore no volume.")
 @api_option
 @json_option
 def remove(  # noqa: PLR0913 - one parameter for each option
-    name: str, *, yes: bool, dry_run: bool, force: bool = False, wait: float, api: str | None, as_json: bool
+    name: str,
+    *,
+    yes: bool,
+    dry_run: bool,
+    force: bool = False,
+    wait: float,
+    api: str | None,
+    as_json: bool,
+    no_wait: bool = False,
 ) -> None:
     """Remove an online or offline machine.
 
@@ -61,8 +80,13 @@ def remove(  # noqa: PLR0913 - one parameter for each option
                 with text_beside_json(as_json):
                     run_before_loss(api, removal["peer"], dry_run=False, wait=wait)
             _request(client, signer, removal)
+            removal = {**removal, "state": "removing"}
     elif dry_run:
         click.echo(f"The removal of {_label(removal)} is already requested.", err=as_json)
+    if no_wait and not dry_run:
+        text = f"The removal of {_label(removal)} is requested. To follow it: kairos status --watch"
+        print_result(removal, text, as_json=as_json)
+        return
     if not dry_run:
         removal = {**removal, **_wait(client, removal, Progress(wait))}
     if as_json:
@@ -117,7 +141,8 @@ def _volumes(client: ApiClient, node_name: str, effect: str, *, is_online: bool)
         if node_name and (volumes := asyncio.run(local_volumes(fetch_kubeconfig(client), node_name))):
             yield f"  - {effect}: {', '.join(volumes)}"
             if "volume" in plugin_command_names():
-                yield "    Those with a backup can be restored afterwards, without later writes; --yes does so unasked."
+                yield "    Those with a backup can be restored afterwards, without later writes."
+                yield "    --yes does so unasked, except with --no-wait."
                 if is_online:
                     yield "    To lose no write, first move each: kairos volume move NAMESPACE/CLAIM NODE"
     except KairosError:
@@ -167,11 +192,20 @@ def _outcome(removal: Removal) -> str:
 @click.option("--with", "successor", default="", metavar="MACHINE", help="The new machine.  [default: the namesake]")
 @yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
-@wait_option("10m", "How long to wait. The replacement continues afterwards.")
+@timeout_option("10m", "How long to wait. The replacement continues afterwards.", parameter="wait")
+@no_wait_option("Return when the replacement is requested, and restore no volume.")
 @api_option
 @json_option
 def replace(  # noqa: PLR0913 - one parameter for each option
-    name: str, *, successor: str, yes: bool, dry_run: bool, wait: float, api: str | None, as_json: bool
+    name: str,
+    *,
+    successor: str,
+    yes: bool,
+    dry_run: bool,
+    wait: float,
+    api: str | None,
+    as_json: bool,
+    no_wait: bool = False,
 ) -> None:
     """Let a blank machine take over from a dead one.
 
@@ -188,8 +222,13 @@ def replace(  # noqa: PLR0913 - one parameter for each option
         if not dry_run:
             confirm(f"Replace {_label(plan)}?", yes=yes)
             _request_replacement(client, signer, plan)
+            plan = {**plan, "state": "replacing"}
     elif dry_run:
         click.echo(f"The replacement of {_label(plan)} is already requested.", err=as_json)
+    if no_wait and not dry_run:
+        text = f"The replacement of {_label(plan)} is requested. To follow it: kairos node replace {plan['peer'][-8:]}"
+        print_result(plan, text, as_json=as_json)
+        return
     if not dry_run:
         plan = {**plan, **_wait_until_replaced(client, plan, Progress(wait))}
     if as_json:

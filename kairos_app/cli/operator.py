@@ -9,11 +9,19 @@ from dataclasses import replace
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.operator_key import ensure_key, key_files, parse_phrase, read_keys, read_phrase, save_key
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, print_result, printable
 from kairos_app.cli.progress import confirm, yes_option
-from kairos_app.cli.rotate import find_row, plan_rotation, rotate
+from kairos_app.cli.rotate import (
+    CONFIRMATION_TIME,
+    find_row,
+    plan_rotation,
+    rotate,
+    secret_no_wait_option,
+    secret_timeout_option,
+)
 from kairos_app.cli.signing import Signer, read_book
 from kairos_app.cli.status_text import machine_names
 from kairos_core.crypto.identity import Identity
@@ -23,7 +31,7 @@ from kairos_core.trust.secret_versions import has_inherited_secret, orders_to_ad
 from kairos_core.trust.signed_orders import sign_order
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def operator() -> None:
     """Create, show or recover the operator key."""
 
@@ -85,8 +93,12 @@ def orders(api: str | None, as_json: bool = False) -> None:
 @operator.command()
 @click.option("--without", multiple=True, metavar="NODE", help="Do not give this machine the new secret.")
 @yes_option()
+@secret_timeout_option
+@secret_no_wait_option
 @api_option
-def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
+def adopt(
+    without: tuple[str, ...], yes: bool, api: str | None, *, timeout: float = CONFIRMATION_TIME, no_wait: bool = False
+) -> None:
     """Replace a lost operator key: sign its orders again with a new key.
 
     First run `kairos operator create`, add its output to the cloud-config of every machine, and restart the agents,
@@ -118,5 +130,5 @@ def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
     copies = (replace(order, serial=min(order.serial, latest)) for order in inherited)
     signer.send(*(sign_order(order, signer.key, signer.network) for order in copies))
     if plan is not None:
-        rotate(signer, plan)
+        rotate(signer, plan, 0 if no_wait else timeout)
     click.echo("The orders of the previous operator key are now signed with the new operator key.")

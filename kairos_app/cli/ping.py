@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, printable
 from kairos_core.errors import ControlError
@@ -18,7 +19,15 @@ INTERVAL = 1.0
 """Seconds between the starts of two pings."""
 
 
-@click.command()
+_EXAMPLES = examples(
+    {
+        "kairos ping node-2": "See whether the path to a machine is direct or relayed.",
+        "kairos ping node-2 --count 0": "Keep pinging until Ctrl-C.",
+    }
+)
+
+
+@click.command(epilog=_EXAMPLES)
 @click.argument("node", shell_complete=complete_nodes)
 @click.option(
     "--count", "-c", type=click.IntRange(0), default=3, show_default=True, help="Pings to send; 0: until Ctrl-C."

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.command_table import ALIASES, COMMANDS
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import config_option, json_option
 from kairos_app.cli.output import print_json, print_table
 from kairos_app.install.third_party import plugin_location
@@ -27,7 +28,7 @@ KINDS = (
 )
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def plugins() -> None:
     """List, install, remove or create plugins."""
 

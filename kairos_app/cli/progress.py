@@ -15,7 +15,19 @@ import click
 from kairos_app.cli.output import printable
 from kairos_core.errors import ControlError
 
-__all__ = ["Progress", "WholeSeconds", "ask", "confirm", "duration_option", "wait_option", "yes_option"]
+__all__ = [
+    "Progress",
+    "Reminder",
+    "WholeSeconds",
+    "ask",
+    "confirm",
+    "duration_option",
+    "has_time_unit",
+    "no_wait_option",
+    "timeout_option",
+    "wait_option",
+    "yes_option",
+]
 
 QUIET_TIME = 1.0
 """Seconds before the first progress message, so that a fast command prints only its result."""
@@ -57,9 +69,14 @@ def parse_duration(text: str) -> float:
     with suppress(ValueError):
         if (seconds := float(text)) >= 0:  # including `inf`
             return seconds
-    if not re.fullmatch(f"(?:{_PART}){{1,4}}", text):
+    if not has_time_unit(text):
         raise ValueError(f"{text!r} is not a valid duration (examples: 30s, 5m, 1h30m, 7d)")
     return sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_PART, text))
+
+
+def has_time_unit(text: str) -> bool:
+    """Return True for a duration such as `5m` or `1h30m`, and False for a number alone or any other text."""
+    return re.fullmatch(f"(?:{_PART}){{1,4}}", text) is not None
 
 
 def duration_option(*names: str, **attributes: Any) -> Callable[[_F], _F]:
@@ -87,9 +104,57 @@ class WholeSeconds(click.IntRange):
         return super().convert(value, param, ctx)
 
 
+class _TimeoutOption(click.Option):
+    """The option `--timeout`, whose help omits its older name, `--wait`."""
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
+        record = super().get_help_record(ctx)
+        return record and ("--timeout DURATION", record[1])
+
+
+def timeout_option(default: str | float | None, help: str, *, parameter: str = "timeout") -> Callable[[_F], _F]:
+    """Return the option `--timeout DURATION`, which limits a wait. The command receives seconds in `parameter`.
+
+    `--wait DURATION` is accepted too. Without a default, the command receives None if the option is not given.
+    """
+    if isinstance(default, int | float):
+        default = f"{default:g}s"
+    return duration_option("--timeout", "--wait", parameter, cls=_TimeoutOption, default=default, help=help)
+
+
+def no_wait_option(help: str = "Return when the work has started.") -> Callable[[_F], _F]:
+    """Return the option `--no-wait`, for work that continues without the command. It sets the parameter `no_wait`."""
+    return click.option("--no-wait", is_flag=True, help=help)
+
+
 def wait_option(default: str | float, help: str = "How long to wait.") -> Callable[[_F], _F]:
-    """Return the option `--wait DURATION`. The command receives seconds in its parameter `wait`."""
+    """Return the option `--wait DURATION`, which sets the parameter `wait`. New commands use `timeout_option`."""
     return duration_option("--wait", default=default if isinstance(default, str) else f"{default:g}s", help=help)
+
+
+def _say(line: str) -> None:
+    click.echo(printable(line), err=True)
+
+
+class Reminder:
+    """Repeats what a command waits for after REMINDER seconds of silence, so that the command does not seem to hang."""
+
+    def __init__(self, say: Callable[[str], None] = _say) -> None:
+        """Start a wait. `say` prints a line; the default prints on standard error."""
+        self._say = say
+        self._started = time.monotonic()
+        self._silent_since = self._started
+
+    def postpone(self) -> None:
+        """Note that the command has just printed something else."""
+        self._silent_since = time.monotonic()
+
+    def remind(self, message: str) -> None:
+        """Print the message with the time so far, if a reminder is due."""
+        now = time.monotonic()
+        if now - self._silent_since >= REMINDER:
+            self._silent_since = now
+            self._say(f"{message} ({now - self._started:.0f} s)")
 
 
 class Progress:
@@ -100,7 +165,7 @@ class Progress:
         self._started = time.monotonic()
         self._limit = inf if seconds is None else seconds
         self._printed = ""
-        self._printed_at = self._started
+        self._reminder = Reminder()
 
     @property
     def is_over(self) -> bool:
@@ -111,12 +176,11 @@ class Progress:
         """Print a progress message, unless it repeats the last message or the wait is shorter than QUIET_TIME."""
         if message != self._printed and time.monotonic() - self._started >= QUIET_TIME:
             self._printed = message
-            self._printed_at = time.monotonic()
-            click.echo(printable(message), err=True)
+            self._reminder.postpone()
+            _say(message)
 
     def pause(self) -> None:
         """Sleep until the next check is due. During a long wait, repeat the last message with the time so far."""
-        if self._printed and (now := time.monotonic()) - self._printed_at >= REMINDER:
-            self._printed_at = now
-            click.echo(f"{printable(self._printed)} ({now - self._started:.0f} s)", err=True)
+        if self._printed:
+            self._reminder.remind(self._printed)
         time.sleep(POLL_INTERVAL)

@@ -13,8 +13,8 @@ from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.key_holders import key_holder_reason
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress, confirm, yes_option
-from kairos_app.cli.rotate import RotationPlan, find_row, plan_rotation, rotate
+from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
+from kairos_app.cli.rotate import CONFIRMATION_TIME, RotationPlan, find_row, plan_rotation, rotate
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.errors import ControlError
@@ -23,9 +23,6 @@ from kairos_core.trust.signed_orders import REVOKE, revoked_at
 
 Subject = Mapping[str, Any]
 """A node, as `api.orders.SubjectShape` describes it."""
-
-REPORT_TIMEOUT = 15.0
-"""Seconds to wait for a master's removal report. The removal continues after a timeout."""
 
 LIMITS = """\
 Limits of a revocation:
@@ -53,10 +50,20 @@ operator key before you enable HTTPS again."""
 @click.option("--without", multiple=True, metavar="NODE", help="Also withhold the new secret from this machine.")
 @click.option("--force", is_flag=True, help="Revoke the machine even if it is a master.")
 @yes_option()
+@timeout_option(CONFIRMATION_TIME, "How long to wait for the new secret, and then for the deletion of the node.")
+@no_wait_option("Return when the revocation and the new secret are sent.")
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @api_option
 def revoke(  # noqa: PLR0913 - one for each option
-    node: str, without: tuple[str, ...], force: bool, yes: bool, api: str | None, *, dry_run: bool = False
+    node: str,
+    without: tuple[str, ...],
+    force: bool,
+    yes: bool,
+    api: str | None,
+    *,
+    dry_run: bool = False,
+    timeout: float = CONFIRMATION_TIME,
+    no_wait: bool = False,
 ) -> None:
     """Permanently ban a stolen or lost machine.
 
@@ -79,10 +86,12 @@ def revoke(  # noqa: PLR0913 - one for each option
     )
     signer.send(signer.sign(REVOKE, subject["peer"], _body(signer, subject)))
     click.echo(f"{_label(subject)} is revoked.")
+    if no_wait:
+        timeout = 0
     if plan is not None:
-        rotate(signer, plan)
+        rotate(signer, plan, timeout)
     signer.confirm_undisputed()
-    click.echo("\n".join(map(printable, _outcome(subject, _await_report(signer, subject)))))
+    click.echo("\n".join(map(printable, _outcome(subject, _await_report(signer, subject, timeout)))))
     click.echo(f"{LIMITS}\n{OF_A_MASTER}\n{OF_THE_HTTPS_CA}" if subject["is_master"] else LIMITS)
     if plan is None:
         raise ControlError(
@@ -154,9 +163,9 @@ def _announcement(subject: Subject, plan: RotationPlan | None, past: str) -> Ite
     yield from plan.lines if plan else ()
 
 
-def _await_report(signer: Signer, subject: Subject) -> Mapping[str, Any]:
+def _await_report(signer: Signer, subject: Subject, timeout: float) -> Mapping[str, Any]:
     """Wait for a master's final report on the node's removal. On timeout, return the latest (maybe empty) report."""
-    progress = Progress(REPORT_TIMEOUT if subject["node"] else 0.0)
+    progress = Progress(timeout if subject["node"] else 0.0)
     while True:
         report = signer.subject(subject["peer"])["expulsion"] or {}
         if report.get("done") or report.get("message") or progress.is_over:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, checked_network, complete_nodes, json_option, network_option
 from kairos_app.cli.output import format_columns, print_json, print_result, printable
 from kairos_app.cli.status_text import machine_names
@@ -15,7 +16,7 @@ from kairos_core.model import Role
 _FIELDS = ("name", "peer", "role", "address", "alive")
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def role() -> None:
     """List and set the roles of nodes."""
 

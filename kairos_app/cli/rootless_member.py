@@ -26,7 +26,7 @@ __all__ = ["RootlessMember"]
 
 _NEEDS_APPROVAL = (
     "this token is not enough to join the network. Use a file from kairos create-config --renew; or run with "
-    "--state DIRECTORY --wait 0, and ask the administrator to run: kairos admit"
+    "--state DIRECTORY --timeout inf, and ask the administrator to run: kairos admit"
 )
 _IN_MEMORY = Path("/dev/shm")  # noqa: S108 - only the parent of a private directory
 

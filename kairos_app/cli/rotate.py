@@ -12,7 +12,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress, confirm, yes_option
+from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.machine_names import name_suggestion
 from kairos_core.errors import ControlError
@@ -40,12 +40,29 @@ class RotationPlan:
     eras: Sequence[str]  # the secret versions that the agent uses
 
 
+secret_timeout_option = timeout_option(
+    CONFIRMATION_TIME,
+    "How long to wait for the machines to confirm. Late machines are named, and get the secret later.",
+)
+secret_no_wait_option = no_wait_option("Do not wait for the machines to confirm.")
+
+
 @click.command("rotate")
 @click.option("--without", multiple=True, metavar="NODE", help="Exclude this machine; it then needs approval.")
 @click.option("--force", is_flag=True, help="Exclude the workers that could not use the new secret.")
 @yes_option()
+@secret_timeout_option
+@secret_no_wait_option
 @api_option
-def rotate_command(without: tuple[str, ...], yes: bool, api: str | None, *, force: bool = False) -> None:
+def rotate_command(  # noqa: PLR0913 - one parameter for each option
+    without: tuple[str, ...],
+    yes: bool,
+    api: str | None,
+    *,
+    force: bool = False,
+    timeout: float = CONFIRMATION_TIME,
+    no_wait: bool = False,
+) -> None:
     """Rotate the network secret without downtime.
 
     Every member receives the new secret; offline members receive it when they return. Copies of the old cloud-config no
@@ -59,7 +76,7 @@ def rotate_command(without: tuple[str, ...], yes: bool, api: str | None, *, forc
         click.echo(f"Left out: {labels(left_out)}.")
     click.echo("\n".join(plan.lines))
     confirm("Are all these machines yours?", yes=yes, advice="To exclude a machine: kairos rotate --without NODE")
-    rotate(signer, plan)
+    rotate(signer, plan, 0 if no_wait else timeout)
     click.echo(LIMITS)
 
 
@@ -113,7 +130,7 @@ def _describe(members: Sequence[Row], *, is_first: bool) -> Iterator[str]:
         yield f"Needs a newer Kairos, or p2p.operator, before it can return: {labels(unable)}."
 
 
-def rotate(signer: Signer, plan: RotationPlan) -> None:
+def rotate(signer: Signer, plan: RotationPlan, timeout: float = CONFIRMATION_TIME) -> None:
     """Sign and send a new network secret, await the live machines' replies, and print a report. Raises ControlError."""
     machines, bridges = ([_peer(row) for row in plan.members if row["is_bridge"] is kind] for kind in (False, True))
     try:
@@ -123,7 +140,7 @@ def rotate(signer: Signer, plan: RotationPlan) -> None:
             f"{error}. This network has had too many secret rotations; create a new network token"
         ) from error
     signer.send(*orders)  # only the last order activates the secret, so an interruption changes nothing
-    late = await_secret(signer.client, [row for row in plan.members if row["is_alive"]])
+    late = await_secret(signer.client, [row for row in plan.members if row["is_alive"]], timeout)
     if late:
         click.echo(f"The network secret is rotated. Not confirmed yet by {labels(late)}; watch: kairos status")
     else:
@@ -132,9 +149,9 @@ def rotate(signer: Signer, plan: RotationPlan) -> None:
         click.echo("Only new machines need a new cloud-config: kairos create-config --renew OLD-FILE")
 
 
-def await_secret(client: ApiClient, rows: Sequence[Row]) -> list[Row]:
+def await_secret(client: ApiClient, rows: Sequence[Row], timeout: float = CONFIRMATION_TIME) -> list[Row]:
     """Wait until the given machines have the current network secret; return those that did not get it in time."""
-    progress = Progress(CONFIRMATION_TIME)
+    progress = Progress(timeout)
     while True:
         state = client.get("members")
         proven = {row["peer"] for row in state["members"] if row["has_secret"]}

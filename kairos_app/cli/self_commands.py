@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+from kairos_app.cli.group import CommandGroup
 from kairos_app.install import activation
 from kairos_app.install.versions import Versions, home_of, running_tree
 from kairos_core.errors import ServiceError
@@ -21,7 +22,7 @@ _prefix_option = click.option(
 )
 
 
-@click.group("self")
+@click.group("self", cls=CommandGroup)
 def self_group() -> None:
     """Test this installation, or switch versions."""
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
 from kairos_app.cli.output import print_colored, print_result
 from kairos_app.cli.status_text import Document, format_machine, format_status, format_verbose_status, machines_of
@@ -22,7 +23,15 @@ WATCH_INTERVAL = 2.0
 """Seconds between updates of --watch."""
 
 
-@click.command()
+_EXAMPLES = examples(
+    {
+        "kairos status --watch": "Follow all machines until Ctrl-C.",
+        "kairos status node-2": "Show the details of one machine.",
+    }
+)
+
+
+@click.command(epilog=_EXAMPLES)
 @click.argument("node", required=False, shell_complete=complete_nodes)
 @click.option("--verbose", "-v", is_flag=True, help="Also show backups, counters, peer ids and each machine's message.")
 @watch_option

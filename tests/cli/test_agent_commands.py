@@ -313,3 +313,16 @@ def test_the_join_command_succeeds_only_on_a_machine_that_has_left_its_network(t
     assert "can rejoin" in CliRunner().invoke(join, ["--state", str(tmp_path)]).stdout
     again = CliRunner().invoke(join, ["--state", str(tmp_path)])
     assert "has not left" in str(again.exception)
+
+
+def test_leave_with_no_wait_returns_while_the_agent_still_runs(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    requests = []
+
+    async def begin(*, at_once: bool) -> None:
+        requests.append(at_once)
+
+    monkeypatch.setattr(agent.control, "leave", begin)
+    assert "is leaving the network" in CliRunner().invoke(leave, ["--no-wait", "--api", agent.unix]).stdout
+    assert requests == [False]

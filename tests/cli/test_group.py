@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 from importlib import import_module
-from importlib.metadata import EntryPoint, entry_points
+from importlib.metadata import EntryPoint, EntryPoints, entry_points
 from pathlib import Path
 from textwrap import dedent
 from typing import Any
@@ -17,8 +17,8 @@ import pytest
 from click.shell_completion import ShellComplete
 from click.testing import CliRunner, Result
 
-from kairos_app.cli import kairos
-from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
+from kairos_app.cli import kairos, plugin_commands
+from kairos_app.cli.command_table import ALIASES, COMMANDS, EVERYDAY, SECTIONS
 from kairos_app.cli.plugin_commands import find_plugin_command, forget_commands, may_offer_commands, parse_declaration
 from kairos_core.errors import ConfigError
 
@@ -57,21 +57,45 @@ def test_the_command_list_shows_the_same_help_text_as_each_command(name: str) ->
     assert command.get_short_help_str(200) == COMMANDS[name].help
 
 
-def test_help_lists_every_command() -> None:
-    result = run("--help")
+def test_the_full_help_lists_every_command() -> None:
+    result = run("help", "--all")
     assert result.exit_code == 0
     assert set(COMMANDS) <= set(re.findall(r"^  (\S+)  ", result.output, re.MULTILINE))
 
 
-def help_sections() -> dict[str, list[str]]:
-    """Return the first word of each line of `kairos --help`, by heading."""
-    blocks = [block.splitlines() for block in run("--help").output.split("\n\n")]
-    return {lines[0].rstrip(":"): [line.split()[0] for line in lines[1:]] for lines in blocks}
+def help_sections(words: str = "help --all") -> dict[str, list[str]]:
+    """Return the commands that the help lists, by heading."""
+    blocks = run(*words.split()).output.split("\n\n")
+    return {block.partition(":")[0]: re.findall(r"^  (\S+)", block, re.MULTILINE) for block in blocks}
 
 
-def test_help_starts_with_the_everyday_commands_and_gives_each_command_one_line() -> None:
+def test_help_lists_only_the_everyday_commands_and_says_how_to_see_all() -> None:
+    sections = help_sections("--help")
+    assert sections["Everyday commands"] == list(EVERYDAY)
+    assert EVERYDAY[0] == "deploy"
+    assert not sections.keys() & SECTIONS.values()
+    assert "kairos help --all" in run("--help").output
+
+
+def test_help_does_not_list_the_commands_of_an_omitted_plugin(monkeypatch: pytest.MonkeyPatch) -> None:
+    points = [each for group in ("kairos.commands", "kairos.plugins") for each in entry_points(group=group)]
+    kept = EntryPoints(each for each in points if not each.value.startswith(("kairos_deploy", "kairos_volumes")))
+    monkeypatch.setattr(plugin_commands, "entry_points", lambda: kept)
+    assert help_sections("--help")["Everyday commands"] == [
+        each for each in EVERYDAY if each not in ("deploy", "volume")
+    ]
+    assert "deploy" not in run("help", "--all").output
+
+
+@pytest.mark.parametrize(("section", "is_listed"), [("everyday", True), ("network", False)])
+def test_a_plugin_can_add_an_everyday_command(install: Any, section: str, is_listed: bool) -> None:
+    install("acme-scan", COMMAND.format(name="scan"), command=f"scan - Scan the sky. [{section}]")
+    assert (help_sections("--help")["Everyday commands"][-1] == "scan") is is_listed
+
+
+def test_the_full_help_starts_with_deploy_and_lists_each_command_once() -> None:
     sections = {heading: names for heading, names in help_sections().items() if heading in SECTIONS.values()}
-    assert next(iter(sections.values()))[0] == "status"
+    assert next(iter(sections.values()))[0] == "deploy"
     listed = [name for names in sections.values() for name in names]
     assert sorted(listed) == sorted(kairos.list_commands(click.Context(kairos)))
 
@@ -80,13 +104,14 @@ def test_help_starts_with_the_everyday_commands_and_gives_each_command_one_line(
 def test_a_plugin_command_selects_its_help_section(install: Any, suffix: str, heading: str) -> None:
     install("acme-scan", COMMAND.format(name="scan"), command=f"scan - Scan the sky.{suffix}")
     assert "scan" in help_sections()[heading]
-    assert "Scan the sky.\n" in run("--help").output
+    assert "Scan the sky.\n" in run("help", "--all").output
 
 
 def test_help_imports_neither_the_commands_nor_their_dependencies() -> None:
     code = (
         "import sys; from click.testing import CliRunner; from kairos_core.cli import kairos\n"
         "assert CliRunner().invoke(kairos, ['--help']).exit_code == 0\n"
+        "assert CliRunner().invoke(kairos, ['help', '--all']).exit_code == 0\n"
         "print(*sorted(sys.modules))"
     )
     loaded = set(
@@ -126,7 +151,7 @@ def test_an_unknown_command_gets_a_suggestion() -> None:
 def test_the_short_command_aliases_of_upstream_kairos_work_but_are_hidden() -> None:
     assert ALIASES == {"g": "generate-token", "c": "create-config"}
     assert run("c").stdout.startswith("#cloud-config")
-    assert "  c " not in run("--help").output
+    assert "  c " not in run("help", "--all").output
 
 
 def test_completion_offers_commands_with_their_help() -> None:
@@ -140,7 +165,7 @@ def test_completion_offers_commands_with_their_help() -> None:
 def test_a_plugin_command_appears_in_help_and_completion_and_can_be_run(install: Any) -> None:
     install("acme-scan", COMMAND.format(name="scan"))
     assert run("scan").output == "scanned\n"
-    assert re.search(r"Other commands:(\n.*)*\n  scan +Scan the sky\.", run("--help").output)
+    assert re.search(r"Other commands:(\n.*)*\n  scan +Scan the sky\.", run("help", "--all").output)
     completions = ShellComplete(kairos, {}, "kairos", "_KAIROS_COMPLETE").get_completions([], "sc")
     assert [item.value for item in completions] == ["schema", "scan"]
 
@@ -156,7 +181,7 @@ def test_a_plugin_cannot_replace_a_built_in_command(install: Any) -> None:
 def test_a_broken_plugin_command_does_not_break_help(install: Any) -> None:
     install("acme-bad", "import no_such_library  # register_commands")
     install("acme-worse", COMMAND.format(name="scan").replace("lambda: scan", "lambda: 1 / 0"))
-    result = run("--help")
+    result = run("help", "--all")
     assert result.exit_code == 0
     assert "version" in result.stdout
     assert "Warning: the command 'scan' cannot be created: ZeroDivisionError" in result.stderr
@@ -167,7 +192,7 @@ def test_help_does_not_import_a_plugin_that_declares_its_commands(install: Any) 
     install("acme-scan", COMMAND.format(name="scan"), command="scan - Scan the sky.")
     install("acme-lazy", 'raise SystemExit("imported")  # register_commands', command="look - Look up.")
     install("acme-rude", COMMAND.format(name="version"), command="version - Not ours.")
-    result = run("--help")
+    result = run("help", "--all")
     assert re.search(r"  look +Look up\.(\n.*)*\n  scan +Scan the sky\.", result.output)
     assert "Not ours" not in result.output
     assert "acme_scan" not in sys.modules
@@ -176,7 +201,7 @@ def test_help_does_not_import_a_plugin_that_declares_its_commands(install: Any) 
 
 def test_an_older_plugin_that_lists_its_commands_in_a_constant_still_works(install: Any) -> None:
     install("acme-scan", 'COMMANDS = {"scan": "Scan the sky."}\n' + dedent(COMMAND.format(name="scan")))
-    assert re.search(r"  scan +Scan the sky\.", run("--help").output)
+    assert re.search(r"  scan +Scan the sky\.", run("help", "--all").output)
     assert run("scan").output == "scanned\n"
 
 
@@ -220,7 +245,8 @@ def test_the_help_command_prints_the_same_text_as_the_help_flag(names: tuple[str
 
 
 @pytest.mark.parametrize(
-    ("words", "expected"), [("help statsu", "status"), ("cluster gorw", "grow"), ("help cluster gorw", "grow")]
+    ("words", "expected"),
+    [("help statsu", "status"), ("cluster gorw", "grow"), ("help cluster gorw", "grow"), ("vpn peer ad", "add")],
 )
 def test_a_misspelt_subcommand_or_help_topic_gets_a_suggestion(words: str, expected: str) -> None:
     result = run(*words.split())

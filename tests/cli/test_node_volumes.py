@@ -102,3 +102,20 @@ def test_plugins_only_add_to_the_plan_of_a_dry_run_a_forced_removal_or_an_offlin
     removal["alive"] = False
     remove("--yes")
     assert calls == ["plan", "plan", "remove", "plan", "remove"]
+
+
+@pytest.mark.parametrize(("command", "state"), [(node.remove, "removing"), (node.replace, "replacing")])
+def test_no_wait_returns_after_the_request_and_recovers_nothing(removal, monkeypatch, command, state):
+    requests = []
+    monkeypatch.setattr(node, "_replacement_plan", lambda *_: ["the plan"])
+    for name in ("_request", "_request_replacement"):
+        monkeypatch.setattr(node, name, lambda *_: requests.append(state))
+    result = CliRunner().invoke(command, ["two", "--yes", "--json", "--no-wait"])
+    assert json.loads(result.stdout)["state"] == state
+    assert requests == [state]
+    assert "recovers" not in result.stderr
+
+
+def test_no_wait_does_not_skip_what_plugins_must_save_first(calls):
+    CliRunner().invoke(node.remove, ["two", "--yes", "--no-wait", "--timeout=1m"])
+    assert calls == ["plan", "save peer within 60 s"]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import click
 import pytest
@@ -44,17 +46,16 @@ def test_a_command_keeps_its_own_output_flag_beside_the_json_option(own_flags: l
 
 
 WITHOUT_JSON = {
-    "runs a service": "start, bridge, relay, forward, expose, demo",
-    "prints text for people or shells": "help, completion, logs, engine logs, self test, volume password",
-    "prints the path of a file": "build-archive",
-    "prints a certificate in PEM format": "https certificate",
-    "prints a cloud-config, which must be YAML": "create-config, init",
-    "prints JSON for kubectl": "credential",
-    "opens a browser": "dashboard, open",
+    "runs a service": "start, bridge, relay",
+    "has a format of its own": """
+        build-archive, image push, dashboard, volume password, create-config, init, forward, expose,
+        https certificate, credential, logs, engine logs, help, completion, self test
+    """,
+    "writes its JSON to a file": "demo",
     "makes a change, and prints only progress": """
         install, uninstall, deploy, join, revoke, rotate, restore, apply, restart, upgrade agent, upgrade kubernetes,
         role spare, cluster confirm, cluster grow, cluster move-master, operator adopt, operator recover,
-        cluster defragment, https enable, https trust, https untrust, image push, image remove,
+        cluster defragment, https enable, https trust, https untrust, image remove,
         image prune, image update,
         engine start, engine stop, engine restart, ledger delete, self activate, self deactivate,
         plugins install, plugins new, plugins remove, name add, name remove,
@@ -90,3 +91,11 @@ def test_every_command_that_prints_data_has_both_json_flags() -> None:
 def test_every_command_with_a_watch_flag_also_accepts_dash_w() -> None:
     assert "status" in commands_with("--watch")
     assert commands_with("--watch") == commands_with("--watch", "-w")
+
+
+def test_the_reference_names_each_command_that_prints_data_without_json() -> None:
+    page = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
+    table = page.partition("| output | commands |")[2].partition("\n\n")[0]
+    exempt = {name.strip() for name in WITHOUT_JSON["has a format of its own"].split(",")}
+    assert set(re.findall(r"`([a-z][^`]*)`", table)) == exempt
+    assert not exempt & commands_with("--json")

@@ -7,7 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.cli import progress
-from kairos_app.cli.progress import Progress, parse_duration, wait_option
+from kairos_app.cli.progress import Progress, confirm, parse_duration, wait_option, yes_option
+from kairos_core import ControlError
 
 
 @click.command()
@@ -60,3 +61,24 @@ def test_a_long_wait_repeats_its_message(monkeypatch, capsys) -> None:
         waiting.report("draining")
         waiting.pause()
     assert capsys.readouterr().err == "draining\ndraining (16 s)\ndraining (31 s)\n"
+
+
+@click.command()
+@yes_option()
+def change(yes: bool) -> None:
+    confirm("Change \x1b?", yes=yes)
+    click.echo("changed")
+
+
+@pytest.mark.parametrize(("flags", "answer"), [("-y", ""), ("--yes", ""), ("", "y\n")])
+def test_a_confirmed_change_leaves_standard_output_to_the_result(flags: str, answer: str) -> None:
+    result = CliRunner().invoke(change, flags, input=answer)
+    assert result.stdout == "changed\n"
+    assert ("Change \\x1b? [y/N]" in result.stderr) == bool(answer)
+
+
+@pytest.mark.parametrize("answer", ["n\n", "\n"])
+def test_a_change_that_is_not_confirmed_fails_with_advice(answer: str) -> None:
+    error = CliRunner().invoke(change, input=answer).exception
+    assert isinstance(error, ControlError)
+    assert str(error) == "nothing was changed. To skip the confirmation, use --yes."

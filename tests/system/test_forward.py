@@ -58,7 +58,7 @@ async def test_a_rootless_port_forward_survives_a_closed_port_or_power_cut_on_it
     unknown = await laptop.run(*command, "nod:5433", env=token, check=False, timeout=90)
     assert unknown.code == 1
     assert "Waiting for nod:5433: no machine is named 'nod'. Did you mean node?" in unknown.stderr
-    assert "add --wait 5m" in unknown.stderr
+    assert "add --timeout 5m" in unknown.stderr
 
     private = await node.start(sys.executable, "-c", SERVER, "127.0.0.1", log="private")
     await says(private, "listening")

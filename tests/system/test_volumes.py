@@ -447,3 +447,31 @@ async def wait_for_copies(cluster):
             raise LabError("the backup of the cluster has no copy yet")
 
     await eventually(check, TIMEOUT)
+
+
+@pytest.mark.thorough
+async def test_the_work_continues_after_a_command_with_no_wait(lab: Lab) -> None:
+    cluster = await Cluster.form(lab, 3)
+    master, owner, target = cluster.nodes
+    volume = await cluster.add_volume("db", owner)
+    first = await cluster.back_up("db")
+    assert "is ordered" in await cluster.kairos("volume", "backup", "db", "--no-wait")
+    await cluster.until_row("db", lambda row: row["backup"]["id"] != first["id"])
+
+    (volume / "file").write_text("newer")
+    await cluster.restore("db", first["id"], "--no-wait")
+    await cluster.until_row("db", lambda row: "has data that the backup lacks" in row["failure"])
+    assert "The last restore or move of default/db has changed nothing" in await cluster.kairos("volume", "list")
+
+    await cluster.kairos("volume", "move", "db", target.name, "-y", "--no-wait")
+    await cluster.until_row("db", lambda row: (row["node"], row["failure"], row["state"]) == (target.name, "", "ok"))
+    assert (directory_of(target, "db") / "file").read_text() == "newer"
+
+    assert "is requested" in await cluster.kairos("node", "remove", owner.name, "-y", "--no-wait")
+    assert "is removed" in await cluster.kairos("node", "remove", owner.name, "--timeout=150s")
+    cluster.nodes.remove(owner)
+
+    await cluster.kairos("rotate", "-y", "--no-wait")
+    assert "The masters are starting" in await cluster.kairos("cluster", "move-master", target.name, "-y", "--no-wait")
+    assert f"runs on {target.name}" in await cluster.kairos("cluster", "move-master", target.name, "--timeout=3m")
+    assert "The rollout is complete" in await cluster.kairos("restart", "--wait", "3m", master.name, "-y")

@@ -19,10 +19,11 @@ from kairos_app.api.client import ApiClient
 from kairos_app.builtin.access import connection
 from kairos_app.builtin.access.accounts import Access, AccessRequest, Accounts
 from kairos_app.builtin.access.records import record_issue, record_revocation
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
-from kairos_app.cli.progress import Progress, wait_option
+from kairos_app.cli.progress import Progress, timeout_option
 from kairos_core import ApiServerUnavailableError, ControlError, load_yaml
 
 DEFAULT_ROLE, DEFAULT_TTL = "view", 30 * 86400
@@ -35,10 +36,12 @@ DEFAULT_WAIT = 60.0
 """Seconds for which a command waits for the API server. The restart of an agent takes less."""
 
 _T = TypeVar("_T")
-_wait_option = wait_option(DEFAULT_WAIT, "How long to retry while the API server is unavailable.")
+_timeout_option = timeout_option(
+    DEFAULT_WAIT, "How long to retry while the API server is unavailable.", parameter="wait"
+)
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def access() -> None:
     """List and revoke the kubeconfigs of colleagues.
 
@@ -47,7 +50,7 @@ def access() -> None:
 
 
 @access.command("list")
-@_wait_option
+@_timeout_option
 @api_option
 @json_option
 def list_access(api: str | None, as_json: bool, wait: float = DEFAULT_WAIT) -> None:
@@ -64,7 +67,7 @@ def list_access(api: str | None, as_json: bool, wait: float = DEFAULT_WAIT) -> N
 
 @access.command("revoke")
 @click.argument("name")
-@_wait_option
+@_timeout_option
 @api_option
 @json_option
 def revoke_access(name: str, api: str | None, as_json: bool, wait: float = DEFAULT_WAIT) -> None:

@@ -7,10 +7,18 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.api.sessions import sudo_or_own_uid
 from kairos_app.cli.browser import open_browser
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option
 
+_EXAMPLES = examples(
+    {
+        "kairos dashboard": "Open the dashboard.",
+        "kairos dashboard --cluster prod --no-open": "Only print the link, for the cluster prod.",
+    }
+)
 
-@click.command()
+
+@click.command(epilog=_EXAMPLES)
 @click.option("--open/--no-open", "should_open", default=True, show_default=True, help="Open the link in a browser.")
 @api_option
 def dashboard(should_open: bool, api: str | None) -> None:

@@ -337,7 +337,7 @@ async def run_forward(request: ForwardRequest, listener: socket.socket, host: Jo
         while not (await asyncio.wait({reaching}, timeout=REPORT_INTERVAL))[0]:
             unknown = unknown + 1 if client.is_name_unknown else 0
             if unknown >= UNKNOWN_NAME_REPORTS and not request.waits_for_name:
-                raise TransportError(f"{client.last_error} (to wait until it joins, add --wait 5m)")
+                raise TransportError(f"{client.last_error} (to wait until it joins, add --timeout 5m)")
             has_peers = any(each.peer != host.me.peer for each in host.members())
             report(
                 "waiting", f"Waiting for {request.remote}: {client.last_error}" if has_peers else "Joining the network"

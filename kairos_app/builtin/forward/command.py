@@ -15,9 +15,10 @@ from kairos_app.builtin.forward.client import ForwardRequest, Report, listen_on,
 from kairos_app.builtin.forward.manifest import ForwardingPod
 from kairos_app.builtin.forward.remote import ServicePort, parse_remote
 from kairos_app.cli.bridge import joining_options
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress, wait_option
+from kairos_app.cli.progress import Progress, timeout_option
 from kairos_app.cli.rootless_member import RootlessMember
 from kairos_core import Address, ControlError, TransportError
 
@@ -40,12 +41,20 @@ def _local(_context: click.Context, _parameter: click.Parameter, text: str | Non
         raise click.BadParameter(f"{text!r} is not a valid [HOST:]PORT (examples: 5432, 0.0.0.0:5432)") from None
 
 
-@click.command()
+_EXAMPLES = examples(
+    {
+        "kairos forward svc/db:5432 --namespace shop": "Reach a Service at 127.0.0.1:5432.",
+        "kairos forward node-2:22 --listen 2222": "Reach a node's SSH server at 127.0.0.1:2222.",
+    }
+)
+
+
+@click.command(epilog=_EXAMPLES)
 @click.argument("remote", metavar="NODE:PORT|svc/NAME:PORT", callback=_remote)
 @click.option("--namespace", "-n", is_eager=True, help="The namespace of the Service.  [default: default]")
 @click.option("--listen", metavar="[HOST:]PORT", callback=_local, help="Where to listen.  [default: 127.0.0.1:PORT]")
 @joining_options
-@wait_option("30s", "How long to wait for the node or a ready pod; 0: no limit.")
+@timeout_option("30s", "How long to wait for the node or a ready pod; inf: no limit.", parameter="wait")
 @api_option
 @click.option(
     "--state",

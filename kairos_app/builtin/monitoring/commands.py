@@ -9,11 +9,12 @@ import click
 import yaml
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import print_json, printable
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def metrics() -> None:
     """Set up monitoring with Prometheus.
 

@@ -15,10 +15,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import print_or_save, printable
-from kairos_app.cli.progress import Progress, ask, yes_option
+from kairos_app.cli.progress import Progress, ask, timeout_option, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_apps.authority import INTERMEDIATE_RENEWAL, ONLY_KAIROS, Authority, is_valid, parse, public_key_of
 from kairos_apps.listing import AUTHORITIES
@@ -34,18 +35,19 @@ WAIT = 30.0
 T = TypeVar("T")
 
 
-@click.group("https")
+@click.group("https", cls=CommandGroup)
 def group() -> None:
     """Give the applications below .kairos trusted certificates."""
 
 
 @group.command()
 @yes_option("Trust the root certificate without asking.")
+@timeout_option(WAIT, "How long to wait for a ready master.")
 @api_option
-def enable(yes: bool, api: str | None) -> None:
+def enable(yes: bool, api: str | None, timeout: float = WAIT) -> None:
     """Create or renew the cluster's CA, and offer to trust it on this device."""
     client = ApiClient(api)
-    _sign_authority(client)
+    _sign_authority(client, timeout)
     click.echo("HTTPS is enabled. For phones and other devices: kairos https certificate --output kairos-ca.crt")
     with _errors_as_notes():
         _offer_trust(client, yes=yes)
@@ -85,8 +87,8 @@ def ensure_https(client: ApiClient, host: str, *, offers_trust: bool, yes: bool 
             return
         if _is_due(client) and read_operator_keys():
             with _errors_as_notes():
-                _sign_authority(client)
-                _wait_for(lambda: _is_signing(client, host), f"the certificate of {host}")
+                _sign_authority(client, WAIT)
+                _wait_for(lambda: _is_signing(client, host), f"the certificate of {host}", WAIT)
         if not _certificates(client):
             raise ControlError("HTTPS is not enabled. On a machine with the operator key, run: kairos https enable")
         if offers_trust:
@@ -135,7 +137,7 @@ def _is_due(client: ApiClient) -> bool:
     return client.get("https")["key"] not in ("", public_key_of(parse(intermediate)))
 
 
-def _sign_authority(client: ApiClient) -> None:
+def _sign_authority(client: ApiClient, timeout: float) -> None:
     """Ask the masters for a key, and certify it. The private key never leaves the cluster."""
     signer = Signer.require(client, "enable HTTPS")
     before = _certificates(client)
@@ -146,7 +148,7 @@ def _sign_authority(client: ApiClient) -> None:
         signer.set_value(name, value)
     elif before["root"] != root.certificate:
         click.echo("The operator key has changed, so each device must trust the new root certificate.", err=True)
-    key = _wait_for(lambda: client.get("https")["key"], "a ready master with Kairos 0.3 or later")
+    key = _wait_for(lambda: client.get("https")["key"], "a ready master with Kairos 0.3 or later", timeout)
     if before.get("root") == root.certificate and not _is_due(client):
         return
     try:
@@ -155,8 +157,8 @@ def _sign_authority(client: ApiClient) -> None:
         raise ControlError("the master has sent an invalid key for its CA. See: kairos doctor") from None
 
 
-def _wait_for(find: Callable[[], T], what: str) -> T:
-    progress = Progress(WAIT)
+def _wait_for(find: Callable[[], T], what: str, timeout: float) -> T:
+    progress = Progress(timeout)
     while not (found := find()):
         if progress.is_over:
             raise ControlError(f"timed out while waiting for {what}. See: kairos doctor")

@@ -10,9 +10,10 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.browser import open_browser
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress, wait_option, yes_option
+from kairos_app.cli.progress import Progress, timeout_option, yes_option
 from kairos_apps.https import ensure_https, root_certificate
 from kairos_apps.proxy.browsers import Visit, find_browser, start_browser
 from kairos_apps.proxy.connector import Connector
@@ -33,10 +34,18 @@ CONNECT_TIMEOUT = 2.0
 """Seconds in which the address of a name must accept a connection."""
 
 
-@click.command("open")
+_EXAMPLES = examples(
+    {
+        "kairos open": "List the applications.",
+        "kairos open shop": "Open the application with the host shop.kairos.",
+    }
+)
+
+
+@click.command("open", epilog=_EXAMPLES)
 @click.argument("name", required=False)
 @click.option("--open/--no-open", "should_open", default=True, help="Start the browser, or only print the link.")
-@wait_option("2m", "How long to wait for the name, the certificate and a ready pod.")
+@timeout_option("2m", "How long to wait for the name, the certificate and a ready pod.", parameter="wait")
 @yes_option("Trust the cluster's root certificate without asking.")
 @json_option
 @api_option

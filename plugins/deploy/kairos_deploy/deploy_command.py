@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from kairos_app.cli.examples import examples
 from kairos_app.cli.progress import WholeSeconds, yes_option
 from kairos_core import ConfigError
 from kairos_core.system.event_loop import on_signals
@@ -41,7 +42,15 @@ def _checked_release(location: str | None, key: Path | None) -> Release | None:
     return release
 
 
-@click.command()
+_EXAMPLES = examples(
+    {
+        "kairos deploy pi@10.0.0.11 pi@10.0.0.12 pi@10.0.0.13": "Create a cluster on three machines.",
+        "kairos deploy pi@10.0.0.14": "Add a machine to it later.",
+    }
+)
+
+
+@click.command(epilog=_EXAMPLES)
 @click.argument("hosts", nargs=-1, required=True, metavar="[USER@]HOST...", callback=_checked_hosts)
 @cluster_options
 @click.option(

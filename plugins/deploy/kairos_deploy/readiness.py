@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import ask
+from kairos_app.cli.progress import Reminder, ask
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.machine import Machine, on_each, raise_for
 from kairos_deploy.processes import KAIROS, DeployError, interruptible, run, run_kairos
@@ -31,15 +31,13 @@ FAILED_FOR = 45.0
 LOST_FOR = 30.0
 """Seconds for which the masters may not answer. A new agent cannot tell a dead master from one that it has not met."""
 
-REMINDER = 30.0
-"""Seconds after which a machine without progress is shown again, with its agent's own finding."""
-
 
 async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout: float) -> None:
     """Print each machine's progress until it is ready. Raises DeployError with a line for each one that is not."""
     start = time.monotonic()
     obstacles = dict.fromkeys(machines, ("", start))  # the kind of each machine's obstacle, and since when
-    shown = dict.fromkeys(machines, ("", start))
+    shown = dict.fromkeys(machines, "")
+    reminders = {machine: Reminder(machine.say) for machine in machines}
     errors: dict[Machine, object] = {}
     admitted: set[str] = set()
 
@@ -49,12 +47,12 @@ async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout:
         status = machine.status
         now = time.monotonic()
         finding = f" ({status.problem})" if status.problem and status.message not in status.problem else ""
-        if str(status) != shown[machine][0]:
+        if str(status) != shown[machine]:
             machine.say(status)
-            shown[machine] = str(status), now
-        elif now > shown[machine][1] + REMINDER:
-            machine.say(f"after {now - start:.0f} s: {status}{finding}")
-            shown[machine] = str(status), now
+            shown[machine] = str(status)
+            reminders[machine].postpone()
+        else:
+            reminders[machine].remind(f"{status}{finding}")
         if status.peer and not status.cluster_id and status.peer not in admitted and await admit(machine, bridge):
             admitted.add(status.peer)
         if status.is_ready:
@@ -154,7 +152,7 @@ async def replace_namesakes(blank: Sequence[Machine], bridge: Bridge, *, yes: bo
             click.echo("\n".join(map(printable, plan.stderr.splitlines())))
             if yes or _confirm(name):
                 machine.say(f"replacing the offline {name}")
-                await run_kairos(*command, "--yes", f"--wait={timeout:.0f}s", "--", name)
+                await run_kairos(*command, "--yes", f"--timeout={timeout:.0f}s", "--", name)
                 await machine.refresh_status()
             else:
                 later = bridge.shell_command(f"node replace {name} --with {machine.status.peer[-8:]}")

@@ -103,7 +103,7 @@ async def test_a_machine_without_progress_is_shown_again_with_its_own_finding(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    monkeypatch.setattr(readiness, "REMINDER", 0)
+    monkeypatch.setattr("kairos_app.cli.progress.REMINDER", 0)
     machine = Reporting("slow", phase="starting", message="pulling", cluster_id="one", problem="no VPN peer answers")
     polls = iter([machine.status, machine.status, AgentStatus(peer="slow", engine="ready", cluster_id="one")])
 
@@ -112,4 +112,4 @@ async def test_a_machine_without_progress_is_shown_again_with_its_own_finding(
 
     machine.refresh_status = refresh
     await readiness.wait_until_ready([machine], bridge, timeout=3600)
-    assert " s: starting: pulling (no VPN peer answers)" in capsys.readouterr().out
+    assert "starting: pulling (no VPN peer answers) (" in capsys.readouterr().out

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import json_option
 from kairos_app.cli.output import print_json, printable
 from kairos_core import EngineError
@@ -34,7 +35,7 @@ def _checked_by(check: Callable[[str], str]) -> Callable[[click.Context, click.P
 _mirror = _checked_by(release.checked_mirror_url)
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def k3s() -> None:
     """Look up and download k3s releases."""
 

@@ -2,6 +2,7 @@
 
 import threading
 from dataclasses import asdict, replace
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -91,7 +92,7 @@ def test_a_restore_asks_for_a_new_kubeconfig_only_if_the_master_changes(api, mon
     monkeypatch.setattr(api, "get", lambda *route: get(*route) | {"master_peers": [str(master)]})
     monkeypatch.setattr(commands.Session, "order", lambda *_, **__: None)
 
-    def take_over(session) -> None:
+    def take_over(session, timeout) -> None:
         session.cluster = replace(session.cluster, master_peers=[str(WORKER)])
 
     monkeypatch.setattr(commands.Session, "wait_for_masters", take_over)
@@ -119,7 +120,7 @@ def test_a_command_says_for_what_it_waits_while_a_request_blocks(api, monkeypatc
         if "Still waiting" in line:
             reminded.set()
 
-    monkeypatch.setattr("kairos_fleet.cli.restore_session.REMINDER", 0.01)
+    monkeypatch.setattr("kairos_app.cli.progress.REMINDER", 0.01)
     monkeypatch.setattr(commands, "_say", say)
     monkeypatch.setattr(api, "get", slow_get)
     CliRunner().invoke(commands.restore, ["--yes"])
@@ -139,3 +140,23 @@ def test_the_plan_says_if_the_new_masters_pods_restart(api, monkeypatch, details
     monkeypatch.setattr(api, "get", lambda *path: status if path == ("status",) else get(*path))
     output = CliRunner().invoke(commands.restore, ["--dry-run"]).output
     assert line in output if line else "restart" not in output
+
+
+def test_a_restore_stops_waiting_for_the_master_after_its_timeout(api, monkeypatch) -> None:
+    monkeypatch.setattr(commands.Session, "order", lambda *_, **__: None)
+    result = CliRunner().invoke(commands.restore, ["--yes", "--timeout=0"])
+    assert "the masters are not ready after 0 s. They keep trying" in str(result.exception)
+
+
+def test_a_backup_that_times_out_is_not_ordered_again(monkeypatch) -> None:
+    requests = []
+
+    def post(body, *_):
+        requests.append(body)
+        return {"done": False}
+
+    monkeypatch.setattr(BackupClient, "_last_serial", lambda _: ("scope", len(requests)))
+    client = BackupClient(SimpleNamespace(get=lambda _: {"operator": ""}, post=post), timeout=0)
+    with pytest.raises(ControlError, match="did not take the backup in time"):
+        client.create()
+    assert len(requests) == 1

@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.signing import Signer
@@ -15,7 +16,7 @@ from kairos_names.patterns import PATTERNS
 from kairos_names.zone import DOMAIN, MAX_RECORDS, RECORDS, describe_names, parse_record
 
 
-@click.group("name")
+@click.group("name", cls=CommandGroup)
 def group() -> None:
     """List, add and remove names below .kairos."""
 

@@ -12,6 +12,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.api.sessions import sudo_or_own_uid
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import WholeSeconds
@@ -35,7 +36,7 @@ _public_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def vpn() -> None:
     """Show the VPN's status, and manage WireGuard guests."""
 

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
@@ -30,6 +31,7 @@ from kairos_fleet.apply.layers import (
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply_files import SettingsFile, open_layers, selects
 from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.cli.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.definition.differences import REPAIR
 from kairos_fleet.definition.kubernetes_target import minor_of
 from kairos_fleet.definition.master_settings import shown_text
@@ -42,7 +44,15 @@ SHOWN = 8
 """Machines that the heading of a difference names."""
 
 
-@click.command()
+_EXAMPLES = examples(
+    {
+        "kairos apply change.yaml --dry-run": "Show what the settings in a file would change.",
+        "kairos apply change.yaml --role worker": "Apply them to the workers only.",
+    }
+)
+
+
+@click.command(cls=RolloutCommand, epilog=_EXAMPLES)
 @click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
 @click.option("--node", "nodes", multiple=True, metavar="NODE", help="Only this machine; may be repeated.")
 @click.option("--role", type=click.Choice(["master", "worker"]), help="Only machines with this role.")
@@ -58,6 +68,7 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
     machine's own files. A machine that then loses its peers or Kubernetes goes back, and the rollout halts.
     Without arguments, lists the applied settings, and repairs the machines that differ from the cluster's definition.
     """
+    refuse_ambiguous_wait("file", lambda word: Path(word).exists())
     client = RolloutClient(ApiClient(api))
     values = _read(file, client.machines()) if file else {}
     selector = _selector(client, options.pop("nodes"), options.pop("role"), options.pop("sites"))

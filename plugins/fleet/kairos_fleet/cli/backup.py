@@ -12,8 +12,11 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.examples import examples
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.progress import timeout_option
 from kairos_fleet.backup.record import Record
 from kairos_fleet.cli.backup_client import BackupClient, BackupFile, MissingKeyError
 from kairos_fleet.cli.restore_choices import Cluster, Machine
@@ -25,7 +28,18 @@ from kairos_sdk.text import clean, format_age, format_size
 VOLUMES = "Backups contain the cluster's objects and keys. For the data in volumes, see: kairos volume list"
 
 
-@click.group("backup", epilog=VOLUMES)
+_timeout_option = timeout_option(None, "How long to wait for other machines.  [default: no limit]")
+
+_EXAMPLES = examples(
+    {
+        "kairos backup create": "Take a backup now.",
+        "kairos backup download --output cluster.age": "Save the newest backup as an encrypted file.",
+    },
+    note=VOLUMES,
+)
+
+
+@click.group("backup", cls=CommandGroup, epilog=_EXAMPLES)
 def group() -> None:
     """List, create, test and download backups of the cluster."""
 
@@ -56,11 +70,12 @@ def list_backups(api: str | None, as_json: bool) -> None:
 
 
 @group.command("create")
+@_timeout_option
 @api_option
 @json_option
-def create(api: str | None, as_json: bool) -> None:
+def create(api: str | None, as_json: bool, timeout: float | None = None) -> None:
     """Take a backup now. Needs the operator key, except on a master."""
-    listed = BackupClient(ApiClient(api)).create()
+    listed = BackupClient(ApiClient(api), timeout).create()
     record = listed.record
     text = f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}. {VOLUMES}"
     copies = [{"peer": str(peer), "name": name} for peer, name in zip(listed.copies, listed.names, strict=True)]
@@ -77,11 +92,12 @@ def create(api: str | None, as_json: bool) -> None:
 
 @group.command("verify")
 @click.argument("backup", required=False)
+@_timeout_option
 @api_option
 @json_option
-def verify(backup: str | None, api: str | None, as_json: bool) -> None:
+def verify(backup: str | None, api: str | None, as_json: bool, timeout: float | None = None) -> None:
     """Check every copy of BACKUP (an ID; default: the newest), and decrypt it. BACKUP may also be a file."""
-    backups = BackupClient(ApiClient(api))
+    backups = BackupClient(ApiClient(api), timeout)
     if backup and os.path.isfile(backup):
         file = backups.inspect(Path(backup))
         _print_result(_describe(file), {"id": file.blob.digest[:8], "copies": [], "decrypted": True}, as_json=as_json)
@@ -116,11 +132,14 @@ def _decrypt(backups: BackupClient, record: Record) -> BackupFile | None:
 @group.command("download")
 @click.argument("backup", required=False)
 @click.option("--output", "-o", type=click.Path(path_type=Path, dir_okay=False), help="[default: kairos-TIME-ID.age]")
+@_timeout_option
 @api_option
 @json_option
-def download(backup: str | None, output: Path | None, api: str | None, as_json: bool) -> None:
+def download(
+    backup: str | None, output: Path | None, api: str | None, as_json: bool, timeout: float | None = None
+) -> None:
     """Save BACKUP (an ID; default: the newest) as an encrypted file, and print the file's name."""
-    backups = BackupClient(ApiClient(api))
+    backups = BackupClient(ApiClient(api), timeout)
     record = backups.find(backup).record
     path = output or Path(f"kairos-{time.strftime('%Y%m%d-%H%M%S', time.gmtime(record.time))}-{record.id}.age")
     if path.exists() and not path.is_file():
@@ -144,9 +163,12 @@ def key(backup: str | None, api: str | None, as_json: bool) -> None:
 @group.command("test")
 @click.argument("backup", required=False)
 @click.option("--on", "node", metavar="NODE", shell_complete=complete_nodes, help="The master that runs the test.")
+@_timeout_option
 @api_option
 @json_option
-def backup_test(backup: str | None, node: str | None, api: str | None, as_json: bool) -> None:
+def backup_test(
+    backup: str | None, node: str | None, api: str | None, as_json: bool, timeout: float | None = None
+) -> None:
     """Prove that BACKUP (an ID or a file; default: the newest) restores, without touching the cluster.
 
     A master starts a second, isolated API server on a copy of the backup, and reads all objects, including Secrets.
@@ -161,7 +183,7 @@ def backup_test(backup: str | None, node: str | None, api: str | None, as_json: 
         source = session.source(session.backups.find(backup))
     name = source.blob.digest[:8]
     _say(f"Testing the backup {name} on {master.name}.")
-    result = _parse_test_result(session.test(master, source), master)
+    result = _parse_test_result(session.test(master, source, timeout), master)
     if as_json:
         print_json({"id": name, "node": master.name, **result})
         return

@@ -48,8 +48,10 @@ class BackupFile:
 class BackupClient:
     """Lists, creates, transfers and opens backups. All methods raise KairosError."""
 
-    def __init__(self, client: ApiClient) -> None:
+    def __init__(self, client: ApiClient, timeout: float | None = None) -> None:
+        """`timeout` is the number of seconds after which this client no longer waits for other machines."""
         self._client = client
+        self._limit = Progress(timeout)
 
     def listing(self) -> list[Listed]:
         """Return the backups, newest first."""
@@ -79,7 +81,7 @@ class BackupClient:
         try:
             return self._create(scope, after)
         except ControlError:
-            if (latest := self._last_serial()[1]) == after:
+            if self._limit.is_over or (latest := self._last_serial()[1]) == after:
                 raise
         return self._create(scope, latest)  # a scheduled backup came first, which has made the request invalid
 
@@ -179,6 +181,8 @@ class BackupClient:
         body = {**body, "operation": secrets.token_hex(8)}
         progress = Progress()
         while not (answer := self._client.post(body, *segments))["done"]:
+            if self._limit.is_over:
+                raise FleetError(f"the machines did not {doing} in time, but may still finish. See: kairos backup list")
             progress.report(f"Waiting for the machines to {doing}")  # the agent waits some seconds before it answers
             progress.pause()
         return answer["result"]

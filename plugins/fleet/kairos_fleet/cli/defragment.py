@@ -8,9 +8,10 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
+from kairos_app.cli.progress import timeout_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
-from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.cli.remote_client import LONGEST_WAIT, RemoteClient
 from kairos_fleet.cli.rollout_client import RolloutClient
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.space import COMMAND, FULL, LOW, MANUAL, Space, read_space
@@ -23,8 +24,9 @@ Step = Callable[[Machine, str], tuple[Space, Space] | None]
 
 
 @click.command()
+@timeout_option(LONGEST_WAIT, "How long to wait for each master.")
 @api_option
-def defragment(api: str | None) -> None:
+def defragment(api: str | None, timeout: float = LONGEST_WAIT) -> None:
     """Free space in etcd, and let a full etcd accept writes again.
 
     Drops etcd's history, defragments one master at a time, and ends the alarm NOSPACE. No object is deleted. Each
@@ -32,7 +34,7 @@ def defragment(api: str | None) -> None:
     """
     client = ApiClient(api)
     signer = Signer.find(client, "defragment etcd")
-    remote = RemoteClient(client, signer.key if signer else None)
+    remote = RemoteClient(client, signer.key if signer else None, timeout)
 
     def step(master: Machine, subject: str) -> tuple[Space, Space] | None:
         try:

@@ -15,6 +15,7 @@ from typing import BinaryIO
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
@@ -32,7 +33,15 @@ PARALLEL = 8
 Findings = list[dict[str, str]]
 
 
-@click.command()
+_EXAMPLES = examples(
+    {
+        "kairos logs node-2 --follow": "Follow the log of a machine's agent.",
+        "kairos logs node-2 --engine --lines 500": "Print the last 500 lines of its Kubernetes log.",
+    }
+)
+
+
+@click.command(epilog=_EXAMPLES)
 @click.argument("node", shell_complete=complete_nodes)
 @click.option("--engine", is_flag=True, help="Print the Kubernetes log instead of the agent's.")
 @click.option("-n", "--lines", type=click.IntRange(1, MAX_LINES), default=100, show_default=True, help="Lines to show.")

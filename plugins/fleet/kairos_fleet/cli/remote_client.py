@@ -25,9 +25,10 @@ _FIELDS = ("check", "verdict", "message", "remedy")
 class RemoteClient:
     """Sends signed requests through the local agent. The answers are untrusted. All methods raise ControlError."""
 
-    def __init__(self, api: ApiClient, key: Identity | None) -> None:
+    def __init__(self, api: ApiClient, key: Identity | None, timeout: float = LONGEST_WAIT) -> None:
         self._api = api
         self._key = key
+        self._timeout = timeout
 
     def log(self, machine: Machine, query: Query) -> Generator[str, None, None]:
         """Yield the lines of a log. They may contain control characters."""
@@ -70,7 +71,7 @@ class RemoteClient:
         signed = to_sign(machine.peer, PeerId.parse(opened["caller"]), opened["challenge"], text)
         signature = self._key.sign(signed) if self._key else b""
         message = {"query": text, "signature": signature.hex()}
-        deadline = math.inf if query.follow else time.monotonic() + LONGEST_WAIT
+        deadline = math.inf if query.follow else time.monotonic() + self._timeout
         try:
             while time.monotonic() < deadline:
                 page = self._api.post(message, "remote", opened["session"])
@@ -80,7 +81,7 @@ class RemoteClient:
                 yield from page["items"]
                 if page.get("done"):
                     return
-            raise FleetError(f"the remote machine's answer is not complete after {LONGEST_WAIT / 60:.0f} min")
+            raise FleetError(f"the remote machine's answer is not complete after {self._timeout:.0f} s")
         finally:
             with suppress(ControlError):
                 self._api.delete("remote", opened["session"])

@@ -9,6 +9,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.cli.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.rollout.order import key_of
 
 _PLANS = {
@@ -18,7 +19,7 @@ _PLANS = {
 }
 
 
-@click.command()
+@click.command(cls=RolloutCommand)
 @click.argument("nodes", nargs=-1, metavar="[NODE]...", shell_complete=complete_nodes)
 @click.option("--engine", is_flag=True, help="Restart Kubernetes instead of the agent.")
 @click.option("--reboot", is_flag=True, help="Drain each machine, and reboot it.")
@@ -38,6 +39,7 @@ def restart(nodes: tuple[str, ...], engine: bool, reboot: bool, api: str | None,
     if not nodes and not is_needed_only:
         raise click.UsageError("name at least one NODE, or use --reboot --needed")
     client = RolloutClient(ApiClient(api))
+    refuse_ambiguous_wait("machine", lambda word: any(each.name == word for each in client.machines()))
     what = "machine" if reboot else "engine" if engine else "agent"
     machines = list(dict.fromkeys(map(client.find, nodes))) or client.machines()
     if is_needed_only:

@@ -12,21 +12,24 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.plugin_commands import run_after_loss
+from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, PeerId
 from kairos_fleet.cli.backup_client import BackupClient
 from kairos_fleet.cli.restore_choices import Machine, choose_additional, choose_target, restarted_pods
 from kairos_fleet.cli.restore_colleagues import Colleagues
 from kairos_fleet.cli.restore_definition import Rollback
-from kairos_fleet.cli.restore_session import Session, Source
+from kairos_fleet.cli.restore_session import START, Session, Source
 from kairos_fleet.cli.rollout_client import Options, RolloutClient
 from kairos_fleet.definition.kubernetes_target import KIND, minor_of
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.text import clean, format_age
 
-yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+_timeout_option = timeout_option(START, "How long to wait for the new masters. They keep trying afterwards.")
+_no_wait_option = no_wait_option("Return when the new masters are starting.")
 
 from_option = click.option(
     "--from", "place", metavar="DIRECTORY|URL", help="Get the backup's version of Kubernetes here, if it is missing."
@@ -36,6 +39,8 @@ _PROBE = "0"
 """The origin in a dry run."""
 
 _FETCH_KUBECONFIG = "Fetch your kubeconfig again: kairos get-kubeconfig --merge"
+
+_STARTING = f"The masters are starting. To follow them: kairos status --watch\n{_FETCH_KUBECONFIG}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,22 +54,31 @@ class _Choice:
     place: str | None = None
 
 
-@click.command("restore")
+_EXAMPLES = examples(
+    {
+        "kairos restore --to node-2": "Restore the newest backup, with node-2 as the new master.",
+        "kairos restore 3f9a0c1d --dry-run": "Show what a return to an earlier backup would do.",
+    }
+)
+
+
+@click.command("restore", epilog=_EXAMPLES)
 @click.argument("backup", required=False)
 @click.option("--to", "node", metavar="NODE", help="The new master. Default: an online master, a spare, or a worker.")
 @click.option("--force", is_flag=True, help="Accept the backup of another cluster. All running pods are replaced.")
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @from_option
-@yes_option
+@yes_option()
+@_timeout_option
 @api_option
-def restore(yes: bool, dry_run: bool, api: str | None, **choice: Any) -> None:
+def restore(yes: bool, dry_run: bool, api: str | None, timeout: float = START, **choice: Any) -> None:
     """Restore the cluster after its master is lost. Workers keep their pods.
 
     This also takes a running cluster back to BACKUP, and recovers etcd without a quorum. BACKUP is an id from
     `kairos backup list`, or a downloaded file. Without it, the data of a remaining etcd member is used, or else the
     newest backup.
     """
-    _restore(ApiClient(api), _Choice(**choice), Options(yes=yes, dry_run=dry_run))
+    _restore(ApiClient(api), _Choice(**choice), Options(yes=yes, dry_run=dry_run, timeout=timeout))
     run_after_loss(api, yes=yes)
 
 
@@ -111,7 +125,7 @@ def _restore(client: ApiClient, choice: _Choice, options: Options) -> None:
         rollback = _rebuild(session, survivor, target if node else survivor, options, choice.place)
     else:
         rollback, is_same_cluster = _restore_backup(session, choice, target, options)
-    _finish(session, "The cluster is restored")
+    _finish(session, "The cluster is restored", START if options.timeout is None else options.timeout)
     _print(colleagues.settle(is_restore=True))
     if not is_same_cluster:
         click.echo(f"{_FETCH_KUBECONFIG} --replace")
@@ -192,9 +206,20 @@ def _rebuild(session: Session, survivor: Machine, target: Machine, options: Opti
 @click.argument("node", required=False, shell_complete=complete_nodes)
 @click.option("--cancel", is_flag=True, help="End an interrupted move, and start the old master again.")
 @from_option
-@yes_option
+@yes_option()
+@_timeout_option
+@_no_wait_option
 @api_option
-def move_master(node: str | None, cancel: bool, yes: bool, api: str | None, *, place: str | None = None) -> None:
+def move_master(  # noqa: PLR0913 - one parameter for each option
+    node: str | None,
+    cancel: bool,
+    yes: bool,
+    api: str | None,
+    *,
+    place: str | None = None,
+    timeout: float = START,
+    no_wait: bool = False,
+) -> None:
     """Move the only master to another node. No write is lost: the API pauses meanwhile. Workers keep their pods."""
     if cancel == (node is not None):
         raise click.UsageError("give either NODE or --cancel.")
@@ -215,7 +240,10 @@ def move_master(node: str | None, cancel: bool, yes: bool, api: str | None, *, p
     colleagues = Colleagues(session)
     if target.peer not in cluster.master_peers or cluster.is_paused:
         _move(session, target, place, yes=yes)
-    _finish(session, "The cluster runs")
+    if no_wait:
+        click.echo(_STARTING)
+        return
+    _finish(session, "The cluster runs", timeout)
     _print(colleagues.settle(is_restore=False))
     click.echo(_FETCH_KUBECONFIG)
 
@@ -249,9 +277,13 @@ def _move(session: Session, target: Machine, place: str | None, *, yes: bool) ->
 @click.command("grow")
 @click.argument("nodes", nargs=-1, metavar="[NODE]...", shell_complete=complete_nodes)
 @click.option("--masters", type=click.IntRange(2, 9), required=True, help="The number of masters: 3 or 5.")
-@yes_option
+@yes_option()
+@_timeout_option
+@_no_wait_option
 @api_option
-def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> None:
+def grow(  # noqa: PLR0913 - one parameter for each option
+    nodes: tuple[str, ...], masters: int, yes: bool, api: str | None, *, timeout: float = START, no_wait: bool = False
+) -> None:
     """Promote workers to masters. Three masters survive the loss of one. NODEs and spares are chosen first."""
     if masters % 2 == 0:
         raise click.UsageError(
@@ -278,7 +310,10 @@ def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> No
         _say(f"Preparing {first.name} for more masters.")
         session.prepare_growth(first)
         session.order(add=[machine.peer for machine in added])
-    _finish(session, "The cluster runs")
+    if no_wait:
+        click.echo(_STARTING)
+        return
+    _finish(session, "The cluster runs", timeout)
     click.echo(_FETCH_KUBECONFIG)
 
 
@@ -301,8 +336,8 @@ def _side_effects(session: Session, target: Machine) -> list[str]:
     ]
 
 
-def _finish(session: Session, result: str) -> None:
-    session.wait_for_masters()
+def _finish(session: Session, result: str, timeout: float) -> None:
+    session.wait_for_masters(timeout)
     names = ", ".join(each.name for each in session.cluster.masters)
     click.echo(f"{result} on {clean(names, 500)}.")
 
@@ -313,8 +348,7 @@ def _confirm(lines: list[str], question: str, options: Options) -> None:
         _say(line)
     if options.dry_run:
         click.get_current_context().exit()
-    if not options.yes and not click.confirm(question, default=False, err=True):
-        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
+    confirm(question, yes=options.yes)
 
 
 def _print(lines: list[str]) -> None:

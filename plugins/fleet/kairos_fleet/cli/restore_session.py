@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.progress import Reminder
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
 from kairos_fleet.backup.record import Listed
@@ -27,9 +28,6 @@ SILENCE = 60.0
 
 START = 600.0
 """Seconds that a command waits for new masters. They continue without the command."""
-
-REMINDER = 15.0
-"""Seconds between two reminders of what a command is waiting for."""
 
 _WORK = {
     Task.STAGE: "fetch and check the backup",
@@ -79,13 +77,13 @@ class Session:
     @contextmanager
     def waiting(self, subject: str | Callable[[], str]) -> Iterator[None]:
         """Say "Still waiting for SUBJECT" regularly until the block ends, also while it is blocked in a request."""
-        started = time.monotonic()
+        reminder = Reminder(self.say)
         ended = threading.Event()
 
         def remind() -> None:
-            while not ended.wait(REMINDER):
+            while not ended.wait(POLL):
                 text = subject if isinstance(subject, str) else subject()
-                self.say(f"  Still waiting for {text} ({time.monotonic() - started:.0f} s).")
+                reminder.remind(f"  Still waiting for {text}")
 
         thread = threading.Thread(target=remind, daemon=True)
         thread.start()
@@ -142,10 +140,11 @@ class Session:
         self._has_staged = True
         return request.id
 
-    def test(self, master: Machine, source: Source) -> str:
+    def test(self, master: Machine, source: Source, timeout: float | None = None) -> str:
         """Make a master test a backup, and return its answer."""
         request = replace(self._stage_request(master, source), is_test=True)
-        answer = self._send(request, f"the backup {source.blob.digest[:8]} did not pass the test on {master.name}")
+        failure = f"the backup {source.blob.digest[:8]} did not pass the test on {master.name}"
+        answer = self._send(request, failure, timeout)
         self.withdraw()  # the request has the backup's key
         return answer
 
@@ -175,12 +174,12 @@ class Session:
         """Make a master back up its datastore, and convert the datastore if it does not support several masters."""
         self._send(self._request(Task.PREPARE_GROWTH, master), f"{master.name} cannot accept more masters")
 
-    def wait_for_masters(self) -> None:
+    def wait_for_masters(self, timeout: float = START) -> None:
         """Wait until all masters are ready, and report their progress."""
         said: set[str] = set()
         advice = "They keep trying; watch them with: kairos status --watch"
         with self.waiting(self._describe_unready):
-            for _ in self._polls(START, f"the masters are not ready after {START / 60:.0f} minutes. {advice}"):
+            for _ in self._polls(timeout, f"the masters are not ready after {timeout:.0f} s. {advice}"):
                 waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
                 if self.cluster.masters and not waiting:
                     return
@@ -198,12 +197,12 @@ class Session:
     def _request(self, task: Task, node: Machine) -> Request:
         return Request(id=secrets.token_hex(8), task=task, node=node.peer, generation=self._generation)
 
-    def _send(self, request: Request, failure: str) -> str:
+    def _send(self, request: Request, failure: str, timeout: float | None = None) -> str:
         """Send a request, and return the node's result. A request that fails or is interrupted is withdrawn."""
         self._set(request.to_json())
         try:
             with self.waiting(f"{self.cluster.find(request.node).name} to {_WORK[request.task]}"):
-                return self._answer(request, failure)
+                return self._answer(request, failure, timeout)
         except BaseException:
             self.withdraw()
             raise
@@ -213,8 +212,9 @@ class Session:
         with suppress(KairosError):
             self._set(None)
 
-    def _answer(self, request: Request, failure: str) -> str:
-        heard = time.monotonic()
+    def _answer(self, request: Request, failure: str, timeout: float | None) -> str:
+        started = time.monotonic()
+        heard = started
         while True:
             self.cluster = self._read()
             if self.cluster.generation != request.generation:
@@ -225,6 +225,8 @@ class Session:
                 return node.progress.message
             if state == State.FAILED:
                 raise ControlError(f"{failure}: {node.progress.message}")
+            if timeout is not None and time.monotonic() - started >= timeout:
+                raise ControlError(f"{node.name} has not finished in time. Try again with a longer --timeout")
             if state and node.alive:
                 heard = time.monotonic()
             elif time.monotonic() - heard > SILENCE:
@@ -244,11 +246,12 @@ class Session:
     def _polls(self, seconds: float, failure: str) -> Iterator[None]:
         """Poll the cluster's state, and yield after each read. On timeout, raise ControlError(`failure`)."""
         deadline = time.monotonic() + seconds
-        while time.monotonic() < deadline:
+        while True:
             self.cluster = self._read()
             yield
+            if time.monotonic() >= deadline:
+                raise ControlError(failure)
             time.sleep(POLL)
-        raise ControlError(failure)
 
     def _read(self) -> Cluster:
         answer = self.client.get("fleet", "masters")

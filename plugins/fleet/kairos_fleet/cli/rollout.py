@@ -9,10 +9,12 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_fleet.cli.restore import undo_by_restore
 from kairos_fleet.cli.rollout_client import PRIORITY, Options, RolloutClient, rollout_options
+from kairos_fleet.cli.rollout_waiting import RolloutCommand, rollout_timeout_option, waiting_options
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
@@ -32,7 +34,7 @@ _kind_argument = click.argument(
 )
 
 
-@click.group("rollout", epilog=_KIND_HELP)
+@click.group("rollout", cls=CommandGroup, epilog=_KIND_HELP)
 def group() -> None:
     """Show, pause, resume, abort or undo a rollout."""
 
@@ -40,21 +42,24 @@ def group() -> None:
 @group.command(epilog=_KIND_HELP)
 @_kind_argument
 @click.option("--watch", "-w", is_flag=True, help="Show the progress until the rollout has ended.")
+@rollout_timeout_option
 @api_option
 @json_option
-def status(kind: str | None, watch: bool, api: str | None, as_json: bool) -> None:
+def status(kind: str | None, watch: bool, api: str | None, as_json: bool, timeout: float | None = None) -> None:
     """Show a rollout, and the step of each machine."""
+    if timeout is not None and not watch:
+        raise click.UsageError("--timeout requires --watch.")
     client = RolloutClient(ApiClient(api))
     if as_json and not watch:
         print_json([asdict(each) for each in client.summaries() if kind in (None, each.kind)])
         return
     order, summary = _select(client, kind)
     if as_json:
-        client.watch_as_json(order)
+        client.watch_as_json(order, timeout)
         return
     click.echo(f"{summary.title} (started {format_age(time.time() - summary.time)}): {summary.status}")
     if watch:
-        client.watch(order)
+        client.watch(order, timeout)
         return
     if summary.message:
         click.echo(summary.message)
@@ -80,14 +85,14 @@ def abort(kind: str | None, api: str | None) -> None:
     _set_mode(RolloutClient(ApiClient(api)), kind, Mode.ABORTED)
 
 
-@group.command(epilog=_KIND_HELP)
+@group.command(cls=RolloutCommand, epilog=_KIND_HELP)
 @_kind_argument
 @click.option(
     "--skip", multiple=True, metavar="NODE", help="Leave this machine out, also during its turn; may be repeated."
 )
-@click.option("--wait/--no-wait", default=True, show_default=True, help="Show the progress until the end.")
+@waiting_options
 @api_option
-def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None) -> None:
+def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None, timeout: float | None = None) -> None:
     """Continue a paused or halted rollout. Machines that have failed try again."""
     client = RolloutClient(ApiClient(api))
     order, summary = _select(client, kind)
@@ -105,10 +110,10 @@ def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None)
         _require_only_workers(client, resumed, summary, absent[0].name)
     client.amend(resumed, PRIORITY[Mode.RUNNING])
     if wait:
-        client.follow(order)
+        client.follow(order, timeout)
 
 
-@group.command(epilog=_KIND_HELP)
+@group.command(cls=RolloutCommand, epilog=_KIND_HELP)
 @_kind_argument
 @rollout_options
 @api_option

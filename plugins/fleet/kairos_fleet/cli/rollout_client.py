@@ -14,8 +14,10 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.output import print_json
+from kairos_app.cli.progress import Progress, Reminder, confirm, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, unknown_name_message
+from kairos_fleet.cli.rollout_waiting import waiting_options
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
 from kairos_fleet.rollout.order import Mode, Order, key_of, prefix, read_orders
@@ -27,9 +29,6 @@ POLL = 0.5
 
 PATIENCE = 240.0
 """Seconds that the local agent may be unreachable while a command shows the progress. A rollout may restart it."""
-
-REMINDER = 20.0
-"""Seconds without output after which a command says what it is waiting for."""
 
 LONGEST_STANDSTILL = 2400.0
 """Seconds without any change after which a command stops waiting. A master that runs halts the rollout before that."""
@@ -50,15 +49,16 @@ class Options:
     dry_run: bool = False
     yes: bool = False
     wait: bool = True
+    timeout: float | None = None
     batch_size: int | None = None
 
 
 def rollout_options(command: _Command) -> _Command:
-    """Add the options of every command that starts a rollout. Pass their values to `Options`."""
+    """Add the options of a `RolloutCommand` that starts a rollout. Pass their values to `Options`."""
     for option in (
         click.option("--batch-size", type=click.IntRange(1), help="Workers per turn.  [default: a tenth of them]"),
-        click.option("--wait/--no-wait", default=True, show_default=True, help="Show the progress until the end."),
-        click.option("--yes", is_flag=True, help="Do not ask for confirmation."),
+        waiting_options,
+        yes_option(),
         click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing."),
     ):
         command = option(command)
@@ -97,7 +97,7 @@ class RolloutClient:
         self.api = client
         self._document = client.get("rollouts")
         self._prefix = prefix(self._document["cluster"])
-        self._last_output = time.monotonic()
+        self._reminder = Reminder()
         self.definition: Mapping[str, Any] = self._document.get("definition") or {}
         """The cluster's definition in JSON types. Empty if the agent knows none."""
         self.differences: Sequence[Mapping[str, str]] = self._document.get("differences", [])
@@ -158,8 +158,7 @@ class RolloutClient:
         _print_plan(proposal, batches, self._drain_losses(drained) if drained else ())
         if signer is None:
             return
-        if not options.yes and not click.confirm("Start this rollout?", default=False, err=True):
-            raise FleetError("nothing was changed. To skip the confirmation, use --yes")
+        confirm("Start this rollout?", yes=options.yes)
         source = str(proposal.upload()) if proposal.upload else ""
         self._require_idle()
         order = order_for(proposal, batches, source)
@@ -171,7 +170,7 @@ class RolloutClient:
             raise FleetError(_CONFLICT)
         del self._values
         if options.wait:
-            self.follow(order)
+            self.follow(order, options.timeout)
 
     def undo(self, order: Order, options: Options) -> None:
         """Start a rollout that returns the machines to their state before the given rollout."""
@@ -203,16 +202,16 @@ class RolloutClient:
         if not signer.amend_value(f"{self._prefix}{order.kind}", old, order.to_json(), priority=priority):
             raise FleetError(_CONFLICT)
 
-    def follow(self, order: Order) -> None:
+    def follow(self, order: Order, timeout: float | None = None) -> None:
         """Tell the user that the rollout continues after Ctrl-C, and show its progress until it has ended."""
         click.echo("The rollout goes on if you press Ctrl-C. To see it again: kairos rollout status --watch", err=True)
-        self.watch(order)
+        self.watch(order, timeout)
 
-    def watch(self, order: Order) -> None:
+    def watch(self, order: Order, timeout: float | None = None) -> None:
         """Print each change until the rollout has ended. Raises FleetError unless it is complete."""
         began = time.monotonic()
         shown = dict[object, str]()
-        for summary in self._changes(order):
+        for summary in self._changes(order, timeout):
             lines: dict[object, str] = {row["name"]: f"{row['name']}: {row['step']}" for row in summary.machines}
             if summary.status is Status.RUNNING and summary.message.startswith(
                 ("waiting for a", "waiting until", "taking")
@@ -221,26 +220,32 @@ class RolloutClient:
             for key, line in lines.items():
                 if shown.get(key) != line and not line.endswith(": waiting"):
                     click.echo(f"{time.monotonic() - began:5.0f} s  {line}")
-                    self._last_output = time.monotonic()
+                    self._reminder.postpone()
             shown = lines
         click.echo(f"The rollout is complete{f'; {summary.message}' if summary.message else '.'}")
 
-    def watch_as_json(self, order: Order) -> None:
+    def watch_as_json(self, order: Order, timeout: float | None = None) -> None:
         """Print each change of a rollout as one line of JSON. Raises FleetError unless the rollout completes."""
-        for summary in self._changes(order):
+        for summary in self._changes(order, timeout):
             print_json([asdict(summary)], indent=None)
 
-    def _changes(self, order: Order) -> Iterator[Summary]:
+    def _changes(self, order: Order, timeout: float | None) -> Iterator[Summary]:
         """Yield each new summary of a rollout, including the last one. Then raise FleetError unless it is complete."""
         last = None
         changed = time.monotonic()
-        self._last_output = changed
+        limit = Progress(timeout)
+        self._reminder = Reminder()
         while True:
             if (summary := self._poll(order)) != last:
                 changed = time.monotonic()
                 yield (last := summary)
             if summary.status is not Status.RUNNING:
                 return _require_complete(summary)
+            if limit.is_over:
+                raise FleetError(
+                    f"the rollout is not complete yet: {summary.message}. It continues. To follow it: "
+                    f"kairos rollout status {order.kind} --watch"
+                )
             if time.monotonic() - changed > LONGEST_STANDSTILL:
                 raise FleetError(
                     f"the rollout has made no progress for {LONGEST_STANDSTILL / 60:.0f} min: {summary.message}. "
@@ -250,9 +255,7 @@ class RolloutClient:
             time.sleep(POLL)
 
     def _remind(self, activity: str) -> None:
-        if time.monotonic() - self._last_output >= REMINDER:
-            click.echo(f"Still {activity}", err=True)
-            self._last_output = time.monotonic()
+        self._reminder.remind(f"Still {activity}")
 
     def _drain_losses(self, machines: Sequence[Machine]) -> Sequence[str]:
         """Return the lines of a plan that say what draining these machines deletes for ever."""

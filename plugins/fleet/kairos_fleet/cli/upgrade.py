@@ -1,8 +1,17 @@
 """The command group `kairos upgrade`."""
 
-import click
-
+from kairos_app.cli.examples import examples
+from kairos_app.cli.group import CommandGroup
 from kairos_fleet.cli.upgrade_agent import agent
 from kairos_fleet.cli.upgrade_kubernetes import kubernetes
 
-group = click.Group("upgrade", [agent, kubernetes], help="Upgrade all machines of the cluster, in turns.")
+_EXAMPLES = examples(
+    {
+        "kairos upgrade kubernetes v1.34.3": "Upgrade Kubernetes: first the masters, then the workers.",
+        "kairos upgrade agent kairos-0.3.0-linux-amd64.tar.gz": "Upgrade Kairos from the archive of a release.",
+    }
+)
+
+group = CommandGroup(
+    "upgrade", [agent, kubernetes], help="Upgrade all machines of the cluster, in turns.", epilog=_EXAMPLES
+)

@@ -17,6 +17,7 @@ from kairos_fleet.agent.action import ADVICE
 from kairos_fleet.agent.archive import KIND, Archive, read_archive, release_of
 from kairos_fleet.cli.backup_client import BackupClient
 from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.cli.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.host.releases import Release
@@ -24,7 +25,7 @@ from kairos_sdk.host.releases import Release
 _TOO_OLD = "is too old for this command, or still starting. Upgrade it on that machine"
 
 
-@click.command()
+@click.command(cls=RolloutCommand)
 @click.argument("files", nargs=-1, required=True, metavar="ARCHIVE...")
 @click.option("--sha256", multiple=True, metavar="HEX", help="An archive's checksum.  [default: from SHA256SUMS]")
 @click.option(
@@ -50,6 +51,7 @@ def agent(
     archives = {each.arch: each for each in paths}
     if len(archives) < len(paths) or len({release_of(each.build) for each in paths}) > 1:
         raise FleetError("the archives must have the same version, and a different architecture each")
+    refuse_ambiguous_wait("file", lambda word: Path(word).exists())
     client = RolloutClient(ApiClient(api))
     changes = _changes(client, archives)
     if not changes:

@@ -16,6 +16,7 @@ from kairos_core import PeerId, Upgrader, load_engine
 from kairos_fleet.cli.backup_client import BackupClient
 from kairos_fleet.cli.kubernetes_release import LocalFile, ReleaseSource
 from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.cli.rollout_waiting import RolloutCommand
 from kairos_fleet.definition.kubernetes_target import (
     KIND,
     Target,
@@ -32,7 +33,7 @@ Files = Mapping[str, Mapping[str, LocalFile]]
 """By architecture and name."""
 
 
-@click.command()
+@click.command(cls=RolloutCommand)
 @click.argument("version")
 @click.option("--from", "place", metavar="DIRECTORY|URL", help="Get the files here, not from the engine's releases.")
 @click.option(

@@ -187,9 +187,21 @@ def test_the_dashboard_rejects_a_download_url_with_a_password_before_logging_the
 
 
 async def test_a_command_says_what_it_waits_for_and_gives_up_if_no_master_runs(cluster, monkeypatch, capsys):
-    monkeypatch.setattr("kairos_fleet.cli.rollout_client.REMINDER", 0)
+    monkeypatch.setattr("kairos_app.cli.progress.REMINDER", 0)
     monkeypatch.setattr("kairos_fleet.cli.rollout_client.LONGEST_STANDSTILL", 0.2)
     for node in cluster.nodes[:2]:
         await node.stop()
     assert "no progress for 0 min: waiting for a master that is offline" in await cluster.start()
     assert "Still waiting for a master that is offline" in capsys.readouterr().err
+
+
+async def test_a_rollout_continues_after_the_timeout_of_its_command(cluster):
+    gate = cluster.nodes[0].action.gate
+    gate.clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: cluster.log)
+    advice = "It continues. To follow it: kairos rollout status settings --watch"
+    assert advice in await cluster.rollout("resume", "--wait", "0.1s")
+    assert advice in await cluster.rollout("status", "--watch", "--timeout=0")
+    gate.set()
+    assert "The rollout is complete" in await cluster.rollout("status", "settings", "--watch", "--timeout=5m")

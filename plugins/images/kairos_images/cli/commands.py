@@ -13,9 +13,11 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.examples import examples
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
-from kairos_app.cli.progress import wait_option
+from kairos_app.cli.progress import timeout_option
 from kairos_core import ControlError, KairosError
 from kairos_images.catalog import CURRENT, PREVIOUS, REGISTRY, Image, parse_name
 from kairos_images.cli.pushing import outdated, publish, remove_expired, upload
@@ -38,7 +40,15 @@ USERS_IN_TABLE = 2
 _DIGEST = re.compile(r"(?:sha256:)?([0-9a-f]{12,64})")
 
 
-@click.group("image")
+_EXAMPLES = examples(
+    {
+        "kairos image push shop:1 --update": "Push an image, and restart the workloads that use its tag.",
+        "kairos image list": "List the images, and the workloads that use them.",
+    }
+)
+
+
+@click.group("image", cls=CommandGroup, epilog=_EXAMPLES)
 def group() -> None:
     """Push container images to the cluster, without a registry."""
 
@@ -49,7 +59,7 @@ def group() -> None:
 @click.option("--from", "origin", type=click.Choice(ORIGINS), help="Where to look for the image. Default: in all.")
 @click.option("--partial", is_flag=True, help="Accept an image that lacks the CPU of some nodes.")
 @click.option("--update/--no-update", default=None, help="Update the workloads that use the tag. Default: ask.")
-@wait_option("1h", "How long to wait for the nodes.")
+@timeout_option("1h", "How long to wait for the nodes.", parameter="wait")
 @api_option
 def push(  # noqa: PLR0913 - one for each option
     *,
@@ -87,7 +97,7 @@ def push(  # noqa: PLR0913 - one for each option
 @group.command("update")
 @click.argument("name", metavar="NAME:TAG")
 @click.option("-n", "--namespace", default="", metavar="NAME", help="Restart only its workloads. Default: all.")
-@wait_option(UPDATE_TIME, "How long to wait for the new pods.")
+@timeout_option(UPDATE_TIME, "How long to wait for the new pods.", parameter="wait")
 @api_option
 def update_command(name: str, namespace: str, wait: float, api: str | None) -> None:
     """Make the workloads that use a tag run its newest image, and wait for their pods.

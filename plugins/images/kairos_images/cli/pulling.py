@@ -131,7 +131,7 @@ async def _wait_for_pulls(
             return results
         if progress.is_over:
             raise ControlError(
-                f"{missing[0]} has not pulled the image in time. Try again with a longer --wait, "
+                f"{missing[0]} has not pulled the image in time. Try again with a longer --timeout, "
                 f"and see: kubectl describe jobs,pods -n {NAMESPACE} -l {MANAGED_BY}={OWNER}"
             )
         progress.report(f"Pulling the image on {', '.join(missing[:3])}")

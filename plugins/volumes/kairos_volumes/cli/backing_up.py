@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import click
 
 from kairos_app.cli.options import api_option
-from kairos_app.cli.progress import confirm, duration_option, wait_option, yes_option
+from kairos_app.cli.progress import confirm, duration_option, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError
 from kairos_volumes.cli.choices import owner_of
 from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
@@ -22,12 +22,17 @@ claim_argument = click.argument("claim", callback=parse_claim)
 @click.command()
 @claim_argument
 @click.option("--accept", is_flag=True, help="After a break in the data, take the present data for the right one.")
-@wait_option("6h", "How long to wait. The backup continues afterwards.")
+@timeout_option("6h", "How long to wait. The backup continues afterwards.", parameter="wait")
+@no_wait_option("Return when the backup is ordered.")
 @api_option
-def backup(claim: str, wait: float, api: str | None, accept: bool = False) -> None:
+def backup(claim: str, wait: float, api: str | None, accept: bool = False, no_wait: bool = False) -> None:
     """Back up a volume now, with the other claims of its pods. The pods pause briefly."""
     client = VolumeClient(api)
     application = client.application(claim)
+    if no_wait:
+        _send_order(client, application.volume, secrets.token_hex(4), accepts=accept)
+        say(f"A backup of {claim} is ordered. To see it: kairos volume list {claim}")
+        return
     take_backups(client, application.frozen_with(application.volume), wait, accepts=accept)
 
 
@@ -73,8 +78,7 @@ def _taken_for(client: VolumeClient, volume: Document, names: Sequence[str]) -> 
     return next((each for each in mine if each.record.order.startswith(tuple(names))), None)
 
 
-def _order_backup(client: VolumeClient, volume: Document, name: str, wait: float, *, accepts: bool) -> Document:
-    """Send an order, and return the node's report once it has handled it."""
+def _send_order(client: VolumeClient, volume: Document, name: str, *, accepts: bool) -> None:
     claim = volume["claim"]
     owner = owner_of(volume)
     if volume["is_switching"]:
@@ -88,12 +92,17 @@ def _order_backup(client: VolumeClient, volume: Document, name: str, wait: float
     order = BackupOrder(id=name, owner=owner, uid=report_key(volume["uid"]), time=int(time.time()), accepts=accepts)
     client.orders("back up a volume")("backup", claim, order.to_json())
 
+
+def _order_backup(client: VolumeClient, volume: Document, name: str, wait: float, *, accepts: bool) -> Document:
+    """Send an order, and return the node's report once it has handled it."""
+    _send_order(client, volume, name, accepts=accepts)
+
     def is_done(latest: Document) -> bool:
         if not latest["is_online"] or (latest["report"] is None and (latest["problem"] or {}).get("is_wrong")):
             raise ControlError(f"{volume['node']} is offline, or does not run the plugin volumes. See: kairos status")
         return bool(latest["report"] and latest["report"]["order"].startswith(name))
 
-    return dict(client.wait(claim, is_done, "backing up", wait)["report"])
+    return dict(client.wait(volume["claim"], is_done, "backing up", wait)["report"])
 
 
 def _say_result(backup: Backup, report: Document) -> None:

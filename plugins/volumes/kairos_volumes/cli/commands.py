@@ -7,9 +7,12 @@ from typing import Any
 
 import click
 
+from kairos_app.cli.examples import examples
+from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_sdk.text import format_size
+from kairos_volumes import orders
 from kairos_volumes.cli.backing_up import backup, disable, enable, forget
 from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
 from kairos_volumes.cli.export import export, password
@@ -19,8 +22,16 @@ from kairos_volumes.cli.origins import Origins, by_claim, survey
 from kairos_volumes.cli.restoring import move, restore
 from kairos_volumes.record import Record
 
+_EXAMPLES = examples(
+    {
+        "kairos volume restore shop/db": "Restore the claim db of the namespace shop from its newest backup.",
+        "kairos volume move shop/db node-2": "Move it to another node, without losing a write.",
+    },
+    note="A CLAIM is NAMESPACE/NAME, as `kairos volume list` shows it.",
+)
 
-@click.group("volume", epilog="A CLAIM is NAMESPACE/NAME, as `kairos volume list` shows it.")
+
+@click.group("volume", cls=CommandGroup, epilog=_EXAMPLES)
 def group() -> None:
     """List, back up, restore and move the volumes of applications."""
 
@@ -81,6 +92,9 @@ def _print_volumes(rows: Sequence[Document]) -> None:
         click.echo()
         say(f"{row['claim']} {row['problem']['reason']}")
         say(f"  {row['problem']['remedy']}")
+    for row in (row for row in rows if row["failure"]):
+        click.echo()
+        say(f"The last restore or move of {row['claim']} has changed nothing: {row['failure']}")
 
 
 def _volume_rows(origins: Origins, backups: Sequence[Backup], absent: str) -> list[dict[str, Any]]:
@@ -95,17 +109,26 @@ def _volume_rows(origins: Origins, backups: Sequence[Backup], absent: str) -> li
         newest = origins.newest(found.pop(claim, []))
         row = {name: volume[name] for name in ("claim", "node", "path", "problem")}
         row["state"] = _state(volume, newest)
+        row["failure"] = _failure(volume)
         row["backup"] = newest and _backup_row(origins, newest)
         row["group"] = groups.get(volume.get("freeze_group", ""), [])
         rows.append(row)
     for claim, left in sorted(found.items()):
         newest = origins.newest(left)
-        row = {"claim": claim, "node": "", "path": "", "problem": None}
+        row = {"claim": claim, "node": "", "path": "", "problem": None, "failure": ""}
         row["state"] = absent if newest else "unverified"
         row["backup"] = _backup_row(origins, newest or left[0])
         row["group"] = []
         rows.append(row)
     return rows
+
+
+def _failure(volume: Document) -> str:
+    """Return why the last restore or move has changed nothing, or "". With --no-wait, no command has printed this."""
+    outcome = volume.get("restore", "").partition(" ")[2]
+    word, _, message = outcome.partition(" ")
+    has_failed = word in (orders.FAILED, orders.WOULD_REPLACE, orders.WOULD_LEAVE)
+    return str(message) if has_failed and not volume["progress"] else ""
 
 
 def _state(volume: Document, newest: Backup | None) -> str:

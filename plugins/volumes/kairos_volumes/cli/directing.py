@@ -59,14 +59,24 @@ def carry_out(client: VolumeClient, plan: Plan, wait: float, *, yes: bool) -> No
         raise ControlError(f"{', '.join(failed)} {verb} unchanged, because a step has failed. {reason}")
 
 
+def start(client: VolumeClient, plan: Plan) -> None:
+    """Send the orders, and say how to follow them. If data is in the way, the master changes nothing."""
+    _send(client, plan)
+    say(f"The {'move' if plan.is_move else 'restore'} of {plan.claims} is ordered. To follow it: kairos volume list")
+
+
 def _run(client: VolumeClient, plan: Plan, wait: float) -> list[tuple[str, str]]:
     """Send an order for each claim, and return the outcome of each: a word and a message."""
+    return [_outcome(client, order, wait) for order in _send(client, plan)]
+
+
+def _send(client: VolumeClient, plan: Plan) -> list[Restore]:
     names = [secrets.token_hex(4) for _ in plan.items]
     group = [_order(client, plan, item, name, names) for item, name in zip(plan.items, names, strict=True)]
     send = client.orders("restore a volume")
     for order in group:
         send("restore", order.claim, order.to_json())
-    return [_outcome(client, order, wait) for order in group]
+    return group
 
 
 def _order(client: VolumeClient, plan: Plan, item: Item, name: str, names: Sequence[str]) -> Restore:

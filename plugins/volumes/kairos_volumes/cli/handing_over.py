@@ -86,7 +86,7 @@ def _copy(client: ApiClient, peer: str, planned: Sequence[Document], progress: P
     if result["state"] == "unreachable":
         raise _cannot_copy(peer, result)
     if result["state"] == "working" or any(each["copying"] for each in result["claims"]):
-        raise _refusal(peer, "other machines are still copying its backups. Run this again, with a longer --wait")
+        raise _refusal(peer, "other machines are still copying its backups. Run this again, with a longer --timeout")
     announced = {each["claim"] for each in planned if each["lost"]}
     if lost := [each for each in result["claims"] if each["lost"] and each["claim"] not in announced]:
         names = _names(each["claim"] for each in lost)

@@ -11,13 +11,13 @@ import click
 
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import confirm, wait_option, yes_option
+from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError
 from kairos_volumes import orders
 from kairos_volumes.cli.backing_up import claim_argument, take_backups
 from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_on
 from kairos_volumes.cli.client import Application, Backup, VolumeClient, parse_claim, password_of, say
-from kairos_volumes.cli.directing import can_ask, carry_out, wait_for_pods
+from kairos_volumes.cli.directing import can_ask, carry_out, start, wait_for_pods
 from kairos_volumes.cli.export import exported_backups, uploaded
 from kairos_volumes.cli.new_claims import provide_claim
 from kairos_volumes.cli.plans import (
@@ -31,7 +31,7 @@ from kairos_volumes.cli.plans import (
 )
 from kairos_volumes.record import Record
 
-_wait_option = wait_option("6h", "How long to wait. The work continues afterwards.")
+_timeout_option = timeout_option("6h", "How long to wait. The work continues afterwards.", parameter="wait")
 _replace_option = click.option(
     "--replace-existing",
     is_flag=True,
@@ -57,7 +57,8 @@ _replace_option = click.option(
 @click.option("--keep-existing", is_flag=True, help="Use the files that are on the node, and not the backup.")
 @_replace_option
 @yes_option()
-@_wait_option
+@_timeout_option
+@no_wait_option("Return when the restore is ordered.")
 @api_option
 def restore(  # noqa: PLR0913 - one parameter for each option
     claim: str,
@@ -73,6 +74,7 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     only: bool = False,
     keep_existing: bool = False,
     replace_existing: bool = False,
+    no_wait: bool = False,
 ) -> None:
     """Restore a volume with the other claims of its pods, and wait until the pods are ready.
 
@@ -82,6 +84,8 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     """
     if keep_existing and replace_existing:
         raise click.UsageError("use either --keep-existing or --replace-existing")
+    if no_wait and directory:
+        raise click.UsageError("--no-wait cannot be used with --from, because this command serves the files")
     client = VolumeClient(api)
     client.orders("restore a volume")  # a missing key is the first error
     source = Source(client, directory)
@@ -106,6 +110,9 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     if not (names or directory):
         warn_of_offline_holders(client, plan)
     confirm(f"Restore {plan.claims}?", yes=yes)
+    if no_wait:
+        start(client, plan)
+        return
     with ExitStack() as stack:
         carry_out(client, source.serve(plan, stack), wait, yes=yes)
     wait_for_pods(client, plan, wait)
@@ -222,10 +229,18 @@ def _destination(client: VolumeClient, claim: str, backup: Backup, node: str | N
 @click.option("--force", is_flag=True, help="Move it even if its pods cannot run on NODE.")
 @_replace_option
 @yes_option()
-@_wait_option
+@_timeout_option
+@no_wait_option("Return when the first backup is taken, and the move is ordered.")
 @api_option
 def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
-    claim: str, node: str, yes: bool, wait: float, api: str | None, force: bool = False, replace_existing: bool = False
+    claim: str,
+    node: str,
+    yes: bool,
+    wait: float,
+    api: str | None,
+    force: bool = False,
+    replace_existing: bool = False,
+    no_wait: bool = False,
 ) -> None:
     """Move a volume and the other claims of its pods to another node, and wait until the pods are ready.
 
@@ -251,7 +266,11 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
     action = orders.REPLACE if replace_existing else orders.CHECK
     items = [Item(each, backups.get(each["claim"]), action if each in copied else orders.KEEP) for each in volumes]
     plan = Plan(application=application, target=target, items=items, is_move=True, options=["--force"] if force else [])
-    carry_out(client, plan, wait, yes=yes)
+    if no_wait:
+        start(client, plan)
+    else:
+        carry_out(client, plan, wait, yes=yes)
     for volume in volumes:
         say(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
-    wait_for_pods(client, plan, wait)
+    if not no_wait:
+        wait_for_pods(client, plan, wait)

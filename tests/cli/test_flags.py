@@ -1,0 +1,202 @@
+"""A flag means the same in every command, and the command line of the last release keeps working."""
+
+import json
+import os
+import re
+import runpy
+import shlex
+import subprocess
+import sys
+from collections import defaultdict
+from pathlib import Path
+
+import click
+import pytest
+
+from kairos_app.cli.command_table import EVERYDAY
+
+ROOT = Path(__file__).parents[2]
+RELEASE = "672f4b32"
+SCRIPT = Path(__file__).with_name("command_tree.py")
+
+ROLLOUTS = {"apply", "restart", "rollout resume", "rollout undo", "upgrade agent", "upgrade kubernetes"}
+
+RELEASED_EXCEPTIONS = {
+    "--backup": {"upgrade kubernetes"},
+    "--engine": {"logs", "restart"},
+    "--from": {"volume restore"},
+    "--json": {"demo"},
+    "--output": {"backup download", "https certificate", "init", "volume fetch", "vpn peer add", "vpn peer show"},
+    "--relay": {"install", "uninstall"},
+    "--wait": ROLLOUTS,
+    "-c": {"ping"},
+    "-n": {"engine logs", "logs"},
+    "-o": {"backup download"},
+}
+"""The commands in which a flag was released with an unusual meaning. A new flag gets a new name instead."""
+
+
+@pytest.fixture(scope="module")
+def script():
+    return runpy.run_path(str(SCRIPT))
+
+
+@pytest.fixture(scope="module")
+def contexts(script):
+    return {each.command_path.removeprefix("kairos").strip(): each for each in script["walk"]()}
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    source = tmp_path_factory.mktemp("release")
+    archive = subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
+    path = os.pathsep.join(map(str, (source, source / "testing", *source.glob("plugins/*"))))
+    printed = subprocess.check_output([sys.executable, SCRIPT, source], env={**os.environ, "PYTHONPATH": path})
+    return {name.removeprefix("kairos").strip(): each for name, each in json.loads(printed).items()}
+
+
+def options_of(context):
+    options = [each for each in context.command.params if isinstance(each, click.Option)]
+    return {flag: each for each in options for flag in (*each.opts, *each.secondary_opts)}
+
+
+def kind_of(option):
+    if option.is_flag:
+        return "switch"
+    if option.metavar == "DURATION":
+        return "duration"
+    if isinstance(option.type, click.Path | click.File):
+        return "path"
+    return "number" if option.type.name.startswith(("integer", "float")) else "text"
+
+
+def meaning_of(flag, option):
+    """Return the kind of a flag's value. A short flag must also stand for the same long one."""
+    long = next((each for each in option.opts if each.startswith("--")), "--output")  # see `json_option`
+    return kind_of(option), flag if flag.startswith("--") else long
+
+
+def test_a_flag_has_one_meaning_apart_from_the_released_exceptions(contexts):
+    usual = defaultdict(dict)
+    for name, context in contexts.items():
+        for flag, option in options_of(context).items():
+            if name not in RELEASED_EXCEPTIONS.get(flag, ()):
+                usual[flag][meaning_of(flag, option)] = name
+    assert {flag: meanings for flag, meanings in usual.items() if len(meanings) > 1} == {}
+    for flag, names in RELEASED_EXCEPTIONS.items():
+        for name in names:
+            assert meaning_of(flag, options_of(contexts[name])[flag]) not in usual[flag], f"{name} {flag}"
+
+
+def test_only_released_flags_are_exceptions(released):
+    pairs = [(name, flag) for flag, names in RELEASED_EXCEPTIONS.items() for name in sorted(names)]
+    newer = {flag for name, flag in pairs if flag not in released.get(name, ())}
+    assert newer <= {"--output"}  # it names a file wherever a command writes one
+
+
+@pytest.mark.parametrize(
+    ("flag", "companion"), [("--yes", "-y"), ("--wait", "--timeout"), ("--no-wait", "--timeout"), ("--follow", "-f")]
+)
+def test_a_flag_has_its_companion_in_every_command(contexts, flag, companion):
+    having = {name: options_of(each) for name, each in contexts.items() if flag in options_of(each)}
+    assert having
+    assert [name for name, options in having.items() if companion not in options] == []
+
+
+def test_every_released_command_argument_and_flag_keeps_its_type_and_default(script, contexts, released):
+    assert "--wait" in released["upgrade kubernetes"]
+    for name, old in released.items():
+        new = script["parameters"](contexts[name])
+        for key, before in old.items():
+            after = new[key]
+            assert set(before["choices"]) <= set(after["choices"]), f"{name}: {key}"
+            assert before["required"] or not after["required"], f"{name}: {key}"
+            assert after | {"choices": before["choices"], "required": before["required"]} == before, f"{name}: {key}"
+        assert [key for key in new.keys() - old.keys() if new[key]["required"]] == [], name
+
+
+def test_every_released_flag_still_parses(contexts, released):
+    for name, old in released.items():
+        context = contexts[name]
+        for flag in (key for key in old if key.startswith("-")):
+            words = [flag] if old[flag]["is_switch"] else [flag, *["1"] * old[flag]["nargs"]]
+            _, left, order = context.command.make_parser(context).parse_args(words)
+            assert (left, order[0]) == ([], options_of(context)[flag]), f"{name} {flag}"
+
+
+def parse(contexts, line):
+    """Return the parameters that the command of a line would receive."""
+    words = shlex.split(line)
+    name = max((each for each in contexts if words[: len(each.split())] == each.split()), key=len)
+    with contexts[name].command.make_context(name, words[len(name.split()) :]) as context:
+        return context.params
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("restart node-2", {"nodes": ("node-2",), "wait": True, "timeout": None}),
+        ("restart --wait node-2", {"nodes": ("node-2",), "wait": True, "timeout": None}),
+        ("restart --wait 101 node-2", {"nodes": ("101", "node-2"), "timeout": None}),
+        ("restart --no-wait --wait node-2", {"nodes": ("node-2",), "wait": True}),
+        ("restart node-2 --no-wait", {"wait": False}),
+        ("restart --wait 5m node-2", {"nodes": ("node-2",), "wait": True, "timeout": 300}),
+        ("restart node-2 --wait 1h30m", {"nodes": ("node-2",), "timeout": 5400}),
+        ("restart --wait=90 node-2", {"nodes": ("node-2",), "timeout": 90}),
+        ("restart --timeout 90 5m", {"nodes": ("5m",), "timeout": 90}),
+        ("restart --wait -- 5m", {"nodes": ("5m",), "timeout": None}),
+        ("apply --wait 5m change.yaml", {"file": Path("change.yaml"), "timeout": 300}),
+        ("upgrade kubernetes --wait 1.34", {"version": "1.34", "timeout": None}),
+        ("upgrade kubernetes --wait 1h 1.34", {"version": "1.34", "timeout": 3600}),
+        ("upgrade agent --wait 5m a.tar.gz", {"files": ("a.tar.gz",), "timeout": 300}),
+        ("rollout resume --wait 5m", {"kind": None, "timeout": 300}),
+        ("rollout undo --wait agent", {"kind": "agent", "timeout": None}),
+        ("rollout undo --wait 5m agent", {"kind": "agent", "timeout": 300}),
+        ("node remove --wait 90 node-2", {"name": "node-2", "wait": 90}),
+        ("node remove --timeout 90s node-2", {"name": "node-2", "wait": 90}),
+        ("leave --timeout 90", {"timeout": 90}),
+        ("leave --wait 2m", {"timeout": 120}),
+        ("deploy host --timeout 90", {"timeout": 90}),
+        ("get-kubeconfig", {"wait": None}),
+    ],
+)
+def test_both_forms_of_wait_work_and_a_duration_is_never_an_argument(contexts, line, expected):
+    parameters = parse(contexts, line)
+    assert {name: parameters[name] for name in expected} == expected
+
+
+def test_the_help_and_the_manual_know_only_timeout_and_no_wait(contexts):
+    assert [name for name, each in contexts.items() if "--wait" in each.get_help()] == []
+    pages = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("plugins/*/README.md")]
+    naming = [page.name for page in pages if re.search(r"--wait\b(?!=true|=false)", page.read_text())]  # not kubectl's
+    assert naming == ["cli.md"]
+
+
+@pytest.mark.parametrize(("flag", "column"), [("--timeout", slice(None)), ("--no-wait", slice(1))])
+def test_the_reference_lists_the_commands_that_wait(contexts, flag, column):
+    section = (ROOT / "docs/reference/cli.md").read_text().partition("## Waiting")[2].partition("\n## ")[0]
+    rows = [line.split("|")[2] for line in section.splitlines() if re.match(r"\| `--timeout` (and|only)", line)]
+    listed = set(re.findall(r"`([^`]+)`", "".join(rows[column])))
+    assert listed == {name for name, each in contexts.items() if flag in options_of(each)}
+
+
+def test_each_group_describes_its_commands_in_whole_sentences(contexts):
+    for name, context in contexts.items():
+        if name and isinstance(context.command, click.Group):
+            text = " ".join(context.get_help().split())
+            for child in context.command.list_commands(context):
+                sentence = contexts[f"{name} {child}"].command.get_short_help_str(1000)
+                assert re.fullmatch(r"[A-Z].*[^.]\.", sentence), f"{name} {child}"
+                assert sentence.replace("- ", "-") in text.replace("- ", "-")  # a line may end at a hyphen
+
+
+@pytest.mark.parametrize("name", EVERYDAY)
+def test_an_everyday_command_has_two_examples_that_parse(contexts, name):
+    lines = contexts[name].get_help().partition("  Examples:\n")[2].splitlines()
+    calls = [line.strip().removeprefix("sudo ") for line in lines if not line.strip().startswith("#")]
+    assert len(calls) >= 2
+    assert max(map(len, lines)) <= 78
+    for call in calls:
+        assert call.split()[:2] == ["kairos", name]  # another command's plugin may be omitted
+        assert parse(contexts, call.removeprefix("kairos ").partition(">")[0])
