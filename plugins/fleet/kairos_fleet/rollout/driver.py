@@ -348,8 +348,11 @@ class Rollouts:
                 self._wake.set()  # `View.is_down` depends on the time
             if not (cluster and role and role.is_master and (self._state is not None or cluster.origin)):
                 continue
-            turns = {peer: each.turn for peer, each in self._states().items() if peer in cluster.masters and each.turn}
-            now = (cluster, self._state and self._state.highest, turns)
+            masters = {peer: each for peer, each in self._states().items() if peer in cluster.masters}
+            turns = {peer: each.turn for peer, each in masters.items() if each.turn}
+            # A master takes its ticket before its turn, and a short turn can begin and end between two checks.
+            tickets = {peer: each.ticket for peer, each in masters.items()}
+            now = (cluster, self._state and self._state.highest, turns, tickets)
             if not self._is_ready or any(peer == self._host.me.peer or self._host.is_alive(peer) for peer in turns):
                 checked = None
             elif self._state and self._state.cordon:
