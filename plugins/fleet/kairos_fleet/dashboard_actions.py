@@ -7,9 +7,11 @@ from functools import partial
 
 from kairos_core import ActionParameter, DashboardAction
 
-_action, _optional = partial(DashboardAction, needs_key=True), partial(ActionParameter, is_optional=True)
+_action = partial(DashboardAction, needs_key=True)
+_optional = partial(ActionParameter, is_optional=True)
 
-_NODE, _KIND = ActionParameter("node"), _optional("kind", "[a-z-]+")
+_NODE = ActionParameter("node")
+_KIND = _optional("kind", "[a-z-]+")
 _LOG = (
     _optional("source", "engine", "--{}"),
     _optional("lines", r"\d+", "--lines={}"),

@@ -78,11 +78,19 @@ class Request:
                 "sealed_key": str(key),
                 **rest,
             } if id.isascii() and id.isalnum() and len(id) <= 64 and task in list(Task):
-                head = {"id": id, "node": node, "digest": digest, "sealed_key": key}
-                peers = tuple(map(str, sources[:16]))
-                release = found if isinstance(found := rest.get("release"), dict) else None
-                more: dict[str, Any] = {"release": release, "is_test": rest.get("is_test") is True, **head}
-                return cls(task=Task(task), generation=generation, size=size, sources=peers, **more)
+                release = rest.get("release")
+                return cls(
+                    id=id,
+                    task=Task(task),
+                    node=node,
+                    generation=generation,
+                    digest=digest,
+                    size=size,
+                    sources=tuple(map(str, sources[:16])),
+                    sealed_key=key,
+                    release=release if isinstance(release, dict) else None,
+                    is_test=rest.get("is_test") is True,
+                )
         return None
 
     @property

@@ -16,7 +16,8 @@ from pathlib import Path
 from kairos_core import EngineError, Snapshot
 from kairos_fleet.files import make_directory, write_file
 
-_ROOT, _DESCRIPTION = "fleet/restore", "snapshot.json"
+_ROOT = "fleet/restore"
+_DESCRIPTION = "snapshot.json"
 
 
 def data_directory(state_directory: Path, origin: str) -> Path:

@@ -17,8 +17,13 @@ Object: TypeAlias = Mapping[str, Any]
 BACKUP = "kairos.io/backup"
 """The annotation of a claim that turns backups off ("no"), or only the freeze ("live")."""
 
-MACHINES, RESTORE = "kairos.io/machines", "kairos.io/restore"
-"""The annotations of a PersistentVolume with `Volume.machines` and `Volume.restore`."""
+
+MACHINES = "kairos.io/machines"
+"""The annotation of a PersistentVolume with `Volume.machines`."""
+
+RESTORE = "kairos.io/restore"
+"""The annotation of a PersistentVolume with `Volume.restore`."""
+
 
 MAX_MACHINES = 4
 """Owners of a volume that its annotation remembers."""

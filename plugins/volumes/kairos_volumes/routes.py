@@ -20,8 +20,12 @@ if TYPE_CHECKING:
 
 Document = dict[str, Any]
 
-MASTER_TIME, FETCH_TIME = 9.0, 20.0
-"""Seconds that a request waits for a master, or fetches a file. They are below the API client's timeouts."""
+
+MASTER_TIME = 9.0
+"""Seconds that a request waits for a master. It is below the API client's timeout."""
+
+FETCH_TIME = 20.0
+"""Seconds that a request fetches a file. It is below the API client's timeout for that request."""
 
 
 async def _volumes(call: Call) -> Response:
@@ -120,7 +124,8 @@ def _blob(call: Call) -> Blob:
         raise Refusal(400, "bad_path", "expected a SHA-256 in lower-case hexadecimal, and a positive size") from None
 
 
-_BYTES, _FILE = "application/octet-stream", "/api/v1/volume-files/{sha256}/{size}"
+_BYTES = "application/octet-stream"
+_FILE = "/api/v1/volume-files/{sha256}/{size}"
 _BACKUPS = list[Document] | Document
 
 ROUTES = (

@@ -30,8 +30,13 @@ from kairos_sdk.service.supervisor import complete_program
 
 logger = logging.getLogger(__name__)
 
-TRIES, PAUSE = 10, 3.0
-"""How often a machine asks its peers for a file or a key, and the seconds in between. It may have just started."""
+
+TRIES = 10
+"""How often a machine asks its peers for a file or a key. It may have just started, and not reach them yet."""
+
+PAUSE = 3.0
+"""Seconds between two tries."""
+
 
 VALIDATION_TIMEOUT = 120.0
 

@@ -32,7 +32,15 @@ import pyrage
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import commit, file_digest, make_directory, private, sync
 
-MANIFEST, MAX_MANIFEST, MAX_FILES = "backup.json", 16384, 4096
+MANIFEST = "backup.json"
+"""The first file of a backup, which describes it."""
+
+MAX_MANIFEST = 16384
+"""Bytes of the manifest. It is read into memory, and any member can encrypt a file for the operator key."""
+
+MAX_FILES = 4096
+"""Files in one backup. It bounds the work for a forged one."""
+
 
 MAX_HEADER = 16384
 """Bytes of the age header, enough for 100 recipients. The time to parse it grows with the square of its size."""

@@ -26,8 +26,16 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-LIST_TIMEOUT, MAX_ASKED, MAX_RECORDS = 6.0, 16, 64
-"""A listing waits this many seconds for this many machines, and reads this many records from each."""
+
+LIST_TIMEOUT = 6.0
+"""Seconds that a listing of the backups waits for other machines."""
+
+MAX_ASKED = 16
+"""Machines that a listing asks, so that its cost does not grow with the cluster."""
+
+MAX_RECORDS = 64
+"""Records in one machine's answer. The signature of each must be verified."""
+
 
 COPY_TIMEOUT = 30.0
 """Seconds for which the answer to a request for a backup waits for its copies."""

@@ -19,8 +19,12 @@ logger = logging.getLogger(__name__)
 SLOWEST_LINK = 100_000
 """Bytes per second that a holder must reach. A slower transfer resumes at the next attempt."""
 
-FIRST_RETRY, LAST_RETRY = 5.0, 1800.0
+
+FIRST_RETRY = 5.0
 """Seconds until a member that failed to take a copy is asked again. The pause doubles with each failure."""
+
+LAST_RETRY = 1800.0
+"""Seconds at which that pause stops growing."""
 
 
 class Copier:

@@ -53,7 +53,9 @@ class Health:
             return {CHECK: "none yet"} if self.is_expected else {}
         age = self._age(self.newest) + (" (too old)" if self.is_old and self.is_enabled else "")
         where = f"copies on {', '.join(self.copies)}" if self.copies else "no copy off the master"
-        text = f"{age}, {where if self.is_reachable else 'no holder answers'}; volumes are separate"
+        if not self.is_reachable:
+            where = "no holder answers"
+        text = f"{age}, {where}; volumes are separate"
         if self.newest.omitted:
             text += f"; it lacks {self.newest.omitted}"
         if 0 < self.tested < 1 << 35:

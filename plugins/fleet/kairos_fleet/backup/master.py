@@ -32,8 +32,16 @@ TURN = 60.0
 LOOK = 5.0
 """Seconds between two checks whether a backup or a copy is due."""
 
-RETRY, LAST_RETRY, TOLERATED_FAILURES = 60.0, 900.0, 2
-"""Seconds until a failed backup is retried, growing with each failure; and the failures that cause no warning yet."""
+
+RETRY = 60.0
+"""Seconds until a failed backup is retried. Each further failure adds as many."""
+
+LAST_RETRY = 900.0
+"""Seconds at which that pause stops growing."""
+
+TOLERATED_FAILURES = 2
+"""Failures in a row that cause no warning yet."""
+
 
 MAX_ADOPTED_SERIAL = 1 << 40
 """The highest serial of a former master that this master continues. A hostile one must not use up all serials."""

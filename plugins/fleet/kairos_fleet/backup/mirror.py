@@ -19,10 +19,19 @@ logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-mirror"
 
-RETRY, TIMEOUT = 60.0, 1800.0
-"""Seconds between two attempts, and that one copy may take."""
 
-MAX_ERROR, SHOWN = 300, 3
+RETRY = 60.0
+"""Seconds between two attempts to write a copy."""
+
+TIMEOUT = 1800.0
+"""Seconds that one copy may take. A NAS that is gone can block a write forever."""
+
+
+MAX_ERROR = 300
+"""Characters of an error in a machine's ledger entry."""
+
+SHOWN = 3
+"""Machines whose errors the status shows."""
 
 
 async def keep_mirror(backups: Backups) -> None:

@@ -43,7 +43,8 @@ def store(mirror: Path, record: Record, source: Path) -> None:
 
 def _require_mounted(mirror: Path) -> None:
     """Raise FleetError if a copy would land on the disk below a missing mount."""
-    exists, lines = mirror.is_dir(), []  # this triggers an automount
+    exists = mirror.is_dir()  # this triggers an automount, so it comes before the check of the mounts
+    lines = []
     with suppress(OSError):
         lines = [line.split() for line in FSTAB.read_text(errors="replace").splitlines()]
     points = (Path(each[1].replace("\\040", " ")) for each in lines if len(each) > 1 and not each[0].startswith("#"))

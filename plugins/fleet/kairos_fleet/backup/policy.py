@@ -11,13 +11,26 @@ from kairos_fleet.backup.record import Record
 COPIES = 2
 """Members that hold each backup, besides its master."""
 
-RECENT, DAILY, WEEKLY = 24, 7, 4
-"""A machine keeps this many of the newest backups, and one for each of this many days and weeks that have one."""
 
-DAY, WEEK = 86400, 7 * 86400
+RECENT = 24
+"""A machine keeps this many of the newest backups."""
 
-AFTER_UPGRADE, MAX_VERSIONS = 30 * DAY, 8
-"""Seconds for which the last backup of an earlier version of Kubernetes is kept at least, and how many of them."""
+DAILY = 7
+"""It also keeps one backup for each of this many days. Only days that have a backup count."""
+
+WEEKLY = 4
+"""It also keeps one backup for each of this many weeks. Only weeks that have a backup count."""
+
+
+DAY = 86400
+WEEK = 7 * DAY
+
+
+AFTER_UPGRADE = 30 * DAY
+"""Seconds for which the last backup of an earlier version of Kubernetes is kept at least."""
+
+MAX_VERSIONS = 8
+"""Earlier versions of Kubernetes of which a backup is kept, at most."""
 
 
 def retained(records: Iterable[Record], is_held: Callable[[Record], bool]) -> list[Record]:

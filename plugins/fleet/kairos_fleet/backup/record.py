@@ -21,7 +21,15 @@ from kairos_fleet.messages import number
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.text import clean
 
-MAX_TEXT, MAX_HOLDERS, MAX_OMITTED = 4096, 8, 400
+MAX_TEXT = 4096
+"""Characters of a record with its signature. Older agents refuse a longer one."""
+
+MAX_HOLDERS = 8
+"""Holders that are read from a record."""
+
+MAX_OMITTED = 400
+"""Characters of the text that names the files that a backup lacks. It must fit into the record."""
+
 
 KEY_CONTEXT = b"kairos backup key 1"
 """The context with which a record's `sealed_key` is sealed."""

@@ -23,8 +23,12 @@ from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.text import clean, format_size
 
-MEMORY, DISK = 600_000_000, 600_000_000
-"""Bytes that a test needs whatever the size of the data: for the API server; for programs and etcd's logs."""
+MEMORY = 600_000_000
+"""Bytes of memory that a test needs for the API server, whatever the size of the data."""
+
+DISK = 600_000_000
+"""Bytes of disk that a test needs for programs and etcd's logs, whatever the size of the data."""
+
 
 COPIES = 4
 """Copies of the data that are on the disk at the same time."""

@@ -13,9 +13,26 @@ from collections.abc import Collection, Set
 from contextlib import suppress
 from pathlib import Path
 
-PROCESSES, _MOUNTS, _NETWORK, _IPC = 0x20000000, 0x20000, 0x40000000, 0x8000000
-_READ_ONLY, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 0x20, 0x1000, 0x4000, 0x40000
-_SET_FLAGS, _SET_ADDRESS, _UP = 0x8914, 0x8916, 0x41
+# Flags of unshare(2).
+PROCESSES = 0x20000000  # CLONE_NEWPID
+_MOUNTS = 0x20000  # CLONE_NEWNS
+_NETWORK = 0x40000000  # CLONE_NEWNET
+_IPC = 0x8000000  # CLONE_NEWIPC
+
+
+# Flags of mount(2).
+_READ_ONLY = 1  # MS_RDONLY
+_REMOUNT = 0x20  # MS_REMOUNT
+_BIND = 0x1000  # MS_BIND
+_RECURSIVE = 0x4000  # MS_REC
+_PRIVATE = 0x40000  # MS_PRIVATE
+
+
+# Requests and flags of netdevice(7).
+_SET_FLAGS = 0x8914  # SIOCSIFFLAGS
+_SET_ADDRESS = 0x8916  # SIOCSIFADDR
+_UP = 0x41  # IFF_UP | IFF_RUNNING
+
 _TOP = Path("/")
 _DEVICES = ("null", "zero", "random", "urandom")
 _SYSTEM = ("/bin", "/sbin", "/lib", "/lib64", "/usr/bin", "/usr/sbin", "/usr/lib", "/usr/lib64", "/sys")

@@ -18,8 +18,15 @@ from urllib.parse import urlencode, urlsplit
 from kairos_core import load_yaml
 from kairos_fleet.errors import FleetError
 
-START, TIMEOUT, POLL = 600.0, 90.0, 0.5
-"""Seconds for the API server to become ready, for one request, and between two checks."""
+START = 600.0
+"""Seconds for the API server to become ready."""
+
+TIMEOUT = 90.0
+"""Seconds that a request waits for the API server."""
+
+POLL = 0.5
+"""Seconds between two checks whether the API server is ready."""
+
 
 PAGE = 50
 """Objects per request. The API server holds them in memory, and each may have a megabyte."""

@@ -15,7 +15,8 @@ from kairos_core import EngineError
 from kairos_core.interfaces.backup_test import Sandbox
 from kairos_sdk.datastore.operations import finish_in_thread
 
-_PRIVATE, _TEMPORARY = ("/etc", "/run", "/var"), "/tmp"  # noqa: S108 - the sandbox's own
+_PRIVATE = ("/etc", "/run", "/var")
+_TEMPORARY = "/tmp"  # noqa: S108 - the sandbox's own
 _PROGRAMS = "/run/programs"
 _ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/run", "TMPDIR": "/run"}
 _MAX_ANSWER = 4 << 20

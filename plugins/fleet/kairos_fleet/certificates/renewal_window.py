@@ -13,8 +13,12 @@ DAY = 86400
 WINDOW = 80 * DAY
 """How long before their end certificates are due, at most. k3s renews only those that end within 90 days."""
 
-AUTHORITY_NOTE, AUTHORITY_WRONG = 365 * DAY, 90 * DAY
-"""How long before its end a certificate authority gives a note, and a warning."""
+
+AUTHORITY_NOTE = 365 * DAY
+"""Seconds before the end of a certificate authority at which the status has a note. Kairos does not renew it."""
+
+AUTHORITY_WRONG = 90 * DAY
+"""Seconds before that end at which the note becomes a warning."""
 
 
 _MANUAL = "docs/how-to/certificates.md"
@@ -85,7 +89,8 @@ def metrics(own: Expiry) -> Iterator[Metric]:
 
 
 def _expire(end: int, now: float) -> str:
-    return f"{'expire' if end > now else 'expired'} on {datetime.fromtimestamp(end, UTC):%Y-%m-%d}"
+    verb = "expire" if end > now else "expired"
+    return f"{verb} on {datetime.fromtimestamp(end, UTC):%Y-%m-%d}"
 
 
 keep_old_names(__name__)

@@ -105,11 +105,7 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
     sealed = SettingsFile(signer, new, list(changes))
     proposal = Proposal(
         kind=KIND,
-        title=f"Apply {printable(file.name)[:80]}"
-        if file
-        else "Remove settings"
-        if unset or reset
-        else "Apply settings",
+        title=_title(file, is_removal=bool(unset or reset)),
         machines=machines,
         target=sealed.target,
         previous=base,
@@ -158,9 +154,10 @@ def check_effect(layer: Layer, definition: Definition, machines: Sequence[Machin
         elif setting.scope is SettingScope.CREATION and definition.shared is not None:
             current = definition.shared.get(setting.name)
             if current is None or not may_be_same(current.shown, shown_text(setting.shown)):
+                how = f"with {current.shown}" if current else "without it"
                 raise FleetError(
                     f"nothing was changed, because {setting.name} counts only when a cluster is created. This one was "
-                    f"created {f'with {current.shown}' if current else 'without it'}. Remove it from the file"
+                    f"created {how}. Remove it from the file"
                 )
     return warnings
 
@@ -226,6 +223,12 @@ def _behind(client: RolloutClient, *, is_complete: bool) -> set[str]:
 
 def _values(layers: Sequence[Layer], machine: Machine) -> Values:
     return merge(each for each in layers if selects(each.selector, machine))
+
+
+def _title(file: Path | None, *, is_removal: bool) -> str:
+    if file:
+        return f"Apply {printable(file.name)[:80]}"
+    return "Remove settings" if is_removal else "Apply settings"
 
 
 def _grouped(changes: Mapping[Machine, tuple[str, ...]]) -> list[str]:

@@ -100,7 +100,9 @@ def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict
             found[name] = findings
             if archive and data:  # a peer's archive is stored, and never unpacked here
                 member = tarfile.TarInfo(f"kairos-bundles/{name}.tar.gz")
-                member.size, member.mode, member.mtime = len(data), 0o600, int(time.time())
+                member.size = len(data)
+                member.mode = 0o600
+                member.mtime = int(time.time())
                 archive.addfile(member, io.BytesIO(data))
             elif file:
                 file.write(data)

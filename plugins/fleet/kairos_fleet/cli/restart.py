@@ -40,7 +40,12 @@ def restart(nodes: tuple[str, ...], engine: bool, reboot: bool, api: str | None,
         raise click.UsageError("name at least one NODE, or use --reboot --needed")
     client = RolloutClient(ApiClient(api))
     refuse_ambiguous_wait("machine", lambda word: any(each.name == word for each in client.machines()))
-    what = "machine" if reboot else "engine" if engine else "agent"
+    if reboot:
+        what = "machine"
+    elif engine:
+        what = "engine"
+    else:
+        what = "agent"
     machines = list(dict.fromkeys(map(client.find, nodes))) or client.machines()
     if is_needed_only:
         needing = {peer for peer, each in client.api.get("inventory").items() if each.get("needs_reboot")}

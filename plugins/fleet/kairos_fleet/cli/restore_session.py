@@ -183,7 +183,7 @@ class Session:
                 waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
                 if self.cluster.masters and not waiting:
                     return
-                news = {f"{m.name}: {m.message if m.engine == 'failed' else m.engine}" for m in waiting if m.engine}
+                news = {_engine_news(each) for each in waiting if each.engine}
                 for line in sorted(each for each in news - said if not each.endswith(": ready")):
                     said.add(line)
                     self.say(f"  {line}")
@@ -191,7 +191,7 @@ class Session:
     def _describe_unready(self) -> str:
         cluster = self.cluster
         waiting = [each for each in cluster.masters if each not in cluster.ready_masters]
-        states = [f"{m.name} ({(m.message or m.engine or 'waiting') if m.alive else 'offline'})" for m in waiting]
+        states = [f"{each.name} ({_why_unready(each)})" for each in waiting]
         return f"Kubernetes on {', '.join(states) or 'the masters'}"
 
     def _request(self, task: Task, node: Machine) -> Request:
@@ -263,3 +263,14 @@ class Session:
         has_pods = row.get("engine") == "ready" or "kubernetes" in details
         fields = row | {"progress": Progress.from_json(row["progress"])}
         return Machine(**fields, has_pods=has_pods, engine_name=details.get("engine", ""))
+
+
+def _engine_news(master: Machine) -> str:
+    state = master.message if master.engine == "failed" else master.engine
+    return f"{master.name}: {state}"
+
+
+def _why_unready(master: Machine) -> str:
+    if not master.alive:
+        return "offline"
+    return master.message or master.engine or "waiting"

@@ -161,6 +161,7 @@ def _select(client: RolloutClient, kind: str | None) -> tuple[Order, Summary]:
     if not found and kind not in (None, *_KINDS):
         raise FleetError(f"{kind!a} is not a kind of rollout. Use one of: {', '.join(_KINDS)}")
     if not found:
-        raise FleetError(f"there has been no rollout{f' of the kind {kind!a}' if kind else ''} in this cluster")
+        what = f"rollout of the kind {kind!a}" if kind else "rollout"
+        raise FleetError(f"there has been no {what} in this cluster")
     summary = max(found, key=lambda each: (each.status in _OPEN, each.time))
     return orders[summary.kind], summary

@@ -222,7 +222,8 @@ class RolloutClient:
                     click.echo(f"{time.monotonic() - began:5.0f} s  {line}")
                     self._reminder.postpone()
             shown = lines
-        click.echo(f"The rollout is complete{f'; {summary.message}' if summary.message else '.'}")
+        ending = f"; {summary.message}" if summary.message else "."
+        click.echo(f"The rollout is complete{ending}")
 
     def watch_as_json(self, order: Order, timeout: float | None = None) -> None:
         """Print each change of a rollout as one line of JSON. Raises FleetError unless the rollout completes."""

@@ -25,7 +25,8 @@ from kairos_fleet.files import write_file
 from kairos_fleet.storage import BlobStore
 from kairos_sdk.blobs.store import Blob
 
-DEFINITION, SETTINGS_FILE = "kairos-definition.json", "kairos-settings.json"
+DEFINITION = "kairos-definition.json"
+SETTINGS_FILE = "kairos-settings.json"
 
 MAX_TARGETS = 2000
 """Characters of the targets in a backup's metadata. Older agents refuse metadata of more than 4096."""

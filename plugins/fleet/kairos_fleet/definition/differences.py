@@ -14,7 +14,8 @@ from kairos_fleet.rollout.order import Mode
 from kairos_fleet.rollout.state import Step
 from kairos_fleet.rollout.view import View
 
-AGENT, DATA = "agent", "data"
+AGENT = "agent"
+DATA = "data"
 
 REPAIR = "kairos apply"
 
@@ -73,7 +74,8 @@ def findings(found: Sequence[Difference], view: View) -> list[Finding]:
     for (_, problem, remedy, severity), group in groupby(sorted(found, key=key), key):
         names = sorted(view.name(PeerId.parse(each.peer)) for each in group)
         listed = ", ".join(names[:SHOWN]) + (f" and {len(names) - SHOWN} more" if len(names) > SHOWN else "")
-        message = f"{listed} {'differs' if len(names) == 1 else 'differ'} from the cluster's definition: {problem}"
+        verb = "differs" if len(names) == 1 else "differ"
+        message = f"{listed} {verb} from the cluster's definition: {problem}"
         result.append(Finding("definition", severity, message, remedy))
     return result[:SHOWN]
 

@@ -38,8 +38,12 @@ logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-definition"
 
-TRIES, PAUSE = 20, 0.5
-"""How often a new master asks the others for their settings, and the seconds in between. They may not know it yet."""
+
+TRIES = 20
+"""How often a new master asks the others for their settings. They may not know yet that it is a master."""
+
+PAUSE = 0.5
+"""Seconds between two tries."""
 
 
 class Definitions:

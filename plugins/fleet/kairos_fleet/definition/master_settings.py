@@ -19,8 +19,11 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_sdk.text import clean
 
-MAX_KEPT, MAX_TEXT = 1000, 4096
-"""Settings that a master inherits, and characters in the name of one or in a path."""
+MAX_KEPT = 1000
+"""Settings that a master inherits from another master or from a backup, and files that each may name."""
+
+MAX_TEXT = 4096
+"""Characters in the name of such a setting, or in the path of such a file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,8 +29,16 @@ if sys.platform == "linux":  # an administrator's commands import this module to
 
 logger = logging.getLogger(__name__)
 
-MAX_FILES, MAX_SIZE, MAX_TOTAL = 500, 4_000_000, 32_000_000
-"""The files in one backup, the bytes of each, and the bytes of all. Settings and keys are far smaller."""
+
+MAX_FILES = 500
+"""Files that the settings may add to one backup."""
+
+MAX_SIZE = 4_000_000
+"""Bytes of one such file. Settings and keys are far smaller."""
+
+MAX_TOTAL = 32_000_000
+"""Bytes of all these files. They are read into memory together."""
+
 
 SOCKET = "a socket"
 
@@ -157,12 +165,14 @@ def changes(files: Sequence[NamedFile], directory: Path, own: Collection[str]) -
     for file in files:
         path = file.path
         real = os.path.realpath(file.path)
-        if os.path.isdir(path) if not file.member else _has_content(path, directory / file.member):
+        is_in_place = _has_content(path, directory / file.member) if file.member else os.path.isdir(path)
+        if is_in_place:
             continue
         if not (path in own or (_may_create(file) and not _PROTECTED.fullmatch(real))):
+            source = f"snapshot/{file.member}" if file.member else "an empty directory"
             raise FleetError(
                 f"the masters' settings need {path}, but a restore does not write there. Copy it to this machine; in "
-                f"the backup, it is {f'snapshot/{file.member}' if file.member else 'an empty directory'}"
+                f"the backup, it is {source}"
             )
         is_replaceable = file.member and os.path.isfile(path) and (path in own or _OF_KUBERNETES.fullmatch(real))
         if os.path.lexists(path) and not is_replaceable:

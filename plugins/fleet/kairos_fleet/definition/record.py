@@ -16,11 +16,22 @@ from kairos_fleet.rollout.state import MAX_KINDS, MAX_REASON
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.text import clean
 
-KUBERNETES, SETTINGS = "kubernetes", "settings"
-"""The kinds of rollouts that change the `targets` of a definition."""
+KUBERNETES = "kubernetes"
+"""The kind of rollout that changes the Kubernetes release in the `targets` of a definition."""
 
-MAX_SHARED, MAX_NAME, MAX_SHOWN = 24, 60, 100
-"""Shared settings in a definition, and characters of each name and value. They keep it within one ledger entry."""
+SETTINGS = "settings"
+"""The kind of rollout that changes the applied settings in the `targets` of a definition."""
+
+
+MAX_SHARED = 24
+"""Shared settings in a definition. This and the next two limits keep it within one ledger entry."""
+
+MAX_NAME = 60
+"""Characters of the name of a shared setting."""
+
+MAX_SHOWN = 100
+"""Characters of its value, as the definition shows it."""
+
 
 INVALID = (KeyError, TypeError, ValueError, AttributeError, ProtocolError)
 """The errors with which a value in the wrong format fails to parse."""

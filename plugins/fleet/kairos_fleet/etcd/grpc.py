@@ -11,8 +11,21 @@ import ssl
 from collections.abc import Iterator
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY = 0, 1, 3, 4, 6, 7
-_END_STREAM, _ACK, _END_HEADERS = 1, 1, 4
+
+# The frame types of HTTP/2 (RFC 9113, section 6).
+_DATA = 0
+_HEADERS = 1
+_RESET = 3
+_SETTINGS = 4
+_PING = 6
+_GOAWAY = 7
+
+
+# Their flags. A bit's meaning depends on the frame type.
+_END_STREAM = 1
+_ACK = 1
+_END_HEADERS = 4
+
 _PREFIX = 5  # of a message: whether it is compressed, and its length
 
 

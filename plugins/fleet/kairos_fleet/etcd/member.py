@@ -17,15 +17,24 @@ from kairos_fleet.etcd import grpc
 from kairos_fleet.etcd.space import Space
 from kairos_sdk.kubernetes.client import open_request
 
-CLIENT_PORT, K3S_HTTP_PORT = 2379, 2382
+CLIENT_PORT = 2379
 
-TIMEOUT, LONG_TIMEOUT = 10.0, 500.0
-"""Seconds for a question, and for compacting or defragmenting gigabytes."""
+K3S_HTTP_PORT = 2382
+"""Where k3s' etcd serves its metrics, because its client port speaks only gRPC."""
+
+
+TIMEOUT = 10.0
+"""Seconds that etcd may take to answer a question."""
+
+LONG_TIMEOUT = 500.0
+"""Seconds that etcd may take to compact or defragment its data, which can be gigabytes."""
+
 
 DEFAULT_QUOTA = 2 << 30
 
 _QUOTA = re.compile(rb"^etcd_server_quota_backend_bytes (\d[\d.]*(?:e\+\d+)?)$", re.MULTILINE)
-_DEACTIVATE, _NOSPACE = 2, 1
+_DEACTIVATE = 2  # AlarmRequest.AlarmAction in rpc.proto
+_NOSPACE = 1  # AlarmType in rpc.proto
 
 
 class EtcdMember:

@@ -9,10 +9,15 @@ from typing import Any
 from kairos_core import Finding, Metric, Severity
 from kairos_sdk.text import format_size
 
-LOW, FULL = 0.8, 0.95
-"""The share of the quota at which the status warns, and at which ending the alarm would not last."""
+LOW = 0.8
+"""The share of the quota at which the status warns."""
 
-COMMAND, MANUAL = "kairos cluster defragment", "docs/how-to/etcd-full.md"
+FULL = 0.95
+"""The share of the quota at which ending the alarm would not last."""
+
+
+COMMAND = "kairos cluster defragment"
+MANUAL = "docs/how-to/etcd-full.md"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -36,7 +36,8 @@ class EtcdWatch:
 
     def report(self, space: Space | None) -> None:
         """Record this master's space. The ledger changes only with the alarm, the quota, or a percent of it."""
-        self._own, old = space, read_space(self._host.published(TOPIC).get(self._host.me.peer))
+        self._own = space
+        old = read_space(self._host.published(TOPIC).get(self._host.me.peer))
         new = space if space and space.is_low else None
         if _rounded(old) != _rounded(new):
             self._host.publish(TOPIC, asdict(new) if new else None)

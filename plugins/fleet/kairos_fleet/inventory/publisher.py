@@ -26,9 +26,16 @@ from kairos_sdk.text import clean
 
 TOPIC = "fleet-inventory"
 
-SPREAD, SMALL_NETWORK = 0.5, 5
-"""In a larger network than this, each further member adds up to this many seconds before an inventory is published.
-Machines that start together then finish joining first."""
+
+SPREAD = 0.5
+"""Seconds by which each member beyond SMALL_NETWORK may delay the publication of an inventory.
+
+Machines that start together then finish joining first.
+"""
+
+SMALL_NETWORK = 5
+"""Members up to which an inventory is published without that delay."""
+
 
 LONGEST_START = 30.0
 """Seconds after which a machine publishes its inventory although Kubernetes is not ready on it."""

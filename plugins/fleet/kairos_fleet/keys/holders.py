@@ -14,7 +14,8 @@ from kairos_fleet.restore_requests import PREFIX, Request, Task
 
 logger = logging.getLogger(__name__)
 
-CHECK, MASTER = "cluster keys", "is a master"
+CHECK = "cluster keys"
+MASTER = "is a master"
 
 
 class KeyHolders:

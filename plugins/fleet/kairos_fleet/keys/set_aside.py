@@ -18,7 +18,8 @@ from kairos_fleet.files import commit, make_directory
 
 logger = logging.getLogger(__name__)
 
-ENCRYPTED, _WORK = "set-aside.age", ".encrypting"
+ENCRYPTED = "set-aside.age"
+_WORK = ".encrypting"
 
 
 async def encrypt_directory(path: str, operator: PeerId, machine: str) -> None:

@@ -23,8 +23,16 @@ from kairos_fleet.remote.request import REPAIRS, Query, to_sign
 
 logger = logging.getLogger(__name__)
 
-PAGE_WAIT, PAGE_BYTES, READ_AHEAD = 3.0, 100_000, 500
-"""A page waits this many seconds for its first item, and is full at this size. This many items are read ahead."""
+
+PAGE_WAIT = 3.0
+"""Seconds that a page waits for its first item."""
+
+PAGE_BYTES = 100_000
+"""Bytes at which a page is full."""
+
+READ_AHEAD = 500
+"""Items that are read before the command asks for them. Then reading waits, so a slow command costs no more memory."""
+
 
 LONGEST_ANSWER = 3600.0
 """Seconds for which one signature lets a caller follow a log."""

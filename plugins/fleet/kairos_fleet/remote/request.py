@@ -15,11 +15,19 @@ from dataclasses import asdict, dataclass
 from kairos_core import PeerId
 from kairos_fleet.errors import FleetError
 
-MAX_LINES, MAX_LINE = 10_000, 4000
-"""Earlier lines of a log that one request can read, and characters of each line."""
+MAX_LINES = 10_000
+"""Earlier lines of a log that one request can read."""
 
-MAX_FINDINGS, MAX_BUNDLE = 500, 20_000_000
-"""Findings of one machine, and bytes of its support bundle."""
+MAX_LINE = 4000
+"""Characters of each line."""
+
+
+MAX_FINDINGS = 500
+"""Findings that are read from one machine."""
+
+MAX_BUNDLE = 20_000_000
+"""Bytes that are read of one machine's support bundle."""
+
 
 REPAIRS = ("etcd-shrink", "etcd-disarm")
 """Requests that reveal no secret. In a network without an operator key, they need no signature."""

@@ -28,8 +28,13 @@ from kairos_sdk.service.supervisor import run_program
 NOTICE = 3.0
 """Seconds before the agent stops, in which the other machines learn that its turn has begun."""
 
-STOP_TIMEOUT, ERROR_DELAY = 600.0, 15.0
-"""Seconds in which a restart must end this agent; and the same after an error, which the shutdown itself may cause."""
+
+STOP_TIMEOUT = 600.0
+"""Seconds in which a restart must end this agent."""
+
+ERROR_DELAY = 15.0
+"""Seconds to wait before an error of the restart counts. The shutdown itself may have caused it."""
+
 
 BOOT_TIMEOUT = 300.0
 """Seconds that Kubernetes may take to become ready after a reboot."""

@@ -24,7 +24,9 @@ PREFIX = "access/"
 RETRY = 2.0
 """Seconds between two attempts to delete the revoked accounts, which work until then."""
 
-_OWNER, _USER, _EXPIRES = "kairos-access", "kairos.io/user", "kairos.io/expires"
+_OWNER = "kairos-access"
+_USER = "kairos.io/user"
+_EXPIRES = "kairos.io/expires"
 _BINDINGS = ("ClusterRoleBinding", "RoleBinding")
 _NAME = re.compile(r"[a-z0-9][a-z0-9.-]{0,62}")
 

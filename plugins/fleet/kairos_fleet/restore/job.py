@@ -19,8 +19,12 @@ ORDER_TIMEOUT = 30.0
 REJOIN_WINDOW = 900.0
 """Seconds after a restore in which a failed worker restarts. Later, an administrator may have deleted its Node."""
 
-REJOIN_CHECK, REJOIN_PAUSE = 1.0, 30.0
-"""Seconds between two checks in that time, and that a restarted Kubernetes has to register."""
+
+REJOIN_CHECK = 1.0
+"""Seconds between two checks in that time."""
+
+REJOIN_PAUSE = 30.0
+"""Seconds that a restarted Kubernetes has to register its Node."""
 
 
 class RestoreJob(Job):
@@ -32,7 +36,9 @@ class RestoreJob(Job):
         self._request: Request | None = None
 
     async def run(self, host: JobHost) -> None:
-        self.host, self._request, staging = host, None, Staging(host.state_directory)
+        self.host = host
+        self._request = None
+        staging = Staging(host.state_directory)
         self._progress = Progress.from_json(host.published(TOPIC).get(host.me.peer, {}))
         await staging.load()
         async with asyncio.TaskGroup() as tasks:
@@ -81,10 +87,12 @@ class RestoreJob(Job):
 
         self._publish(host, request=request.id, state=State.WORKING.value, message="")
         try:
-            state, message = State.DONE, await carry_out(request, host, staging)
+            message = await carry_out(request, host, staging)
+            state = State.DONE
         except (KairosError, OSError) as error:
             logger.error("%s failed: %s", _TITLES[request.task], error)
-            state, message = State.FAILED, str(error)[:MAX_MESSAGE]
+            message = str(error)[:MAX_MESSAGE]
+            state = State.FAILED
         self._publish(host, request=request.id, state=state.value, message=message)
 
     async def _await_order(self, host: JobHost, staging: Staging, request: Request) -> None:

@@ -12,8 +12,12 @@ from kairos_fleet.errors import FleetError
 READY_TIMEOUT = 120.0
 """Seconds that Kubernetes may take to become ready after a change."""
 
-STABLE, POLL = 3.0, 0.5
-"""Seconds for which Kubernetes must stay ready, and between two checks."""
+
+STABLE = 3.0
+"""Seconds for which Kubernetes must stay ready."""
+
+POLL = 0.5
+"""Seconds between two checks."""
 
 
 async def wait_until_ready(host: JobHost, timeout: float = READY_TIMEOUT, *, longest_failure: float = math.inf) -> None:

@@ -15,8 +15,16 @@ from kairos_sdk.text import clean
 
 TOPIC = "fleet-rollout"
 
-MAX_REASON, MAX_KINDS, MAX_BATCH = 600, 16, 100
-"""Limits that keep a state within one ledger entry: characters of a reason, kinds of orders, machines in a turn."""
+
+MAX_REASON = 600
+"""Characters of a reason. This and the next two limits keep a state within one ledger entry."""
+
+MAX_KINDS = 16
+"""Kinds of orders in a state."""
+
+MAX_BATCH = 100
+"""Machines in a turn."""
+
 
 REASON_BYTES = 2400
 """Bytes that all reasons of a state share. The largest turn takes two thirds of a ledger entry."""

@@ -158,7 +158,8 @@ def _activity(view: View, order: Order, turn: Turn) -> str:
     lost = [peer for peer in turn.machines if peer not in view.alive and peer not in view.masters]
     if lost and turn.phase is Phase.APPLY:
         is_unique = list(view.names.values()).count(view.name(lost[0])) == 1
-        command = f"kairos rollout resume --skip {view.name(lost[0]) if is_unique else lost[0].short}"
+        machine = view.name(lost[0]) if is_unique else lost[0].short
+        command = f"kairos rollout resume --skip {machine}"
         return f"changing {list_names(view, lost)} (offline). To go on without it: {command}"
     return _ACTIVITY[turn.phase].format(list_names(view, turn.machines) or "the nodes")
 

@@ -34,8 +34,12 @@ ONLY_MASTER_DOWN_TIMEOUT = 5.0
 LONG_WAIT = 900.0
 """Seconds of waiting after which the status shows a warning."""
 
-MAX_ERROR, MAX_FINDINGS = 400, 3
-"""Characters of another machine's error, and machines whose errors the status shows."""
+
+MAX_ERROR = 400
+"""Characters of a machine's error in the ledger."""
+
+MAX_FINDINGS = 3
+"""Machines whose errors the status shows."""
 
 
 class LocalTurns:
@@ -141,7 +145,8 @@ class LocalTurns:
             return f"it is the turn of {view.name(active)}"
         for peer in view.unready_masters():
             if peer not in ignored and (peer in view.states or peer not in view.alive):
-                return f"{view.name(peer)} is {'not ready' if peer in view.alive else 'offline'}"
+                state = "not ready" if peer in view.alive else "offline"
+                return f"{view.name(peer)} is {state}"
         is_ready = self._host.engine_state is EngineState.READY
         return "the other masters have not answered yet" if is_ready else "Kubernetes is not ready here"
 

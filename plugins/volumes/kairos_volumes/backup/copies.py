@@ -29,8 +29,13 @@ if TYPE_CHECKING:
 COPIES = 2
 """Machines that hold each backup."""
 
-IN_TRANSIT, BACKLOG = 4, 8
-"""Files that travel to one holder at once, and files that may wait on this node's disk before restic has to wait."""
+
+IN_TRANSIT = 4
+"""Files that travel to one holder at once."""
+
+BACKLOG = 8
+"""Files that may wait on this node's disk before restic has to wait."""
+
 
 SLOWEST_LINK = 25_000
 """Bytes per second that each of those transfers must reach."""

@@ -46,9 +46,8 @@ async def find_earlier_backups(parts: SharedParts, volume: Volume, history: Hist
     for found in await parts.transfers.backups(volume.claim):
         record = Record.from_json(found["record"])
         holders = map(PeerId.parse, found["holders"])
-        is_credible = any(
-            peer == parts.me or is_node(parts.host, peer) for peer in holders
-        )  # any member can invent one
+        # Any member can invent a backup, so it counts only if this machine or another node holds it.
+        is_credible = any(peer == parts.me or is_node(parts.host, peer) for peer in holders)
         if is_credible and record.time > forgotten and not record.missing:
             records.append(record)
     if not records:

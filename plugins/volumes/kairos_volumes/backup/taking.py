@@ -40,11 +40,22 @@ TRY_IN_FULL = 24
 AUDIT_INTERVAL = 6 * 3600.0
 """Seconds between two checks that the holders really have the files. Each reads up to 16 MB from each holder."""
 
-PRUNE_GROWTH, PRUNE_SLACK, MAX_INDEXES = 2, 32_000_000, 200
-"""A repository is pruned when it has grown by this factor plus these bytes, or has this many index files."""
 
-BACKGROUND, URGENT = 10, -10
-"""The nice values of restic while the pods run, and while they are frozen."""
+PRUNE_GROWTH = 2
+"""A repository is pruned when it has grown by this factor since it was last pruned, plus PRUNE_SLACK."""
+
+PRUNE_SLACK = 32_000_000
+"""Bytes of further growth, so that a small repository is not pruned again and again."""
+
+MAX_INDEXES = 200
+"""Index files above which a repository is pruned, whatever its size."""
+
+
+BACKGROUND = 10
+"""The nice value of restic while the pods run, so that they get the CPU first."""
+
+URGENT = -10
+"""The nice value of restic while the pods are frozen, so that the freeze is short."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

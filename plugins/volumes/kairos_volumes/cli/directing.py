@@ -158,11 +158,13 @@ def _command(plan: Plan) -> str:
 def _report(plan: Plan, item: Item, message: str) -> None:
     node = plan.target["node"]
     if message != orders.KEPT:
-        say(f"{item.claim} is {'moved to' if plan.is_move else 'restored on'} {node}.")
+        outcome = "moved to" if plan.is_move else "restored on"
+        say(f"{item.claim} is {outcome} {node}.")
         if message:
             say(f"The replaced directory stays on {node} until you delete it: {message}")
     elif not plan.stays(item):
-        say(f"{item.claim} is on {node}, with {'the files that were there' if item.backup else 'no restored files'}.")
+        files = "the files that were there" if item.backup else "no restored files"
+        say(f"{item.claim} is on {node}, with {files}.")
 
 
 def wait_until_scheduled(client: VolumeClient, plan: Plan) -> None:

@@ -134,7 +134,8 @@ class _Export:
     def _check(self, volume: Document, exported: Sequence[Backup]) -> None:
         claim = volume["claim"]
         if reason := reason_for_no_backup(volume):
-            say(f"{claim}: {'gets no new backups' if exported else 'not exported'}, because {reason}")
+            outcome = "gets no new backups" if exported else "not exported"
+            say(f"{claim}: {outcome}, because {reason}")
         elif gap := gap_of(volume, exported):
             say(f"{claim}: missing in the export: {gap}")
             self.failed.add(claim)

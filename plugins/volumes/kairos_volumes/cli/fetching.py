@@ -81,7 +81,8 @@ def fetch(claim: str, paths: Sequence[str], name: str | None, output: Path | Non
         _note(f"Skipped {len(result.skipped) - MAX_NAMED} more links and special files.")
     for path, reason in islice(result.failed.items(), MAX_NAMED):
         _note(f"Cannot write {path}: {reason}")
-    say(f"Fetched {result.count} file{'' if result.count == 1 else 's'} ({format_size(result.size)}) into {output}")
+    noun = "file" if result.count == 1 else "files"
+    say(f"Fetched {result.count} {noun} ({format_size(result.size)}) into {output}")
     if missing := len(result.failed) + len(result.skipped.keys() & map(_normalize, paths)):
         raise ControlError(f"{missing} of the paths could not be fetched. To get them, use: kairos volume export")
 

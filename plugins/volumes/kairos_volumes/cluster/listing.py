@@ -16,8 +16,11 @@ from kairos_sdk.errors import OperationError
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import VOLUMES, is_online, of_master
 
-PAGE, MAX_PAGES = 50, 400
-"""Volumes in one answer, and answers for one list."""
+PAGE = 50
+"""Volumes in one answer."""
+
+MAX_PAGES = 400
+"""Answers for one list, so that a master cannot make it endless."""
 
 
 async def ask_master(parts: SharedParts, **query: object) -> dict[str, Any]:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from kairos_sdk.kubernetes.client import Object
 
-KIND, CLASS, PROVISIONER = "storage.k8s.io/v1/StorageClass", "local-path", "kairos.io/local-path"
+KIND = "storage.k8s.io/v1/StorageClass"
+CLASS = "local-path"
+PROVISIONER = "kairos.io/local-path"
 
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
 WANTED_PROVISIONER = "volume.kubernetes.io/storage-provisioner"

@@ -11,8 +11,18 @@ import os
 import signal
 import sys
 
-_CLONE_NEWNS, _PR_SET_PDEATHSIG = 0x20000, 1
-_MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_PRIVATE = 1, 1 << 5, 1 << 12, 1 << 14, 1 << 18
+# From unshare(2) and prctl(2).
+_CLONE_NEWNS = 0x20000
+_PR_SET_PDEATHSIG = 1
+
+
+# From mount(2).
+_MS_RDONLY = 1
+_MS_REMOUNT = 1 << 5
+_MS_BIND = 1 << 12
+_MS_REC = 1 << 14
+_MS_PRIVATE = 1 << 18
+
 _LIBRARIES = ("/lib", "/lib64", "/usr/lib", "/usr/lib64")
 
 

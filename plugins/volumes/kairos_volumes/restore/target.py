@@ -41,7 +41,14 @@ from kairos_volumes.steps import Steps, require_stopped
 
 SELINUX = Path("/sys/fs/selinux/enforce")
 
-STAGING, STAGED, SWAPPING, DONE, FAILED = "staging", "staged", "swapping", "done", "failed"
+
+# The states of a restore on its target. They are saved on disk.
+STAGING = "staging"
+STAGED = "staged"
+SWAPPING = "swapping"
+DONE = "done"
+FAILED = "failed"
+
 KEPT = "kept"
 _KEPT = {"state": "done", "is_kept": True}
 _GONE = {"state": "refused", "message": "the restored files are gone. Run the command again"}
