@@ -34,10 +34,11 @@ _TAKEN_BY_POD = """has(variables.pod.hostNetwork) && variables.pod.hostNetwork ?
     .filter(ports, size(ports) > 0)
     .map(ports, ports[0])"""
 
+# No object lists the nodes' LAN addresses, so every external IP may be one.
 _IS_ON_NODES = """{0} != null && has({0}.spec.ports) && (
-    has({0}.spec.externalIPs) && {0}.spec.externalIPs.exists(address, cidr('{1}').containsIP(string(address)))
+    has({0}.spec.externalIPs) && size({0}.spec.externalIPs) > 0
     || {0}.spec.type == 'LoadBalancer' && has({0}.status.loadBalancer.ingress)
-        && {0}.status.loadBalancer.ingress.exists(each, has(each.ip) && cidr('{1}').containsIP(string(each.ip))))"""
+        && {0}.status.loadBalancer.ingress.exists(each, has(each.ip) && {1}))"""
 
 _PORTS_ON_NODES = f"{_IS_ON_NODES} ? {{0}}.spec.ports.map(port, port.protocol + ' port ' + string(port.port)) : []"
 
@@ -56,7 +57,7 @@ def policies(ports: Iterable[ReservedPort], pool: IPv4Network | None) -> list[Ob
     reserved = json.dumps(
         {f"{protocol.upper()} port {number}": purpose for (protocol, number), purpose in purposes_of(ports).items()}
     )
-    return [*_for_host_ports(reserved), *(_for_services(reserved, pool) if pool else ())]
+    return [*_for_host_ports(reserved), *_for_services(reserved, pool)]
 
 
 def _for_host_ports(reserved: str) -> list[Object]:
@@ -74,12 +75,13 @@ def _for_host_ports(reserved: str) -> list[Object]:
     ]
 
 
-def _for_services(reserved: str, pool: IPv4Network) -> list[Object]:
-    """Refuse a reserved port to a Service that already has the address of a node."""
+def _for_services(reserved: str, pool: IPv4Network | None) -> list[Object]:
+    """Refuse a reserved port to a Service with external IPs, or one that already has the address of a node."""
+    is_in_pool = f"cidr('{pool}').containsIP(string(each.ip))" if pool else "false"
     variables = {
         "reserved": reserved,
-        "ports": _PORTS_ON_NODES.format("object", pool),
-        "before": _PORTS_ON_NODES.format("oldObject", pool),
+        "ports": _PORTS_ON_NODES.format("object", is_in_pool),
+        "before": _PORTS_ON_NODES.format("oldObject", is_in_pool),
         "taken": _TAKEN_BY_SERVICE,
     }
     return [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, ip_address
 from typing import Any, NamedTuple
 
@@ -41,6 +41,7 @@ class Service(NamedTuple):
     has_class: bool
     ports: tuple[tuple[str, int, int], ...]
     addresses: tuple[str, ...]
+    source_ranges: tuple[IPv4Network, ...]
 
 
 def read_service(item: Object) -> Service | None:
@@ -54,7 +55,14 @@ def read_service(item: Object) -> Service | None:
         (each.get("protocol", "TCP").lower(), each["port"], each.get("nodePort", 0))
         for each in (spec.get("ports") or ())[:MAX_OPEN]
     )
-    return Service(spec.get("type", ""), "loadBalancerClass" in spec, ports, addresses[:MAX_OPEN])
+    ranges = spec.get("loadBalancerSourceRanges") or ()
+    return Service(
+        type=spec.get("type", ""),
+        has_class="loadBalancerClass" in spec,
+        ports=ports,
+        addresses=addresses[:MAX_OPEN],
+        source_ranges=tuple(IPv4Network(each.strip(), strict=False) for each in ranges[:MAX_OPEN] if ":" not in each),
+    )
 
 
 class ServicePorts(Controller):
@@ -64,6 +72,7 @@ class ServicePorts(Controller):
         super().__init__(host)
         self._pool = pool
         self._reserved: list[ReservedPort] = []
+        self._shared: list[ReservedPort] = []  # reserved only on the VPN addresses
         self._next_attempt = 0.0
         self._policy_error = ""
 
@@ -78,6 +87,7 @@ class ServicePorts(Controller):
             inbound = (await self.host.closed_ports()).inbound
             ports = reserved_ports(self.host.reserved_ports(), inbound)
             self._reserved = [each for each in ports if not each.is_only_in_vpn]
+            self._shared = [each for each in ports if each.is_only_in_vpn]
         await self._apply_policies(client)
         findings = list(self._conflicts(services, has_host_ports=has_host_ports))[:MAX_FINDINGS]
         if self._policy_error and has_host_ports:
@@ -105,18 +115,33 @@ class ServicePorts(Controller):
         self._next_attempt = time.monotonic() + RESYNC
 
     def _conflicts(self, services: Mapping[str, Service], *, has_host_ports: bool) -> Iterator[Finding]:
-        purposes = purposes_of(self._reserved)
+        reserved = purposes_of(self._reserved)
+        shared = purposes_of(self._shared)
         for key, service in sorted(services.items()):
             is_in_vpn = self._pool and any(ip_address(each) in self._pool for each in service.addresses)
             if not is_in_vpn and not (has_host_ports and _is_balancer(service)):
                 continue
-            if taken := [(protocol, port) for protocol, port, _ in service.ports if (protocol, port) in purposes]:
-                namespace, _, name = key.partition("/")
+            namespace, _, name = key.partition("/")
+            edit = f"kubectl edit service {name} -n {namespace}"
+            if port := _first_port(service, reserved):
+                message = f"the Service {key} cannot have port {port[1]}: the nodes need it for {reserved[port]}"
+                yield Finding(CHECK, Severity.NOTE, message, f"Change its port, or its type to NodePort: {edit}")
+            elif is_in_vpn and self._shuts_out_vpn(service) and (port := _first_port(service, shared)):
+                # kube-proxy filters by source before any translation, and so also what is meant for the node.
                 message = (
-                    f"the Service {key} cannot have port {taken[0][1]}: the nodes need it for {purposes[taken[0]]}"
+                    f"the loadBalancerSourceRanges of the Service {key} also restrict port {port[1]} of the nodes' "
+                    f"VPN addresses, which they need for {shared[port]}"
                 )
-                remedy = f"Change its port, or its type to NodePort: kubectl edit service {name} -n {namespace}"
-                yield Finding(CHECK, Severity.NOTE, message, remedy)
+                yield Finding(CHECK, Severity.NOTE, message, f"Add {self._pool} to them: {edit}")
+
+    def _shuts_out_vpn(self, service: Service) -> bool:
+        if self._pool is None or not service.source_ranges:
+            return False
+        return not any(each.supernet_of(self._pool) for each in service.source_ranges)
+
+
+def _first_port(service: Service, among: Container[tuple[str, int]]) -> tuple[str, int] | None:
+    return next(((protocol, port) for protocol, port, _ in service.ports if (protocol, port) in among), None)
 
 
 def entry_for(services: Mapping[str, Service], *, has_host_ports: bool) -> dict[str, Any]:

@@ -115,6 +115,14 @@ async def test_a_master_names_the_services_that_list_a_port_of_the_nodes(host, t
             assert [each.message for each in master.findings[1:]] == [
                 "the Service default/registry cannot have port 376: the nodes need it for pushed images"
             ]
+            status = {"loadBalancer": {"ingress": [{"ip": "10.1.0.2"}]}}
+            for name, ranges in (("wide", ["fd00::/8", " 10.0.0.0/8"]), ("with-ranges", ["192.168.1.0/24"])):
+                item = service(f"default/{name}", "LoadBalancer", {53: 31002}, loadBalancerSourceRanges=ranges)
+                await api.create({**item, "status": status})
+            await until(lambda: len(master.findings) > 2)
+            assert [each.remedy for each in master.findings[2:]] == [
+                "Add 10.1.0.0/24 to them: kubectl edit service with-ranges -n default"
+            ]
             reserved = (await api.get(POLICY, "", "kairos-host-ports"))["spec"]["variables"][0]["expression"]
             assert '"TCP port 376"' in reserved
             assert '"TCP port 53"' not in reserved
