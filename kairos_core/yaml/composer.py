@@ -107,10 +107,18 @@ class _Frame:
     pending: str | None = None
     pending_mark: Mark | None = None
     pending_remark: str = ""
-    bases: YamlNode | None = None  # of the merge key `<<`
+
+    def add(self, key: str, node: YamlNode) -> None:
+        """Add a key to the mapping. A key may be repeated with the same value, as when a script appends a line."""
+        first = self.keys.setdefault(key, node)
+        if not _is_same(first, node):
+            raise ConfigError(
+                f"{node.mark}: the key {show_key(key)} is written twice, first on line {first.mark.line}. "
+                "The values differ, so remove one."
+            )
 
     def close(self) -> YamlNode:
-        for base in self._bases():
+        for base in _bases(self.keys.pop("<<", None)):
             for key, node in base.children.items():
                 self.keys.setdefault(key, node)
         value: dict[str, YamlNode] | list[YamlNode] = self.keys if self.mapping else self.items
@@ -119,14 +127,32 @@ class _Frame:
         depth = 1 + max((child.depth for child in children), default=0)
         return YamlNode(value, self.mark, None, weight, depth)
 
-    def _bases(self) -> Iterator[YamlNode]:
-        if self.bases is None:
-            return
-        bases = self.bases.value if isinstance(self.bases.value, list) else [self.bases]
-        for base in bases:
-            if not isinstance(base.value, dict):
-                raise ConfigError(f"{base.mark}: the merge key << requires a mapping, or a list of mappings.")
-            yield base
+
+def _bases(merged: YamlNode | None) -> Iterator[YamlNode]:
+    """Yield the mappings that the merge key `<<` names."""
+    if merged is None:
+        return
+    bases = merged.value if isinstance(merged.value, list) else [merged]
+    for base in bases:
+        if not isinstance(base.value, dict):
+            raise ConfigError(f"{base.mark}: the merge key << requires a mapping, or a list of mappings.")
+        yield base
+
+
+def _is_same(first: YamlNode, second: YamlNode) -> bool:
+    """Return True if two values mean the same. The order of a mapping's keys does not matter."""
+    if first is second:
+        return True
+    if isinstance(first.value, dict) and isinstance(second.value, dict):
+        has_same_keys = first.value.keys() == second.value.keys()
+        return has_same_keys and all(_is_same(child, second.children[key]) for key, child in first.value.items())
+    if isinstance(first.value, list) and isinstance(second.value, list):
+        return len(first.value) == len(second.value) and all(map(_is_same, first.value, second.value))
+    if type(first.value) is not type(second.value):  # for Python, true equals 1
+        return False
+    if type(first.value) in (int, float):  # a text setting keeps the spelling, so 1.10 is not 1.1
+        return first.text == second.text
+    return first.value == second.value
 
 
 class _Composer:
@@ -196,9 +222,6 @@ class _Composer:
 
     def _key(self, key: str, mark: Mark, remark: str = "") -> None:
         frame = self._stack[-1]
-        if key in frame.keys or (key == "<<" and frame.bases is not None):
-            first = frame.keys[key].mark.line if key in frame.keys else frame.mark.line
-            raise ConfigError(f"{mark}: the key {show_key(key)} is written twice, first on line {first}. Remove one.")
         frame.pending = key
         frame.pending_mark = mark
         frame.pending_remark = remark
@@ -231,13 +254,10 @@ class _Composer:
         frame = self._stack[-1]
         if not frame.mapping:
             frame.items.append(node)
-        elif frame.pending == "<<":
-            frame.bases = node
-            frame.pending = None
         elif frame.pending is not None:
             # An error names the line of the key: a mapping's own mark is that of its first key, a line below.
             remark = node.remark or frame.pending_remark
-            frame.keys[frame.pending] = replace(node, mark=frame.pending_mark or node.mark, remark=remark)
+            frame.add(frame.pending, replace(node, mark=frame.pending_mark or node.mark, remark=remark))
             frame.pending = None
 
     def _count(self, mark: Mark, weight: int, depth: int) -> None:
