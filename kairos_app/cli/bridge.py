@@ -134,6 +134,7 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
         p2p["transport"] = {"port": 0}  # an agent, or another cluster's bridge, may need the port of the file
     flags = agent.bridge_flags(p2p, plugins.sections()) if agent else {"p2p": p2p}
     config = read_operator_config("bridge", given, flags, plugins)
+    plugins = plugins.without_disabled(config)
     run_dir = make_run_directory(run_dir or (BRIDGE_RUN if agent and agent.status else None))
     if not given["on_demand"]:
         _take_over(config)

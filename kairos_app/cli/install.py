@@ -15,12 +15,12 @@ from kairos_app.cli.run_node import Listening
 from kairos_app.doctor.file_permissions import public_documents, secrecy
 from kairos_app.doctor.host_checks import examine_service, possible_previews
 from kairos_app.doctor.kairos_image import examine_image, lasting_directory
+from kairos_app.doctor.plugin_settings import as_the_agent, plugin_problems
 from kairos_app.install.definition import AgentService, RelayService
 from kairos_app.install.executable import foreign_owner, program_in, running_program
 from kairos_app.install.init_system import Init, find_init, running_init
 from kairos_app.install.installer import Installation, Outcome
 from kairos_core.agent.assembly import network_block
-from kairos_core.agent.standalone import with_network
 from kairos_core.config import parse_config
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
@@ -90,8 +90,7 @@ def _check_relay(options: tuple[str, ...]) -> None:
     offer = find_plugin_command(RELAY_COMMAND)
     if offer is None:
         raise ConfigError(
-            f"no plugin provides the command `{RELAY_COMMAND}`. "
-            "In a clone of Kairos, run: kairos plugins install ./plugins/discovery_relay"
+            f"no plugin provides the command `{RELAY_COMMAND}`. Run: kairos plugins install --official discovery_relay"
         )
     command = offer.create()
     assert isinstance(command, click.Command)
@@ -120,9 +119,13 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
             f"there is no configuration in {PLACES}, so the agent would have nothing to run. Write one: "
             f"kairos create-config > {lasting_directory()}/kairos.yaml, or name it with --config."
         )
-    plugins = load_plugins()
-    config = with_network(parse_config(documents, plugins.sections()), plugins)
-    for warning in config.warnings:
+    installed = load_plugins()
+    parsed = parse_config(documents, installed.sections())
+    problems = plugin_problems(documents, parsed, installed)
+    if problems.errors or (problems.missing and root == HERE):  # an image may have other plugins
+        raise ConfigError("\n".join((*problems.errors, *problems.missing)))
+    config, plugins = as_the_agent(parsed, installed)
+    for warning in (*config.warnings, *plugins.warnings, *problems.missing):
         _warn(warning)
     network_block(config)
     finding = secrecy(public_documents(documents), config)

@@ -11,9 +11,9 @@ import click
 from kairos_app.cli.options import PLACES, json_option
 from kairos_app.cli.output import print_json
 from kairos_app.doctor.network_conflicts import examine_host_networks
+from kairos_app.doctor.plugin_settings import as_the_agent
 from kairos_app.install.network_files import with_applied
 from kairos_core.agent.plan_preview import possible_roles, preview_roles
-from kairos_core.agent.standalone import with_network
 from kairos_core.config import Config, parse_config
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
@@ -36,8 +36,8 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     the command, environment and files, each with its reason. Secrets are shown as ***. Values that are known only at
     run time are shown in angle brackets.
     """
-    plugins = load_plugins()
-    config = _read(files, plugins)
+    installed = load_plugins()
+    config, plugins = as_the_agent(_read(files, installed), installed)
     roles = (Role(role),) if role else possible_roles(config, plugins)
     previews = preview_roles(config, plugins, roles)
     ports = port_filter_of(config, plugins, previews)
@@ -46,7 +46,7 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
         print_json([_document(*each) | {"firewall": firewall} for each in previews])
         return
     conflicts = (f"{each.message}. To fix it: {each.remedy}" for each in examine_host_networks(config, plugins))
-    for warning in (*config.warnings, *conflicts):
+    for warning in (*config.warnings, *plugins.warnings, *conflicts):
         click.echo(f"Warning: {warning}", err=True)
     if not previews:
         click.echo("This machine joins the network but does not run Kubernetes.")
@@ -59,7 +59,7 @@ def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:
     documents = read_documents(files) if files else with_applied(read_documents())
     if not documents:
         raise ConfigError(f"there is no configuration in {PLACES}. Name the configuration files to preview.")
-    return with_network(parse_config(documents, plugins.sections()), plugins)
+    return parse_config(documents, plugins.sections())
 
 
 def _document(node: NodePlan, preview: Preview) -> dict[str, Any]:

@@ -12,7 +12,10 @@ from kairos_app.cli.command_table import ALIASES, COMMANDS
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import config_option, json_option
 from kairos_app.cli.output import print_json, print_table
+from kairos_app.install.origin import official_plugin
 from kairos_app.install.third_party import plugin_location
+from kairos_core.agent.assembly import no_transport
+from kairos_core.agent.standalone import with_network
 from kairos_core.config import Config, parse_config
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.errors import PluginError
@@ -40,9 +43,10 @@ def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
     """List the providers of the installed plugins, and which of them a node would use.
 
     STATE is loaded, failed, refused (by the plugin itself) or disabled (by the configuration); REASON says why.
+    To turn something off, put its NAME, PLUGIN or DISTRIBUTION into p2p.plugins.disabled.
     """
     installed = load_plugins()
-    config = _config(paths, installed)
+    config = with_network(_config(paths, installed), installed)
     installed = installed.without_disabled(config)
     rows, warnings = _rows(installed, config)
     for warning in (*installed.warnings, *warnings):
@@ -50,10 +54,9 @@ def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
     if as_json:
         print_json(rows)
     else:
-        header = ("kind", "name", "distribution", "version", "state", "chosen", "reason")
-        cells = [[str(row[column]) for column in header[:-2]] for row in rows]
-        marks = [["yes" if row["chosen"] else "", str(row["reason"])] for row in rows]
-        print_table([column.upper() for column in header], [a + b for a, b in zip(cells, marks, strict=True)])
+        header = ("kind", "name", "distribution", "version", "state", "chosen", "plugin", "reason")
+        shown = [{**row, "chosen": "yes" if row["chosen"] else ""} for row in rows]
+        print_table([column.upper() for column in header], [[str(row[column]) for column in header] for row in shown])
 
 
 def _config(paths: tuple[Path, ...], installed: PluginRegistry) -> Config:
@@ -72,6 +75,9 @@ def _rows(installed: PluginRegistry, config: Config) -> tuple[list[dict[str, str
             used |= {(kind.value, name) for name in names}
         except PluginError as error:
             warnings.append(str(error))
+            continue
+        if kind is Kind.TRANSPORT and config.p2p and not names:
+            warnings.append(no_transport(installed))
     rows = [_row(record, (record.kind, record.name) in used) for record in installed.records]
     return sorted(rows, key=lambda row: (_rank(str(row["kind"])), str(row["name"]))), warnings
 
@@ -92,11 +98,17 @@ def _rank(kind: str) -> int:
 
 @plugins.command("install")
 @click.argument("sources", nargs=-1, required=True, metavar="SOURCE...")
-def install_plugins(sources: tuple[str, ...]) -> None:
-    """Install third-party plugins. Upgrades keep them, and Kairos keeps its version.
+@click.option("--official", is_flag=True, help="Install Kairos' own plugins by name, such as engine_k0s.")
+def install_plugins(sources: tuple[str, ...], official: bool = False) -> None:
+    """Install plugins. Upgrades keep them, and Kairos keeps its version.
 
     SOURCE is what pip accepts: a name, a wheel, a directory or a URL. pip's configuration and variables apply.
+
+    No package index has Kairos' own plugins. --official takes them, and the test kit (testing), from the Git repository
+    or the directory from which pip or uv installed Kairos.
     """
+    if official:
+        sources = tuple(map(official_plugin, sources))
     names = plugin_location().install(sources)
     click.echo(f"installed the plugins {', '.join(names)}. Restart the agent to use the change.")
 
@@ -116,8 +128,8 @@ def remove_plugins(distributions: tuple[str, ...]) -> None:
 def new_plugin(kind: str, name: str, directory: Path) -> None:
     """Create a plugin project in DIRECTORY with a provider of this KIND and NAME.
 
-    The project can be installed as it is. A job, peer service, route, command or action starts as a working example.
-    The test of any other kind passes once you have implemented its methods.
+    The project can be installed as it is. An engine, job, peer service, route, command or action starts as a working
+    example. The test of any other kind passes once you have implemented its methods.
     """
     from kairos_app.cli.scaffold import write_project
 

@@ -67,7 +67,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
     _wait_for_rejoin(state, notifier)
-    _warn(*config.warnings)
+    _warn(*config.warnings, *plugins.warnings)
     routes = route_table(plugins, config.settings)
     node = _make_node(config, plugins, state, kind)
     show_names_in_logs(node.driver.replica.names.insert)

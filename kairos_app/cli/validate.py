@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import click
@@ -10,31 +11,39 @@ import click
 from kairos_app.cli.config_schema import config_schema
 from kairos_app.cli.options import PLACES, json_option
 from kairos_app.cli.output import print_json
+from kairos_app.doctor.plugin_settings import plugin_problems, sections_of_missing_plugins
 from kairos_app.install.network_files import with_applied
 from kairos_core.config import parse_config
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
 from kairos_core.registry.registry import load_plugins
+from kairos_core.yaml.tree import printable
 
 
 @click.command()
 @click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
+@click.option(
+    "--allow-missing-plugins",
+    is_flag=True,
+    help="Only warn about plugins that are not installed here, for files that are meant for other machines.",
+)
 @json_option
-def validate(files: tuple[Path, ...], as_json: bool) -> None:
+def validate(files: tuple[Path, ...], as_json: bool, allow_missing_plugins: bool = False) -> None:
     """Check cloud-config files (default: this machine's files).
 
     Files are merged in the order given; the files of a directory are merged in name order. Prints each error on one
-    line, with its file and line number, and exits with status 1 if there is any.
+    line, with its file and line number, and exits with status 1 if there is any. A choice in p2p.plugins with which
+    the agent would not start here is an error too.
     """
     names: list[str] = []
     errors: list[str] = []
-    warnings: tuple[str, ...] = ()
+    warnings: list[str] = []
     try:
         documents = read_documents(files) if files else with_applied(read_documents())
         names = [name for name, _ in documents]
         if not documents:
             raise ConfigError(f"there is no configuration in {PLACES}. Name the files to check.")
-        warnings = parse_config(documents, load_plugins().sections()).warnings
+        errors, warnings = _check(documents, allow_missing_plugins=allow_missing_plugins)
     except ConfigError as error:
         errors = str(error).splitlines()
     if as_json:
@@ -47,6 +56,21 @@ def validate(files: tuple[Path, ...], as_json: bool) -> None:
         if not errors:
             click.echo("valid")
     sys.exit(1 if errors else 0)
+
+
+def _check(documents: Sequence[tuple[str, str]], *, allow_missing_plugins: bool) -> tuple[list[str], list[str]]:
+    """Return the errors in the choice of plugins, and all warnings. Raises ConfigError for other errors."""
+    installed = load_plugins()
+    unchecked = sections_of_missing_plugins(documents, installed) if allow_missing_plugins else {}
+    config = parse_config(documents, {**installed.sections(), **unchecked})
+    problems = plugin_problems(documents, config, installed)
+    warnings = [*config.warnings, *problems.warnings]
+    warnings += [f"{printable(section)} was not checked, because no installed plugin reads it" for section in unchecked]
+    if allow_missing_plugins:
+        return problems.errors, [*warnings, *problems.missing]
+    if problems.missing:
+        warnings.append("if the files are meant for machines with other plugins, add --allow-missing-plugins")
+    return [*problems.errors, *problems.missing], warnings
 
 
 @click.command()

@@ -15,11 +15,11 @@ from kairos_app.doctor.file_permissions import Document, public_documents, secre
 from kairos_app.doctor.forwarding import examine_forwarding
 from kairos_app.doctor.kairos_image import examine_image
 from kairos_app.doctor.network_conflicts import examine_host_networks
+from kairos_app.doctor.plugin_settings import as_the_agent, plugin_problems
 from kairos_app.doctor.reserved_ports import configured_ports, examine_reserved
 from kairos_app.doctor.route_conflicts import examine_routes
 from kairos_core.agent.assembly import make_engine
 from kairos_core.agent.plan_preview import plans_of, possible_roles, preview_roles
-from kairos_core.agent.standalone import with_network
 from kairos_core.agent.state_directory import DEFAULT_STATE
 from kairos_core.config import Config, parse_config
 from kairos_core.errors import ConfigError, KairosError
@@ -81,17 +81,22 @@ def examine_host(documents: Sequence[Document], *, has_agent: bool, guest_port: 
 
     `guest_port` is the UDP port of the running VPN if a WireGuard guest is not connected to it, or else 0.
     """
-    plugins = load_plugins()
+    installed = load_plugins()
     try:
-        config = with_network(parse_config(documents, plugins.sections()), plugins)
+        parsed = parse_config(documents, installed.sections())
     except ConfigError as error:
         yield from (Finding("configuration", Severity.WRONG, line) for line in str(error).splitlines())
         return
+    config, plugins = as_the_agent(parsed, installed)
     if config.p2p is None:
         remedy = "copy the p2p block from another node. For a new network: kairos create-config"
         yield Finding("configuration", Severity.WRONG, "the configuration has no p2p block", remedy)
         return
-    warnings = [Finding("configuration", Severity.NOTE, warning) for warning in config.warnings]
+    problems = plugin_problems(documents, parsed, installed)
+    if refusals := [*problems.errors, *problems.missing]:
+        yield from (Finding("configuration", Severity.WRONG, each, "kairos plugins list") for each in refusals)
+        return
+    warnings = [Finding("configuration", Severity.NOTE, each) for each in (*config.warnings, *plugins.warnings)]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
     yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]
     previews = possible_previews(config, plugins)

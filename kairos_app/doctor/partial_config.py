@@ -8,15 +8,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kairos_app.doctor.effective_config import Setting, effective_settings
+from kairos_app.doctor.plugin_settings import PluginProblems, check_plugin_settings
 from kairos_core.config.parse import rewritten
 from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.host.files import read_documents
 from kairos_core.host.redaction import REDACTION
+from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
 from kairos_core.yaml.tree import YamlNode, leaves
 
-__all__ = ["SettingText", "read_partial_config"]
+__all__ = ["SettingText", "check_partial_plugins", "read_partial_config"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,10 +34,7 @@ def read_partial_config(file: Path, *, engine: str = "") -> tuple[dict[tuple[str
 
     `engine` names the Kubernetes engine of the machines that get the file. Another engine's block causes a warning.
     """
-    plugins = {"plugins": {"engine": engine}} if engine in ENGINE_BLOCKS else {}
-    own = {"p2p": {"network_token": format_token(new_token(secrets.choice)), **plugins}}
-    base = ("the machine's own files", json.dumps(own))
-    documents = [base, *read_documents([file])]
+    documents = _over_own_files(file, engine if engine in ENGINE_BLOCKS else "")
     sections = load_plugins().sections()
     settings, warnings = effective_settings(documents, sections)
     blocks = {each.path.partition(".")[0] for each in settings} | {name.partition(".")[0] for name in sections}
@@ -50,6 +49,19 @@ def read_partial_config(file: Path, *, engine: str = "") -> tuple[dict[tuple[str
             foreign.add(path[0])
     ignored = [f"Kairos does not read these blocks, so they are ignored: {', '.join(sorted(foreign))}"] * bool(foreign)
     return found, [*(each.replace("this node runs", "the cluster runs") for each in warnings), *ignored]
+
+
+def check_partial_plugins(file: Path, *, engine: str = "") -> PluginProblems:
+    """Check the choice of plugins in such a file, for machines with this Kubernetes engine. Raises ConfigError."""
+    is_installed = engine in load_plugins().offers(Kind.ENGINE)
+    return check_plugin_settings(_over_own_files(file, engine if is_installed else ""))
+
+
+def _over_own_files(file: Path, engine: str) -> list[tuple[str, str]]:
+    """Return a stand-in for a machine's own files, and then the file."""
+    plugins = {"plugins": {"engine": engine}} if engine else {}
+    own = {"p2p": {"network_token": format_token(new_token(secrets.choice)), **plugins}}
+    return [("the machine's own files", json.dumps(own)), *read_documents([file])]
 
 
 def _as_yaml(node: YamlNode) -> str:

@@ -75,10 +75,7 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
 
     transport = one(Kind.TRANSPORT)
     if transport is None:
-        raise PluginError(
-            "no transport plugin is installed, so this node cannot reach any peer. "
-            "In a clone of Kairos, run: kairos plugins install ./plugins/transport_tls"
-        )
+        raise PluginError(no_transport(plugins))
     discoveries, skipped = _discoveries(config, plugins, names[Kind.DISCOVERY])
     parts = Parts(
         transport=transport,
@@ -98,9 +95,30 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
     parts.chosen = {each.value: chosen for each, chosen in names.items()}
     unused = _unused_engines(config, plugins, names[Kind.ENGINE]) if kind == "node" else []
     offers = [offer for of, chosen in names.items() for offer in plugins.select(of, chosen)]
-    lacking = _lacking_features(config, offers, kind)
-    parts.warnings = [*config.warnings, *lacking, *_warnings(config, parts, kind), *unused, *skipped]
+    lacking = _lacking_features(config, plugins, offers, kind)
+    parts.warnings = [*config.warnings, *lacking, *_warnings(config, plugins, parts, kind), *unused, *skipped]
     return parts
+
+
+def why_absent(kind: Kind, plugins: PluginRegistry) -> str:
+    """Say why a node has no provider of a kind: none is installed, or all are disabled."""
+    if names := [offer.name for offer in plugins.turned_off if offer.kind is kind]:
+        return f"p2p.plugins.disabled turns off every {kind.noun} ({', '.join(names)})"
+    noun = {Kind.TRANSPORT: "transport plugin", Kind.ENGINE: "Kubernetes engine"}.get(kind, kind.noun)
+    return f"no {noun} is installed"
+
+
+def remedy_for_absent(kind: Kind, plugins: PluginRegistry, default_plugin: str) -> str:
+    """Say how a node gets a provider of a kind, if it has none."""
+    if any(offer.kind is kind for offer in plugins.turned_off):
+        return "Remove one from that setting."
+    return f"Run: kairos plugins install --official {default_plugin}"
+
+
+def no_transport(plugins: PluginRegistry) -> str:
+    """Return the error message for a node without a transport."""
+    remedy = remedy_for_absent(Kind.TRANSPORT, plugins, "transport_tls")
+    return f"{why_absent(Kind.TRANSPORT, plugins)}, so this node cannot reach any peer. {remedy}"
 
 
 def _require_firewall(plugins: PluginRegistry) -> None:
@@ -186,29 +204,36 @@ def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tup
     return {**names, Kind.NETWORK: attached, Kind.JOB: jobs, Kind.ENGINE: ()}
 
 
-def _lacking_features(config: Config, offers: Sequence[Provider], kind: str) -> Iterator[str]:
+def _lacking_features(config: Config, plugins: PluginRegistry, offers: Sequence[Provider], kind: str) -> Iterator[str]:
     """Yield a warning for each enabled feature that none of the selected plugins implements."""
     p2p = network_block(config)
     is_on = switches(config, p2p)
     lacking = {feature for feature in is_on if is_on[feature]}.difference(map(feature_of, offers))
+    disabled = {feature_of(offer): f"p2p.plugins.disabled turns off {offer.name!r}" for offer in plugins.turned_off}
     if "overlay" in lacking and p2p.plugins.networks is None:
-        yield "the VPN is enabled (p2p.vpn.create), but no plugin offers it; nodes use their LAN addresses"
+        reason = disabled.get("overlay", "no plugin offers it")
+        yield f"the VPN is enabled (p2p.vpn.create), but {reason}; nodes use their LAN addresses"
     if "elastic-ip" in lacking and kind == "node":
-        yield "kubevip.eip is set, but no plugin offers kubevip; the elastic IP is not used"
+        reason = disabled.get("elastic-ip", "no plugin offers kubevip")
+        yield f"kubevip.eip is set, but {reason}; the elastic IP is not used"
     if "dns" in lacking:
-        yield "DNS names are enabled (p2p.dns), but the job 'names' is not installed or not in p2p.plugins.jobs"
+        reason = disabled.get("dns", "the job 'names' is not installed or not in p2p.plugins.jobs")
+        yield f"DNS names are enabled (p2p.dns), but {reason}"
+    if "overlay" in lacking and kind == "node" and wants_firewall(config):
+        yield "p2p.vpn.firewall is on, but this node has no VPN, so Kubernetes' ports stay open"
     passive = {"port-mapping"} if is_on["relaying"] else {"port-mapping", "relaying"}
     can_find = any(offer.kind is Kind.DISCOVERY and feature_of(offer) not in passive for offer in offers)
     if not can_find and not p2p.peers and p2p.plugins.discovery != ():  # an empty list is intentional
         yield "no discovery can find peers, and p2p.peers is empty: this node waits until others dial it"
 
 
-def _warnings(config: Config, parts: Parts, kind: str) -> Sequence[str]:
+def _warnings(config: Config, plugins: PluginRegistry, parts: Parts, kind: str) -> Sequence[str]:
     found = []
     if parts.store is None:
-        found.append("no ledger store is installed: the ledger is lost at restart and fetched from peers again")
+        reason = why_absent(Kind.LEDGER_STORE, plugins)
+        found.append(f"{reason}: the ledger is lost at restart and fetched from peers again")
     if parts.engine is None and kind == "node":
-        found.append("no Kubernetes engine is installed: this node only coordinates")
+        found.append(f"{why_absent(Kind.ENGINE, plugins)}: this node only coordinates")
     system = socket.gethostname().partition(".")[0]
     if config.hostname is None and (name := host_name(config)) != system:
         found.append(

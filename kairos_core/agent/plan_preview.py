@@ -6,7 +6,14 @@ from collections.abc import Iterable
 from dataclasses import replace
 from itertools import chain
 
-from kairos_core.agent.assembly import engine_offer, forced_role, host_name, network_block
+from kairos_core.agent.assembly import (
+    engine_offer,
+    forced_role,
+    host_name,
+    network_block,
+    remedy_for_absent,
+    why_absent,
+)
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.config import Config
 from kairos_core.errors import PluginError
@@ -43,10 +50,8 @@ def preview_roles(
     """Preview the Kubernetes configuration of each possible role except `none`. Raises PluginError, EngineError."""
     offer = engine_offer(config, plugins)
     if offer is None:
-        raise PluginError(
-            "no Kubernetes engine is installed, so this machine would not run Kubernetes. "
-            "In a clone of Kairos, run: kairos plugins install ./plugins/engine_k3s"
-        )
+        remedy = remedy_for_absent(Kind.ENGINE, plugins, "engine_k3s")
+        raise PluginError(f"{why_absent(Kind.ENGINE, plugins)}, so this machine would not run Kubernetes. {remedy}")
     engine = offer.create(config.settings)
     return tuple((plan, engine.preview(plan)) for plan in plans_of(config, plugins, roles))
 

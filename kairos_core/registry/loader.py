@@ -20,6 +20,8 @@ from kairos_core.errors import PluginError
 from kairos_core.registry.providers import Kind, Misuse, Provider, Registrar, can_join, sentence
 
 GROUP = "kairos.plugins"
+DISABLED = "named in p2p.plugins.disabled"
+ESSENTIAL = "essential, so p2p.plugins.disabled does not apply"
 _HOOKS = {kind.hook: kind for kind in Kind}
 _MARK = f"{hookspecs.PROJECT}_impl"
 
@@ -42,10 +44,14 @@ class Record:
 
 
 class Loader:
-    """Loads plugins, and collects their providers and the result of loading each."""
+    """Loads plugins, and collects their providers and the result of loading each.
 
-    def __init__(self, disabled: Collection[str]) -> None:
+    `disabled` names plugins and distributions, which are not imported. `disabled_providers` names single providers.
+    """
+
+    def __init__(self, disabled: Collection[str], disabled_providers: Collection[str] = ()) -> None:
         self._disabled = {plain(name) for name in disabled}
+        self._disabled_providers = {plain(name) for name in disabled_providers}
         self._manager = pluggy.PluginManager(hookspecs.PROJECT)
         self._manager.add_hookspecs(hookspecs)
         self.records: list[Record] = []
@@ -57,9 +63,9 @@ class Loader:
         record = Record("", name, name, distribution, version, "loaded")
         if self._disabled & {plain(name), plain(distribution)}:
             if not is_essential:
-                self.records.append(replace(record, state="disabled", reason="named in p2p.plugins.disabled"))
+                self.records.append(replace(record, state="disabled", reason=DISABLED))
                 return
-            record = replace(record, reason="essential, so p2p.plugins.disabled does not apply")
+            record = replace(record, reason=ESSENTIAL)
         kinds: list[Kind] = []
         try:
             plugin = point.load()
@@ -69,9 +75,26 @@ class Loader:
             state, reason = _outcome(error)
             self.records.append(replace(record, kind=", ".join(kinds), state=state, reason=reason))
         else:
-            self.offers += offers
-            lines = [replace(record, kind=offer.kind.value, name=offer.name) for offer in offers]
-            self.records += lines or [replace(record, kind=", ".join(kinds), reason="offers nothing")]
+            for offer in offers:
+                self._add(offer, replace(record, kind=offer.kind.value, name=offer.name))
+            if not offers:
+                self.records.append(replace(record, kind=", ".join(kinds), reason="offers nothing"))
+
+    def _add(self, offer: Provider, record: Record) -> None:
+        """Record a provider, and offer it unless it is disabled."""
+        name = plain(offer.name)
+        if name in self._disabled_providers:
+            if offer.kind is Kind.COMMANDS:
+                record = replace(record, reason="a command, so p2p.plugins.disabled does not apply")
+            elif offer.essential:
+                record = replace(record, reason=ESSENTIAL)
+            else:
+                record = replace(record, state="disabled", reason=DISABLED)
+        elif name in self._disabled and not record.reason:
+            record = replace(record, reason="this name in p2p.plugins.disabled means another plugin")
+        self.records.append(record)
+        if record.state == "loaded":
+            self.offers.append(offer)
 
     def _offers_of(self, plugin: object, kinds: Sequence[Kind], registrar: Registrar) -> list[Provider]:
         self._manager.register(plugin)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
+from difflib import get_close_matches
 from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING
 
 from kairos_core.errors import PluginError
-from kairos_core.registry.loader import GROUP, Loader, Record, origin, plain
+from kairos_core.registry.loader import ESSENTIAL, GROUP, Loader, Record, origin, plain
 from kairos_core.registry.providers import Kind, Model, Provider, joined_model
 
 if TYPE_CHECKING:
@@ -23,6 +24,8 @@ class PluginRegistry:
 
     If two plugins register the same name, neither is used: `offers` omits the name, and `get` raises an error that
     names both. So installing a plugin cannot silently replace another.
+
+    In the result of `without_disabled`, `turned_off` has the providers that `p2p.plugins.disabled` has removed.
     """
 
     def __init__(self, records: Iterable[Record], offers: Iterable[Provider], warnings: Sequence[str] = ()) -> None:
@@ -31,6 +34,8 @@ class PluginRegistry:
             self._offers.setdefault((offer.kind, offer.name), []).append(offer)
         self.records = tuple(self._with_conflict(record) for record in records)
         self.warnings = tuple(warnings)
+        self.turned_off: tuple[Provider, ...] = ()
+        self._disabled: tuple[str, ...] = ()
 
     def offers(self, kind: str) -> dict[str, Provider]:
         """Return the providers of a kind, keyed and sorted by name."""
@@ -57,11 +62,20 @@ class PluginRegistry:
                 f"the plugins {_both(offers)} both offer the {of.noun} {name!r}, so neither is used. Uninstall one of "
                 "them, or name it in p2p.plugins.disabled."
             )
+        if self.is_turned_off(kind, name):
+            raise PluginError(
+                f"the {of.noun} {name!r} is chosen in {of.setting}, but p2p.plugins.disabled turns it off. Change one "
+                "of the two settings."
+            )
         raise PluginError(
             f"no {of.noun} is called {name!r}; installed: {', '.join(self.offers(kind)) or 'none'}."
             f"{self._why_missing(name)} Install the plugin that offers it, or set {of.setting} to one of the "
             "installed names."
         )
+
+    def is_turned_off(self, kind: str, name: str) -> bool:
+        """Return True if `p2p.plugins.disabled` has removed this provider."""
+        return any(offer.kind == kind and offer.name == name for offer in self.turned_off)
 
     def choose(self, kind: str, wanted: str | None, default: str | None) -> Provider | None:
         """Return the configured provider. If none is configured, return the default or else the only installed one.
@@ -89,12 +103,38 @@ class PluginRegistry:
         return tuple(self.get(kind, name) for name in dict.fromkeys(wanted))
 
     def without_disabled(self, config: Config | None) -> PluginRegistry:
-        """Load the plugins again, without those in `p2p.plugins.disabled`. A plugin with an essential job stays."""
-        if config is None or config.p2p is None or not config.p2p.plugins.disabled:
+        """Load the plugins again, without what `p2p.plugins.disabled` names. A plugin with an essential job stays.
+
+        The result has a warning for each name that turns nothing off.
+        """
+        if config is None or config.p2p is None or config.p2p.plugins.disabled in ((), self._disabled):
             return self
+        disabled = config.p2p.plugins.disabled
         jobs = {(job.kind.value, job.name) for job in self.offers(Kind.JOB).values() if job.essential}
         essential = {(each.distribution, each.plugin) for each in self.records if (each.kind, each.name) in jobs}
-        return load_plugins(config.p2p.plugins.disabled, essential=essential)
+        rest = load_plugins(disabled, essential=essential)
+        rest._disabled = disabled
+        rest.turned_off = tuple(offers[0] for key, offers in self._offers.items() if key not in rest._offers)
+        # `rest` cannot tell: it has not imported the disabled plugins, whose providers may be named too.
+        rest.warnings = tuple(filter(None, (self._why_ineffective(name, rest) for name in disabled)))
+        return rest
+
+    def _why_ineffective(self, name: str, rest: PluginRegistry) -> str:
+        """Return a warning if a name in `p2p.plugins.disabled` turns nothing off; otherwise ""."""
+        named = [each for each in self.records if plain(name) in (plain(each.plugin), plain(each.distribution))]
+        named = named or [each for each in self.records if plain(name) == plain(each.name)]
+        if not named:
+            return _not_installed(name, self.records)
+        of_agent = [each for each in named if each.kind != Kind.COMMANDS]
+        if not of_agent:
+            return (
+                f"p2p.plugins.disabled names {name!r}, which is a command or has only commands. Commands do not read "
+                "this setting, so it has no effect"
+            )
+        kept = {(each.plugin, each.kind, each.name) for each in rest.records if each.reason == ESSENTIAL}
+        if all((each.plugin, each.kind, each.name) in kept for each in of_agent):
+            return f"p2p.plugins.disabled names {name!r}, which is essential, so it stays on"
+        return ""
 
     def _with_conflict(self, record: Record) -> Record:
         offers = self._offers.get((record.kind, record.name), [])
@@ -119,22 +159,27 @@ def load_plugins(
 ) -> PluginRegistry:
     """Load all installed plugins except the disabled ones. A plugin that fails is recorded; no error is raised.
 
-    `disabled` has names of plugins (as in their entry points) or of distributions. `found` narrows what is
+    `disabled` has names of plugins (as in their entry points), distributions or providers. `found` narrows what is
     loaded; by default it is every entry point of the group `kairos.plugins`. `essential` has the distribution and
     name of each plugin that cannot be disabled.
     """
     points = sorted(entry_points(group=GROUP) if found is None else found, key=origin)
-    loader = Loader(disabled)
+    plugins = {plain(name) for point in points for name in (point.name, origin(point)[0])}
+    # The name of a plugin never means a provider, so another plugin can replace it with a provider of that name.
+    providers = [name for name in disabled if plain(name) not in plugins]
+    loader = Loader(disabled, providers)
     for point in points:
         loader.load(point, is_essential=(origin(point)[0], point.name) in essential)
-    known = {plain(name) for point in points for name in (point.name, origin(point)[0])}
-    installed = ", ".join(sorted({point.name for point in points})) or "none"
-    warnings = [
-        f"p2p.plugins.disabled names {name!r}, which is not installed; installed: {installed}"
-        for name in disabled
-        if plain(name) not in known
-    ]
+    listed = {plain(record.name) for record in loader.records}
+    warnings = [_not_installed(name, loader.records) for name in providers if plain(name) not in listed]
     return PluginRegistry(loader.records, loader.offers, warnings)
+
+
+def _not_installed(name: str, records: Sequence[Record]) -> str:
+    known = sorted({each for record in records for each in (record.name, record.plugin, record.distribution)})
+    near = get_close_matches(name, known, n=1, cutoff=0.7)
+    advice = f"; did you mean {near[0]}?" if near else ". To see the names, run: kairos plugins list"
+    return f"p2p.plugins.disabled names {name!r}, which is not installed{advice}"
 
 
 def load_engine(name: str) -> Engine:

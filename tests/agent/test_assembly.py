@@ -93,7 +93,7 @@ def test_an_invalid_system_hostname_is_sanitized_with_a_warning(tmp_path, monkey
 
 
 def test_a_missing_transport_is_an_error(tmp_path):
-    with pytest.raises(PluginError, match=r"no transport plugin is installed.*install ./plugins/transport_tls"):
+    with pytest.raises(PluginError, match=r"no transport plugin is installed.*install --official transport_tls"):
         parts(tmp_path, without("transport-tls"))
 
 

@@ -1,13 +1,16 @@
 """`kairos validate` and `kairos schema`, with the plugins that are installed."""
 
 import json
+from importlib.metadata import entry_points
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 
+from kairos_app.cli import kairos
 from kairos_app.cli.validate import schema, validate
 from kairos_core.crypto.token import format_token, new_token
+from kairos_core.registry import registry
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[0]))
 
@@ -76,3 +79,68 @@ def test_the_schema_is_printed_as_json_with_the_sections_of_installed_plugins() 
         node = printed
         for key in section.split("."):
             node = node["properties"][key]
+
+
+@pytest.mark.parametrize(
+    "appended",
+    [
+        "  dns: true",
+        "  dns: yes",
+        "  site: a\n  site: 'a'",
+        "k3s: {enabled: true, args: [-v]}\nk3s: {args: [-v], enabled: on}",
+    ],
+)
+def test_a_script_may_append_a_key_again_with_the_same_value(tmp_path: Path, appended: str) -> None:
+    file = tmp_path / "kairos.yaml"
+    file.write_text(f"{CliRunner().invoke(kairos, ['create-config']).stdout}{appended}\n")
+    result = run(str(file))
+    assert (result.exit_code, result.output) == (0, "valid\n")
+
+
+def choosing(directory: Path, plugins: str, more: str = "") -> str:
+    file = directory / "kairos.yaml"
+    file.write_text(f"p2p:\n  network_token: {TOKEN}\n  plugins: {{{plugins}}}\n{more}")
+    return str(file)
+
+
+def test_every_name_that_the_agent_refuses_is_an_error_with_its_line(tmp_path: Path) -> None:
+    choice = "discovery: [mdsn, dht, owl], transport: quic, store: etcd, networks: [vnp], engine: k0z, jobs: [nmes]"
+    file = choosing(tmp_path, choice)
+    result = run("--json", file)
+    errors = json.loads(result.stdout)["errors"]
+    assert result.exit_code == 1
+    assert [error.split("'")[1] for error in errors] == ["mdsn", "owl", "quic", "etcd", "vnp", "k0z", "nmes"]
+    assert all(error.startswith(f"{file}, line 3: no ") for error in errors)
+
+
+def test_a_file_for_machines_with_other_plugins_can_be_checked(tmp_path: Path) -> None:
+    file = choosing(tmp_path, "engine: owl", "  owl: {nest: 1}\n")
+    assert run(file).exit_code == 1
+    result = run("--allow-missing-plugins", file)
+    assert (result.exit_code, result.stdout) == (0, "valid\n")
+    assert "no engine is called 'owl'" in result.stderr
+    assert "p2p.owl was not checked" in result.stderr
+    assert "--allow-missing-plugins" in run(choosing(tmp_path, "engine: owl")).stderr
+    assert run("--allow-missing-plugins", choosing(tmp_path, "", "  atuo: {enable: true}\n")).exit_code == 1
+
+
+def test_a_file_for_k0s_can_be_checked_without_its_plugin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    others = [point for point in entry_points(group=registry.GROUP) if point.name != "engine_k0s"]
+    monkeypatch.setattr(registry, "entry_points", lambda group: others)
+    file = choosing(tmp_path, "engine: k0s", "k0s: {enabled: true}\n")
+    assert run(file).exit_code == 1
+    assert run("--allow-missing-plugins", file).stdout == "valid\n"
+
+
+@pytest.mark.parametrize(
+    ("choice", "error"),
+    [
+        ("disabled: [tls]", "p2p.plugins.disabled turns off every transport (tls)"),
+        ("disabled: [transport_tls]", "p2p.plugins.disabled turns off every transport (tls)"),
+        ("jobs: [zones], disabled: [apps]", "the job 'zones' is chosen in p2p.plugins.jobs, but p2p.plugins.disabled"),
+    ],
+)
+def test_a_choice_that_no_machine_accepts_is_always_an_error(tmp_path: Path, choice: str, error: str) -> None:
+    result = run("--allow-missing-plugins", choosing(tmp_path, choice))
+    assert result.exit_code == 1
+    assert f"line 3: {error}" in result.stderr

@@ -180,7 +180,9 @@ def test_a_disabled_plugin_is_not_even_imported(install: Any) -> None:
 
 def test_disabling_a_plugin_that_is_not_installed_is_a_warning(install: Any) -> None:
     plugins = load_plugins(disabled=["acme_fiel"], found=install("acme-file", GOOD))
-    assert plugins.warnings == ("p2p.plugins.disabled names 'acme_fiel', which is not installed; installed: acme_file",)
+    assert plugins.warnings == (
+        "p2p.plugins.disabled names 'acme_fiel', which is not installed; did you mean acme_file?",
+    )
 
 
 def test_the_error_for_an_unknown_provider_lists_the_installed_ones(install: Any) -> None:

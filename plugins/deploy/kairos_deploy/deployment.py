@@ -15,6 +15,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.output import printable
+from kairos_app.doctor.plugin_settings import check_plugin_settings
 from kairos_core import KairosError
 from kairos_deploy.archives import Archive, find_archive
 from kairos_deploy.bridge import Bridge
@@ -75,6 +76,7 @@ class Deployment:
         choices = options.choices if existing else replace(options.choices, nodes=self._nodes)
         if existing:
             choices.check_against(existing)
+            _check_plugins(existing)
         else:
             choices.check()
         engine = existing.summary.engine if existing else choices.engine or "k3s"
@@ -252,3 +254,15 @@ class Deployment:
 def _is_installed(machine: Machine) -> bool:
     facts = machine.facts
     return facts.has("service") and not facts.has("unfinished") and bool(facts.files or machine.status.peer)
+
+
+def _check_plugins(config: ConfigFile) -> None:
+    """Raise DeployError for a choice of plugins that no agent accepts.
+
+    A machine may have plugins that this computer lacks, so each machine checks the names before it is changed.
+    """
+    problems = check_plugin_settings([(str(config.path), config.text)])
+    if problems.errors:
+        raise DeployError("\n".join(problems.errors))
+    for warning in (*problems.warnings, *problems.missing):
+        click.echo(f"Warning: {warning}", err=True)

@@ -20,6 +20,7 @@ from kairos_fleet.rollout.planning import Machine
 
 from kairos_app.doctor.partial_config import SettingText, read_partial_config
 from kairos_core import ConfigError, Identity, PeerId, load_yaml
+from kairos_testing.agents import Network
 
 ALL, WORKERS, SHOP = Selector(), Selector(role="worker"), Selector(sites=("shop",))
 
@@ -139,6 +140,37 @@ def test_apply_warns_only_about_the_block_of_an_engine_that_the_cluster_does_not
     assert len(_read(file, [Machine(peer=PeerId(bytes(32)), name="a", is_master=True, engine=engine)])) == 1
     warnings = capsys.readouterr().err
     assert warnings == "" if engine == owner else f"has no effect, because the cluster runs {engine}" in warnings
+
+
+@pytest.mark.parametrize(
+    ("choice", "error"),
+    [
+        ("disabled: [tls]", "line 1: p2p.plugins.disabled turns off every transport"),
+        ("disabled: [k3s]", "only a machine's own files can turn off its engine"),
+        ("disabled: [kairos-fleet]", "the job fleet applies the settings"),
+        ("discovery: [mdsn]", "(?s)no discovery is called 'mdsn'.*--allow-missing-plugins"),
+    ],
+)
+def test_apply_refuses_a_choice_of_plugins_that_machines_cannot_try(tmp_path: Path, choice: str, error: str) -> None:
+    (file := tmp_path / "change.yaml").write_text(f"p2p: {{plugins: {{{choice}}}}}")
+    machines = [Machine(peer=PeerId(bytes(32)), name="a", is_master=True, engine="k3s")]
+    with pytest.raises(FleetError, match=error):
+        _read(file, machines)
+
+
+async def test_a_machine_refuses_a_plugin_that_it_lacks_although_the_laptop_allows_it(
+    network: Any, tmp_path: Path
+) -> None:
+    (file := tmp_path / "change.yaml").write_text("p2p: {plugins: {discovery: [owl]}}")
+    values = _read(file, [], allow_missing_plugins=True)
+    master, _ = await network.with_master("laptop")
+    (own := tmp_path / "own.yaml").write_text(Network.new(1).cloud_config())
+    master.config_paths = (str(own),)
+    action = ApplySettings(master.fleet)
+    action._prepared.parent.mkdir(parents=True, exist_ok=True)
+    action._prepared.write_text(format_file(values))
+    with pytest.raises(FleetError, match=r"would be invalid: kairos apply, line \d+: no discovery is called 'owl'"):
+        await action._validate()
 
 
 def test_the_list_of_applied_settings_does_not_look_like_a_difference() -> None:

@@ -218,7 +218,17 @@ class ApplySettings(TrialAction):
 
     async def _validate(self) -> None:
         """Validate the new settings, merged over this machine's files. A child process does it, to save memory."""
-        command = (sys.executable, "-P", "-m", "kairos_core.cli", "config", "--json", "--")
+        settings = json.loads(await self._run_on_files("config", "--json"))
+        applied = [each["setting"] for each in settings if each["file"] == str(self._prepared)]
+        for name in applied:
+            if is_protected(name):
+                raise FleetError(f"only the machine's own files can set {name}")
+        if any(each["setting"].startswith("p2p.plugins.") for each in settings):
+            await self._run_on_files("validate")  # only this machine knows which plugins it has
+
+    async def _run_on_files(self, *arguments: str) -> str:
+        """Run a `kairos` command on this machine's files and the new settings, and return its output."""
+        command = (sys.executable, "-P", "-m", "kairos_core.cli", *arguments, "--")
         files = (*self._host.config_paths, str(self._prepared))
         code, output, errors = await complete_program(*command, *files, timeout=VALIDATION_TIMEOUT)
         if code:
@@ -226,9 +236,7 @@ class ApplySettings(TrialAction):
             raise FleetError(
                 f"the machine's settings would be invalid: {reason.replace(str(self._prepared), 'kairos apply')}"
             )
-        for each in json.loads(output):
-            if each["file"] == str(self._prepared) and is_protected(each["setting"]):
-                raise FleetError(f"only the machine's own files can set {each['setting']}")
+        return output
 
 
 class FirstSettings(ApplySettings):

@@ -14,7 +14,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
-from kairos_app.doctor.partial_config import read_partial_config
+from kairos_app.doctor.partial_config import check_partial_plugins, read_partial_config
 from kairos_core import PluginError, SecretStr, load_engine, load_yaml
 from kairos_core.interfaces.cluster_settings import ClusterSetting, SettingScope
 from kairos_fleet.apply.layers import (
@@ -58,6 +58,11 @@ _EXAMPLES = examples(
 @click.option("--role", type=click.Choice(["master", "worker"]), help="Only machines with this role.")
 @click.option("--site", "sites", multiple=True, metavar="SITE", help="Only machines at this site; may be repeated.")
 @click.option("--unset", multiple=True, metavar="SETTING", help="Remove an applied setting or block; may be repeated.")
+@click.option(
+    "--allow-missing-plugins",
+    is_flag=True,
+    help="Accept names of plugins that are not installed here. Each machine still checks them.",
+)
 @click.option("--reset", is_flag=True, help="First remove all applied settings from all machines.")
 @rollout_options
 @api_option
@@ -70,7 +75,8 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
     """
     refuse_ambiguous_wait("file", lambda word: Path(word).exists())
     client = RolloutClient(ApiClient(api))
-    values = _read(file, client.machines()) if file else {}
+    allow_missing_plugins = options.pop("allow_missing_plugins")
+    values = _read(file, client.machines(), allow_missing_plugins=allow_missing_plugins) if file else {}
     selector = _selector(client, options.pop("nodes"), options.pop("role"), options.pop("sites"))
     signer = Signer.require(client.api, "read or change the applied settings")
     base = client.current_target(KIND) or {}
@@ -124,9 +130,11 @@ def _listing(layers: Sequence[Layer], machines: Sequence[Machine]) -> str:
     return "\n".join(["These settings are applied:", *lines]) if lines else "No settings are applied."
 
 
-def _read(file: Path, machines: Sequence[Machine]) -> Values:
+def _read(file: Path, machines: Sequence[Machine], *, allow_missing_plugins: bool = False) -> Values:
     engine = next((each.engine for each in machines if each.is_master and each.engine), "")
     values, warnings = read_partial_config(file, engine=engine)
+    if any(key[:2] == ("p2p", "plugins") and not is_protected(".".join(key)) for key in values):
+        warnings += _check_plugins(file, engine, allow_missing_plugins=allow_missing_plugins)
     if own := [key for key in values if is_protected(".".join(key))]:
         names = ", ".join(".".join(key) for key in own)
         warnings.append(f"only a machine's own files can set these settings, so they are ignored: {names}")
@@ -135,6 +143,23 @@ def _read(file: Path, machines: Sequence[Machine]) -> Values:
     if len(own) == len(values):
         raise FleetError(f"{file} has no setting that kairos apply can change. To remove a setting, use --unset")
     return {key: value for key, value in values.items() if key not in own}
+
+
+def _check_plugins(file: Path, engine: str, *, allow_missing_plugins: bool) -> list[str]:
+    """Raise FleetError for a choice of plugins that the machines cannot try. Return the warnings about it."""
+    problems = check_partial_plugins(file, engine=engine)
+    if ("engine", engine) in problems.turned_off:  # like a change of p2p.plugins.engine, this can delete data
+        raise FleetError(f"nothing was changed, because only a machine's own files can turn off its engine, {engine}")
+    if ("job", "fleet") in problems.turned_off:
+        raise FleetError(
+            "nothing was changed, because the job fleet applies the settings. Turn it off in each machine's own files"
+        )
+    if problems.errors:
+        raise FleetError("\n".join(problems.errors))
+    if problems.missing and not allow_missing_plugins:
+        advice = "If the machines have plugins that this computer lacks, add --allow-missing-plugins"
+        raise FleetError("\n".join((*problems.missing, advice)))
+    return [*problems.warnings, *problems.missing]
 
 
 def check_effect(layer: Layer, definition: Definition, machines: Sequence[Machine]) -> list[str]:

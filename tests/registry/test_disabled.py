@@ -1,0 +1,136 @@
+"""`p2p.plugins.disabled` takes each name that `kairos plugins list` prints, and all commands agree with the agent."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from kairos_app.api.app import route_table
+from kairos_app.cli import kairos
+from kairos_app.cli.rootless import unprivileged
+from kairos_app.doctor.host_checks import examine_host
+from kairos_app.doctor.plugin_settings import check_plugin_settings
+from kairos_core import PluginError, Severity
+from kairos_core.agent.agent import Node
+from kairos_core.config import Config, parse_config
+from kairos_core.registry.registry import PluginRegistry, load_plugins
+from kairos_testing.agents import Network
+
+INSTALLED = load_plugins()
+OF_AGENT = [each for each in INSTALLED.records if each.kind != "commands" and each.plugin != "firewall"]
+NETWORK = Network.new(2)
+
+OTHER_NAMES = """
+    from kairos_core import Job, hookimpl
+
+    class Idle(Job):
+        async def run(self, host): ...
+
+    @hookimpl
+    def register_job(register):
+        register("names", Idle)
+"""
+
+
+def text_without(*names: str) -> str:
+    return NETWORK.cloud_config(disable_dht=False, dns=True, plugins={"disabled": list(names)})
+
+
+def without(*names: str, installed: PluginRegistry = INSTALLED) -> tuple[Config, PluginRegistry]:
+    config = parse_config([("kairos.yaml", text_without(*names))], installed.sections())
+    return config, installed.without_disabled(config)
+
+
+def test_each_listed_name_turns_its_provider_off() -> None:
+    for name in {name for each in OF_AGENT for name in (each.name, each.plugin, each.distribution)}:
+        _, plugins = without(name)
+        named = [each for each in OF_AGENT if name in (each.name, each.plugin, each.distribution)]
+        assert [each for each in named if each.name in plugins.offers(each.kind)] == [], name
+        assert plugins.warnings == ()
+
+
+def test_a_provider_name_means_all_kinds_but_not_the_rest_of_the_plugin() -> None:
+    _, plugins = without("fleet-restore")
+    assert {(each.kind, each.name) for each in plugins.turned_off} == {
+        ("job", "fleet-restore"),
+        ("routes", "fleet-restore"),
+    }
+
+
+@pytest.mark.parametrize("plugin", sorted({each.plugin for each in OF_AGENT} - {"transport_tls", "engine_k3s"}))
+def test_an_agent_is_assembled_without_each_plugin(plugin: str, tmp_path: Path) -> None:
+    config, plugins = without(plugin)
+    node = Node(config, plugins, tmp_path, "node")
+    assert route_table(plugins, config.settings)
+    gone = [each for each in OF_AGENT if each.plugin == plugin]
+    assert [each for each in gone if each.name in node.parts.chosen[each.kind]] == []
+
+
+@pytest.mark.parametrize(("name", "reason"), [("tls", "turns off every transport"), ("k3s", "which engine to use")])
+def test_the_check_and_the_doctor_give_the_reason_of_the_agent(name: str, reason: str, tmp_path: Path) -> None:
+    with pytest.raises(PluginError, match=reason) as refusal:
+        Node(*without(name), tmp_path, "node")
+    documents = [("kairos.yaml", text_without(name))]
+    problems = check_plugin_settings(documents)
+    [problem] = [*problems.errors, *problems.missing]
+    assert problem.endswith(str(refusal.value))
+    [finding] = examine_host(documents, has_agent=False)
+    assert (finding.verdict, finding.message) == (Severity.WRONG, problem)
+
+
+def test_the_agent_says_which_features_it_loses(tmp_path: Path) -> None:
+    config, plugins = without("vpn", "wireguard", "names", "sqlite", "files", "k3s", "k0s", "kubeadm")
+    warnings = Node(config, plugins, tmp_path, "node").parts.warnings
+    assert len([each for each in warnings if "p2p.plugins.disabled turns off" in each]) == 4
+
+
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [
+        ("backup", "Commands do not read this setting"),
+        ("access", "Commands do not read this setting"),
+        ("firewall", "is essential"),
+        ("p2p.vpn.firewall", "is essential"),
+        ("mdsn", "did you mean mdns?"),
+    ],
+)
+def test_a_name_that_turns_nothing_off_gets_a_warning(name: str, why: str) -> None:
+    _, plugins = without(name)
+    [warning] = plugins.warnings
+    assert why in warning
+    assert "p2p.vpn.firewall" in plugins.offers("job")
+
+
+def test_a_provider_may_be_named_together_with_its_plugin() -> None:
+    assert without("zones", "kairos-apps")[1].warnings == ()
+
+
+def test_a_plugin_can_replace_a_disabled_one_with_a_provider_of_that_name(install: Any) -> None:
+    install("acme-names", OTHER_NAMES)
+    _, plugins = without("names", installed=load_plugins())
+    assert plugins.get("job", "names").distribution == "acme-names"
+
+
+def test_a_bridge_without_root_leaves_out_the_disabled_jobs(tmp_path: Path) -> None:
+    config, plugins = without("fleet-restore")
+    config = unprivileged(config, plugins.offers("job").values())
+    assert plugins.without_disabled(config) is plugins
+    jobs = Node(config, plugins, tmp_path, "operator").parts.jobs
+    assert "fleet" in jobs
+    assert "fleet-restore" not in jobs
+
+
+def test_the_list_and_the_plan_agree_with_the_agent(tmp_path: Path) -> None:
+    names = ("dht", "vpn", "wireguard")
+    file = tmp_path / "kairos.yaml"
+    file.write_text(text_without(*names))
+    chosen = Node(*without(*names), tmp_path / "state", "node").parts.chosen
+    rows = json.loads(CliRunner().invoke(kairos, ["plugins", "list", "--json", "--config", str(file)]).stdout)
+    listed = {(row["kind"], row["name"]) for row in rows if row["chosen"] and row["kind"] != "commands"}
+    assert listed == {(kind, name) for kind in chosen for name in chosen[kind]}
+    assert {row["state"] for row in rows if row["name"] in names and row["kind"] != "commands"} == {"disabled"}
+    plan = CliRunner().invoke(kairos, ["plan", str(file)])
+    assert plan.exit_code == 0
+    assert "kairos0" not in plan.stdout
