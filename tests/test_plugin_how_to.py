@@ -14,6 +14,7 @@ from click.testing import CliRunner
 import kairos_core
 from kairos_app.cli import kairos
 from kairos_core import PeerId
+from kairos_core.registry.registry import load_plugins
 from kairos_sdk.service.sd_notify import Notifier
 from kairos_testing.jobs import FakeJobHost, running
 from kairos_testing.served import served_node
@@ -47,6 +48,27 @@ def test_the_complete_example_passes_the_tests_that_are_printed_with_it(tmp_path
 
 def test_the_discovery_example_passes_the_generated_test(tmp_path, run_project_tests) -> None:
     assert "1 passed" in run_project_tests(create_project(BACKEND, tmp_path))
+
+
+def test_the_engine_in_the_manual_is_the_generated_one(tmp_path) -> None:
+    assert CliRunner().invoke(kairos, ["plugins", "new", "engine", "owl", str(tmp_path)]).exit_code == 0
+    [source] = tmp_path.glob("*/__init__.py")
+    assert examples((ROOT / "docs/how-to/write-an-engine.md").read_text()) == [source.read_text()]
+
+
+def test_the_checks_on_the_page_about_omitting_plugins_work_as_printed(tmp_path, monkeypatch) -> None:
+    page = (ROOT / "docs/how-to/omit-plugins.md").read_text()
+    monkeypatch.chdir(tmp_path)
+    created = CliRunner().invoke(kairos, ["create-config"]).stdout
+    for block in re.findall(r"```yaml\np2p:\n(.*?)```", page, re.DOTALL):
+        Path("kairos.yaml").write_text(created + block)
+        for line in re.findall(r"^kairos (.* kairos.yaml)$", page, re.MULTILINE):
+            result = CliRunner().invoke(kairos, shlex.split(line))
+            assert (result.exit_code, result.stderr) == (0, ""), line
+            assert result.stdout == "valid\n" or re.search(r"^discovery +dht .* - +discovery_dht", result.stdout, re.M)
+    names = re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE)
+    assert len(names) > 10
+    assert load_plugins(names).warnings == ()
 
 
 def test_the_example_in_the_readme_passes_the_generated_test(tmp_path, run_project_tests) -> None:

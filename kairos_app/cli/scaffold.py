@@ -1,7 +1,7 @@
 """Generates a new plugin project that is ready to install.
 
 A backend, such as a transport, gets the methods and docstrings of its abstract class, so it always matches the
-installed version of Kairos. The other kinds get a small example that works.
+installed version of Kairos. An engine, and each kind that is not a backend, gets a small example that works.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ PATTERNS = {
         "store", interfaces.LedgerStore, "stores.check_ledger_store", needs_directory=True, is_async=False
     ),
     "network": Pattern("net", interfaces.Network, "networks.check_network"),
-    "engine": Pattern("engine", interfaces.Engine, "engine_conformance.check_engine_on_machine"),
+    "engine": Pattern("engine", interfaces.Engine, "engine_conformance.check_engine_on_machine", template="engine"),
     "job": Pattern("job", Job, "jobs.check_job", template="job"),
     "peer_service": Pattern("service", PeerService, "peer_services.check_peer_service", template="peer_service"),
 }

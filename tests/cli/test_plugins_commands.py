@@ -152,8 +152,8 @@ def test_the_generated_test_passes_for_every_kind_that_is_not_a_backend(
 def test_a_generated_plugin_imports_each_name_from_the_package_that_defines_it(kind: str, tmp_path: Path) -> None:
     run("plugins", "new", kind, "hello", str(tmp_path))
     [source] = tmp_path.glob("*/__init__.py")
-    for module, names in re.findall(r"^from (kairos_\S+) import (.+)", source.read_text(), re.MULTILINE):
-        for name in names.split(", "):
+    for module, names in re.findall(r"^from (kairos_\S+) import (\([^)]+|.+)", source.read_text(), re.MULTILINE):
+        for name in re.findall(r"\w+", names):
             assert name in import_module(module).__all__
             assert module != "kairos_core" or kairos_core._MODULES[name].startswith("kairos_core."), name
 

@@ -18,7 +18,7 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlsplit
 
-from kairos_testing.k3s import VERSION
+from kairos_testing.k3s import VERSION, flannel
 from kairos_testing.k3s.identity import issue_identity
 from kairos_testing.k3s.log import log
 from kairos_testing.k3s.store import Heartbeat, Store
@@ -179,9 +179,12 @@ def _node(name: str, node: Mapping[str, Any], ready: bool) -> dict[str, Any]:
         "containerRuntimeVersion": "none (fake)",
     }
     identity = {"uid": f"{name}-{node['created']}-{node['life']}", "resourceVersion": str(node["beats"])}
+    spec = {key: node[key] for key in ("unschedulable", "taints") if node[key]}
+    if ":" not in node["ip"]:  # the fake has a pod network only over IPv4
+        spec["podCIDRs"] = [str(flannel.Node(node["ip"]).share)]
     return {
         "metadata": {"name": name, "labels": labels, "creationTimestamp": node["created"], **identity},
-        "spec": {key: node[key] for key in ("unschedulable", "taints") if node[key]},
+        "spec": spec,
         "status": {
             "addresses": addresses,
             "allocatable": {"cpu": "4", "memory": "8Gi", "ephemeral-storage": "50Gi", "pods": "110"},
