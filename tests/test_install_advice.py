@@ -1,11 +1,14 @@
 """No package index has Kairos, so advice to install one of its packages by name would install a stranger's code."""
 
+import json
 import re
 import subprocess
+from importlib.metadata import Distribution
 from pathlib import Path
 
 import pytest
 
+from kairos_app.install import origin
 from kairos_app.install.third_party import PluginDirectory, PluginEnvironment
 from kairos_core import PluginError
 from kairos_core.registry.builtin_names import OWN_PLUGINS
@@ -53,8 +56,8 @@ def test_the_check_finds_each_form_of_the_advice(line: str) -> None:
 def test_no_message_or_page_advises_an_installation_by_name() -> None:
     lines = lines_for_users()
     assert [(file, line) for file, line in lines if is_by_name(line)] == []
-    advised = {name for _, line in lines for name in re.findall(r"install \./plugins/(\w++)(?!\{)", line)}
-    assert advised <= set(OWN_PLUGINS)
+    advised = {name for _, line in lines for name in re.findall(r"install --official ([a-z]\w++)(?!\{)", line)}
+    assert {"engine_k0s", "fleet"} <= advised <= {*OWN_PLUGINS, "testing"}
 
 
 def test_the_installer_knows_all_plugins_of_the_repository() -> None:
@@ -68,5 +71,29 @@ def test_the_installer_refuses_the_bare_name_of_such_a_plugin(
     monkeypatch.setenv("PIP_NO_INDEX", "1")  # in case the check is broken
     (tmp_path / "BUILD").write_text(tmp_path.name)
     for place in (PluginEnvironment(), PluginDirectory(tmp_path)):
-        with pytest.raises(PluginError, match=r"run: kairos plugins install \./plugins/engine_k0s"):
+        with pytest.raises(PluginError, match="Run: kairos plugins install --official engine_k0s"):
             place.install([source])
+
+
+def install_from(record: object, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make Kairos look as if pip had written this record of its source."""
+    (directory / "direct_url.json").write_text(json.dumps(record))
+    monkeypatch.setattr(origin, "distributions", lambda name: [Distribution.at(directory)])
+
+
+def test_an_official_plugin_comes_from_the_source_of_kairos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    install_from({"url": ROOT.as_uri(), "dir_info": {}}, tmp_path, monkeypatch)
+    assert origin.official_plugin("kairos-engine-k0s") == str(ROOT / "plugins/engine_k0s")
+    install_from({"url": "file:///k.git", "vcs_info": {"vcs": "git", "commit_id": "abc"}}, tmp_path, monkeypatch)
+    assert origin.official_plugin("engine_k0s") == "git+file:///k.git@abc#subdirectory=plugins/engine_k0s"
+    with pytest.raises(PluginError, match=r"no plugin 'k0z' of its own\. It has: .*engine_k0s"):
+        origin.official_plugin("k0z")
+
+
+@pytest.mark.parametrize("record", [{}, {"url": "file:///gone", "dir_info": {}}])
+def test_without_a_source_the_user_is_asked_for_the_url(
+    record: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    install_from(record, tmp_path, monkeypatch)
+    with pytest.raises(PluginError, match=r"kairos plugins install 'git\+URL@.*#subdirectory=plugins/engine_k0s'"):
+        origin.official_plugin("engine_k0s")

@@ -101,10 +101,7 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
     from kairos_app.cli.plugin_commands import find_plugin_command
 
     if (offer := find_plugin_command("doctor.nodes")) is None:
-        raise ControlError(
-            "no installed plugin can check other machines. "
-            "In a clone of Kairos, run: kairos plugins install ./plugins/fleet"
-        )
+        raise ControlError("no installed plugin can check other machines. Run: kairos plugins install --official fleet")
     found = click.get_current_context().invoke(offer.create(), node=node, bundle=bundle, api=api)
     if node is not None:
         _report(*found.values(), as_json=as_json)

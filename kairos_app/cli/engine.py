@@ -23,7 +23,7 @@ from kairos_core.host.files import read_documents
 from kairos_core.interfaces import Engine, EngineService
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 
-NO_ENGINE = "no Kubernetes engine is installed. In a clone of Kairos, run: kairos plugins install ./plugins/engine_k3s"
+NO_ENGINE = "no Kubernetes engine is installed. Run: kairos plugins install --official engine_k3s"
 NO_SERVICE = "there is no Kubernetes on this machine: no agent has started it yet, or the engine has no service."
 UNTIL = "It stays stopped until you run `kairos engine start`, the agent restarts (also at boot), or its plan changes."
 

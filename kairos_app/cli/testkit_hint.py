@@ -2,37 +2,30 @@
 
 from __future__ import annotations
 
-import json
 import shlex
 import sys
-from importlib.metadata import distributions
 from importlib.util import find_spec
 
+from kairos_app.install.origin import requirement_of, requirement_template
 from kairos_app.install.versions import running_tree
 
 
 def missing_kit(needed_by: str) -> str:
     """Return the error message for a missing kairos-testing package, with the command that installs it."""
     if running_tree():
-        return f"{needed_by} needs kairos-testing, which is not part of a release. In a clone, use: ./run demo"
+        return (
+            f"{needed_by} needs kairos-testing, which is not part of a release. In a virtual environment, with the URL "
+            "of Kairos' Git repository, run: pip install 'kairos-core[default,testing] @ git+URL'"
+        )
     installer = [sys.executable, "-m", "pip", "install"]
     if find_spec("pip") is None:  # uv creates environments without pip; --no-sources keeps it from replacing the core
         installer = ["uv", "pip", "install", "--no-sources", "--python", sys.executable]
-    if source := _git_source():
-        action = "Run"
-        requirement = f"kairos-testing @ {source}#subdirectory=testing"
-    else:
-        action = "In a clone of this version of Kairos, run"
-        requirement = "./testing"
-    return (
-        f"{needed_by} needs kairos-testing, which is not installed. {action}: {shlex.join([*installer, requirement])}"
-    )
-
-
-def _git_source() -> str | None:
-    """Return the git URL and commit from which kairos-core was installed, or None. The URL has no secrets (PEP 610)."""
-    for core in distributions(name="kairos-core"):
-        match json.loads(core.read_text("direct_url.json") or "{}"):
-            case {"url": url, "vcs_info": {"vcs": "git", "commit_id": commit}}:
-                return f"git+{url}@{commit}"
-    return None
+    action = "Run"
+    requirement = requirement_of("testing")
+    if requirement is None:
+        action = "With the URL of Kairos' Git repository, run"
+        requirement = requirement_template("testing")
+    if requirement.startswith("git+"):
+        requirement = f"kairos-testing @ {requirement}"
+    command = shlex.join([*installer, requirement])
+    return f"{needed_by} needs kairos-testing, which is not installed. {action}: {command}"

@@ -130,17 +130,16 @@ def plugin_location() -> PluginDirectory | PluginEnvironment:
 
 def _refuse_bare_names(sources: Iterable[str]) -> None:
     """Raise PluginError if pip would look for one of Kairos' own packages in an index."""
-    directories = {plain(f"kairos-{name}"): f"./plugins/{name}" for name in OWN_PLUGINS}
-    directories[plain("kairos-testing")] = "./testing"
+    own = {plain(f"kairos-{name}"): name for name in (*OWN_PLUGINS, "testing")}
     for source in sources:
         name = _name(source.strip())
         if re.search(r"[@/\\]", source.partition(";")[0]):  # a path or a URL
             continue
         _refuse_core([name])
-        if name in directories:
+        if name in own:
             raise PluginError(
-                f"Kairos' own packages are on no package index, so {source} could be a stranger's code. In a clone of "
-                f"Kairos, run: kairos plugins install {directories[name]}"
+                f"Kairos' own packages are on no package index, so {source} could be a stranger's code. "
+                f"Run: kairos plugins install --official {own[name]}"
             )
 
 

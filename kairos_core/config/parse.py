@@ -166,8 +166,8 @@ def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[Problem]:
         node = root.at((block, "enabled"))
         if block not in sections and node is not None and node.value is True:
             what = (
-                " is true, but no engine for k0s is installed. Use the k3s block, or run in a clone of Kairos: "
-                "kairos plugins install ./plugins/engine_k0s"
+                " is true, but no engine for k0s is installed. Use the k3s block, or run: "
+                "kairos plugins install --official engine_k0s"
             )
             yield Problem(node.mark, f"{block}.enabled", what)
 

@@ -105,7 +105,12 @@ def examine_packets(
         return Finding(check, Severity.WRONG, message, "; ".join(filter(None, commands)))
     if names[Passage.UNKNOWN]:
         message = f"the rules are too complex to tell whether they allow {', '.join(names[Passage.UNKNOWN])}"
-        return Finding(check, Severity.NOTE, message, "check the firewall rules yourself: docs/how-to/firewall.md")
+        return Finding(
+            check,
+            Severity.NOTE,
+            message,
+            "check the firewall rules yourself: they must allow these ports from the other nodes",
+        )
     listed = ", ".join(allowed.ports or dict.fromkeys(name for name, _ in packets))
     if any(packet.out for _, packet in packets):
         return Finding(check, Severity.OK, f"the loaded firewall rules allow forwarding of {listed}")

@@ -177,7 +177,7 @@ def examine_open(possible: PortFilter, ruleset: Ruleset | None, lan: Sequence[La
         if ports:
             remedy = "set p2p.vpn.firewall: true and restart the agent"
             if not possible.interface:
-                remedy = "allow them only from the other nodes: docs/how-to/firewall.md"
+                remedy = "in this machine's firewall, allow them only from the other nodes"
             message = f"{', '.join(ports)} may be open to the Internet at {address.host}"
             yield Finding(_CHECK, Severity.NOTE, message, remedy)
             return

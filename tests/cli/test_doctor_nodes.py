@@ -15,7 +15,7 @@ HOSTILE = {"check": "disk", "verdict": "wrong", "message": "\x1b[2Jfull\nnode-3:
 def test_without_a_plugin_the_command_names_the_plugin_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plugin_commands, "find_plugin_command", lambda _: None)
     result = CliRunner().invoke(kairos, ["doctor", "node-1"])
-    assert (result.exit_code, "kairos plugins install ./plugins/fleet" in result.output) == (1, True)
+    assert (result.exit_code, "kairos plugins install --official fleet" in result.output) == (1, True)
 
 
 def test_doctor_for_all_nodes_shows_only_problems_and_escapes_control_characters(

@@ -67,8 +67,8 @@ def error(*texts: str) -> str:
          "hostname: the host name 'a_b' is not valid: 'a_b' must be 1 to 63 letters, digits and "
          "hyphens, and neither start nor end with a hyphen (RFC 1123). Change hostname."),
         ("install:", "k0s: {enabled: true}\ninstall:",
-         "k0s.enabled is true, but no engine for k0s is installed. Use the k3s block, or run in a clone of Kairos: "
-         "kairos plugins install ./plugins/engine_k0s"),
+         "k0s.enabled is true, but no engine for k0s is installed. Use the k3s block, or run: "
+         "kairos plugins install --official engine_k0s"),
         ("install:", "kairos: {rol: worker}\ninstall:",
          "kairos.rol is an unknown key; did you mean role?"),
     ],
@@ -154,6 +154,12 @@ def test_a_long_value_is_truncated_in_errors_in_case_it_is_a_misplaced_token(tok
         ("a: 1\n---\nb: 2", "a.yaml, line 2: a second YAML document starts here"),
         ("p2p:\n  a: 1\n  b: 2\n  a: 3", "a.yaml, line 4: the key a is written twice, first on line 2."),
         ("users: {a: 1, a: 2}", "a.yaml, line 1: the key a is written twice, first on line 1."),
+        ("a: true\na: 1", "a.yaml, line 2: the key a is written twice, first on line 1. The values differ"),
+        ("a: 1.1\na: 1.10", "a.yaml, line 2: the key a is written twice, first on line 1."),
+        ("a: x\na:", "a.yaml, line 2: the key a is written twice, first on line 1."),
+        ("a: [x, y]\na: [y, x]", "a.yaml, line 2: the key a is written twice, first on line 1."),
+        ("a:\n  b: 1\na:\n  b: 1\n  c: 2", "a.yaml, line 3: the key a is written twice, first on line 1."),
+        ("a:\n  <<: {b: 1}\n  <<: {b: 2}", "a.yaml, line 3: the key << is written twice, first on line 2."),
         ("a: *b", "a.yaml, line 1: an alias (*name) is used before or inside its anchor"),
         ("a: &a [*a]", "a.yaml, line 1: an alias (*name) is used before or inside its anchor"),
         ("[1]: 2", "a.yaml, line 1: a list or a mapping is used as a key"),

@@ -149,11 +149,11 @@ async def test_a_master_whose_address_changed_gets_working_instructions_to_rejoi
     [lost] = await until([moved], lambda seen: seen[0]["me"]["engine"] == "failed", FORMED, "it says what is wrong")
     assert f"now it has {address}" in lost["me"]["message"]
     assert f"kubectl delete node {moved.name}" in lost["me"]["message"]
-    assert "lost-master.md" in lost["me"]["message"]
+    assert f"mv {DATA}/db {DATA}/db.old" in lost["me"]["message"]
     await until(others, all_ready, FORMED, "the others go on")
     assert [pid(agent) for agent in others] == pids
 
-    # Follow docs/how-to/lost-master.md.
+    # Follow the advice, which is also in docs/how-to/lost-master.md.
     await moved.stop()
     await moved.machine.run("kairos", "engine", "stop")
     await others[0].machine.run("k3s", "kubectl", "delete", "node", moved.name)

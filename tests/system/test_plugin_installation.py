@@ -11,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from kairos_app.install.origin import requirement_template
+
 pytestmark = pytest.mark.system
 
 
@@ -112,12 +114,16 @@ def test_uninstalling_a_plugin_leaves_the_others_available(outside_venv: Path) -
 
 @pytest.mark.thorough
 def test_the_advice_for_a_missing_plugin_installs_it(outside_venv: Path) -> None:
+    pip = (outside_venv / "bin/python", "-m", "pip", "install", "-q", "--no-deps", "--force-reinstall")
+    subprocess.run(
+        [*pip, Path(__file__).parents[2]], check=True
+    )  # unlike a wheel, a directory is recorded as the source
     assert run(outside_venv, "kairos", "plugins", "remove", "kairos-engine-k0s").returncode == 0
     file = outside_venv / "config.yaml"
     file.write_text(run(outside_venv, "kairos", "create-config").stdout + "k0s: {enabled: true}\n")
-    advice = run(outside_venv, "kairos", "validate", str(file)).stderr.partition("in a clone of Kairos: ")[2]
+    advice = run(outside_venv, "kairos", "validate", str(file)).stderr.partition("or run: ")[2]
     program, *words = advice.split()
-    subprocess.run([outside_venv / "bin" / program, *words], cwd=Path(__file__).parents[2], check=True)
+    subprocess.run([outside_venv / "bin" / program, *words], cwd=outside_venv, check=True)
     assert run(outside_venv, "kairos", "validate", str(file)).returncode == 0
 
 
@@ -142,7 +148,8 @@ def test_the_core_without_plugins_reports_what_is_missing(outside_venv: Path) ->
     assert started.returncode == 1
     assert "no transport plugin is installed" in started.stderr
     assert "Traceback" not in started.stderr
-    advice = f"In a clone of this version of Kairos, run: {outside_venv}/bin/python -m pip install ./testing"
+    kit = f"kairos-testing @ {requirement_template('testing')}"
+    advice = f"With the URL of Kairos' Git repository, run: {outside_venv}/bin/python -m pip install '{kit}'"
     demo = run(outside_venv, "kairos", "demo")
     assert demo.returncode == 1
     assert demo.stderr == f"Error: kairos demo needs kairos-testing, which is not installed. {advice}\n"
@@ -151,10 +158,17 @@ def test_the_core_without_plugins_reports_what_is_missing(outside_venv: Path) ->
         assert (refused.returncode, refused.stderr.count(advice)) == (1, 1), refused.stderr
 
 
-def test_the_wheels_contain_the_templates_for_new_plugins(outside_venv: Path) -> None:
-    done = run(outside_venv, "kairos", "plugins", "new", "engine", "owl", str(outside_venv / "owl"))
+def test_a_generated_engine_passes_the_conformance_checks_and_forms_a_cluster(outside_venv: Path) -> None:
+    project = outside_venv / "owl"
+    done = run(outside_venv, "kairos", "plugins", "new", "engine", "owl", str(project))
     assert done.returncode == 0, done.stderr
-    assert (outside_venv / "owl/kairos_engine_owl/__init__.py").exists()
+    done = run(outside_venv, "python", "-m", "pip", "install", "--no-index", "--no-build-isolation", "-e", str(project))
+    assert done.returncode == 0, done.stderr
+    tested = subprocess.run(
+        [outside_venv / "bin/python", "-m", "pytest", "-q"], cwd=project, capture_output=True, text=True, check=False
+    )
+    assert tested.returncode == 0, tested.stdout
+    assert "2 passed" in tested.stdout
 
 
 @pytest.mark.thorough

@@ -113,7 +113,7 @@ def test_missing_programs_are_named_with_their_packages(monkeypatch: pytest.Monk
 def test_a_non_root_user_is_told_to_use_sudo(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(requirements.os, "geteuid", lambda: 1000)
     monkeypatch.setattr(requirements.platform, "machine", lambda: "x86_64")
-    with pytest.raises(LabError, match=r"sudo \./run test vm"):
+    with pytest.raises(LabError, match=r"Run the tests with sudo"):
         check_requirements()
 
 

@@ -40,7 +40,7 @@ class _Pod:
         if not re.fullmatch(r"[!-~]+", self.image):
             raise ConfigError(
                 "--manifest needs the name of a container image that contains kairos; no such image is published. "
-                "Build one from deploy/Containerfile, and name it with --image"
+                "Push a release's kairos-VERSION-image-ARCH.tar to your registry, and name it with --image"
             )
 
     def _objects(self, command: str, flags: list[str], files: dict[str, str]) -> list[dict[str, Any]]:

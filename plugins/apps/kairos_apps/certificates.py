@@ -294,7 +294,7 @@ class Certificates:
             return Problem(f"{host} has no certificate: the {ingress} is attached to no listener for HTTPS", remedy)
         state = "has none for it, or the wrong key" if secret in self.secrets else "does not exist"
         message = f"{host} has no certificate: the Secret {secret} {state}. It is not managed by Kairos"
-        return Problem(message, f"put a certificate for {host} into it, or see: docs/how-to/run-an-application.md")
+        return Problem(message, f"put a certificate for {host} and its key into that Secret")
 
 
 def _own_key(ingress: Ingress) -> str:

@@ -156,7 +156,7 @@ def _problem_of_no_address(host: str, ingress: Ingress, classes: Collection[str]
     message = f"{host} does not resolve, because no ingress controller has given the {ingress} an IP address"
     if classes:
         return Problem(message, "check that the controller runs, and that its Service has one: kubectl get services -A")
-    return Problem(message, "install one: docs/how-to/run-an-application.md")
+    return Problem(message, "install one, such as Traefik, with a Service of the type LoadBalancer")
 
 
 def _without_name(state: HostState) -> HostState:

@@ -119,8 +119,8 @@ def relay(
     dht = None if no_dht else load_dht_node()
     if dht is None and not no_dht:
         log.warning(
-            "the relay cannot run a DHT node: kairos-discovery-dht is missing or too old. Use --no-dht, or run in a "
-            "clone of Kairos: kairos plugins install ./plugins/discovery_dht"
+            "the relay cannot run a DHT node: kairos-discovery-dht is missing or too old. Use --no-dht, or run: "
+            "kairos plugins install --official discovery_dht"
         )
     asyncio.run(run_relay(Listen(PORT, listen, tls, dht), bounds, metrics))
 

@@ -38,7 +38,6 @@ _BOOKMARK = 1000
 """Length of the log excerpt that marks a position in the log. It spans several lines, so it includes a timestamp."""
 
 _NOT_A_MEMBER = re.compile(r"not a member of the etcd cluster\. Found \[(.*)\], expect: (\S+=\S+)")
-_PAGE = "docs/how-to/lost-master.md"
 
 
 class CrashLoop:
@@ -202,11 +201,16 @@ def address_change_advice(complaint: str, launch: Launch) -> str:
     old = _host(members.get(name, ""))
     now = _host(url)
     what = f"etcd knows this master by its old address {old}, and now it has {now}. Give it the old one again, or "
+    node = argument_value(launch.effective, "node-name") or name.rpartition("-")[0]  # without etcd's random suffix
+    database = f"{launch.data_directory}/server/db"
+    rejoin = (
+        "rejoin it: stop the agent, and run kairos engine stop. On another master, run k3s kubectl delete node "
+        f"{node}. Then run mv {database} {database}.old here, and start the agent"
+    )
     if not old:
-        return f"this machine is no longer a member of the etcd cluster on its disk: see {_PAGE}"
+        return f"this machine is no longer a member of the etcd cluster on its disk. If other masters run, {rejoin}"
     if len(members) > 1:
-        node = argument_value(launch.effective, "node-name") or name.rpartition("-")[0]  # without etcd's random suffix
-        return f"{what}rejoin it: first, on another master, k3s kubectl delete node {node}; then see {_PAGE}"
+        return f"{what}{rejoin}"
     return f"{what}run: kairos restore"  # a reset by hand would lack the tokens in the service's environment
 
 

@@ -80,7 +80,8 @@ def _refuse_upstream_installation() -> None:
     if found := next(filter(Path.exists, image.UPSTREAM_FILES), None):
         raise ConfigError(
             f"the upstream provider-kairos has already set up this machine ({found} exists), so nothing was changed. "
-            "The two providers cannot share a cluster. To switch, follow docs/how-to/migrate.md."
+            "The two providers cannot share a cluster. To switch, reinstall the machine, and deploy your workloads "
+            "again."
         )
 
 

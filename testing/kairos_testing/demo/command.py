@@ -42,7 +42,7 @@ Next:
   kairos demo --keep            leaves a cluster running, to look around in it
   kairos demo --json FILE       writes these measurements and the kubeconfig, with its private key, into a file
   kairos deploy USER@HOST...    sets up a cluster on your own machines, over SSH
-Tutorial: docs/tutorial/first-cluster.md"""
+  kairos --help                 lists the everyday commands"""
 
 
 _ROUTERS = {

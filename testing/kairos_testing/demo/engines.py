@@ -151,8 +151,7 @@ async def _try_containers() -> None:
 def _check_plugin(name: str) -> None:
     if name not in load_plugins().offers(Kind.ENGINE):
         raise LabError(
-            f"the plugin kairos-engine-{name} is not installed. "
-            f"In a clone: kairos plugins install ./plugins/engine_{name}"
+            f"the plugin kairos-engine-{name} is not installed. Run: kairos plugins install --official engine_{name}"
         )
 
 

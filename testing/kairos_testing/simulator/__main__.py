@@ -32,7 +32,9 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser("./run sim", description="Run simulated networks of real nodes on virtual time.")
+    parser = argparse.ArgumentParser(
+        "python -m kairos_testing.simulator", description="Run simulated networks of real nodes on virtual time."
+    )
     lines = "\n".join(f"  {scenario.name:24} {scenario.sentence}" for scenario in SCENARIOS.values())
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = f"scenarios:\n{lines}"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 import multiprocessing
+import shlex
+import sys
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
@@ -29,7 +31,9 @@ class Failure:
 
     @property
     def replay(self) -> str:
-        return f"./run sim --scenario {self.scenario} --seed {self.seed}"
+        return (
+            f"{shlex.quote(sys.executable)} -m kairos_testing.simulator --scenario {self.scenario} --seed {self.seed}"
+        )
 
 
 @dataclass(frozen=True, slots=True)

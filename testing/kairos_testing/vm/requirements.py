@@ -26,7 +26,7 @@ def check_requirements() -> None:
     if platform.machine() != "x86_64":
         raise LabError(f"the virtual machines are x86-64, and this machine is {platform.machine()}. Use an x86-64 host")
     if os.geteuid() != 0:
-        raise LabError("virtual machines need root: their disk is built by debootstrap. Run: sudo ./run test vm")
+        raise LabError("virtual machines need root: their disk is built by debootstrap. Run the tests with sudo")
     missing = {program: package for program, package in PROGRAMS.items() if shutil.which(program) is None}
     if missing:
         packages = " ".join(sorted(set(missing.values())))

@@ -2,6 +2,7 @@
 
 import json
 import logging
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
@@ -54,10 +55,13 @@ def test_a_violation_exits_with_1_and_prints_its_replay_command(
     assert main(["--scenario", broken, "--seeds", "3", "--jobs", "1", "--json", str(file)]) == 1
     output = capsys.readouterr().out
     assert f"BROKEN in {broken}, seed 1: the promise of this test" in output
-    assert f"replay: ./run sim --scenario {broken} --seed 1" in output
+    assert f"replay: {sys.executable} -m kairos_testing.simulator --scenario {broken} --seed 1" in output
     assert "something happens" in output
     [failure] = json.loads(file.read_text())["failures"]
-    assert (failure["seed"], failure["replay"]) == (1, f"./run sim --scenario {broken} --seed 1")
+    assert (failure["seed"], failure["replay"]) == (
+        1,
+        f"{sys.executable} -m kairos_testing.simulator --scenario {broken} --seed 1",
+    )
 
 
 def test_a_replay_exits_with_1_for_a_failing_seed_and_0_otherwise(broken: str, capsys: pytest.CaptureFixture) -> None:

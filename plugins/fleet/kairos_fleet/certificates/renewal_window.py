@@ -21,9 +21,6 @@ AUTHORITY_WRONG = 90 * DAY
 """Seconds before that end at which the note becomes a warning."""
 
 
-_MANUAL = "docs/how-to/certificates.md"
-
-
 def expiry_of(certificates: Sequence[Certificate], *, is_automatic: bool) -> Expiry:
     """Return when a machine's certificates expire, and when they must be renewed.
 
@@ -54,7 +51,7 @@ def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
             "certificates",
             Severity.WRONG if authority - now < AUTHORITY_WRONG else Severity.NOTE,
             f"the cluster's CA certificates on {name} {_expire(authority, now)}, and Kairos does not renew them",
-            f"back up the cluster, then replace them: {_MANUAL}",
+            "back up the cluster, then replace them as the manual of your Kubernetes distribution describes",
         )
 
 
@@ -65,7 +62,10 @@ def _severity(machine: Expiry, now: float) -> Severity:
 
 def _remedy(name: str, machine: Expiry, now: float) -> str:
     if not machine.is_automatic:
-        return f"remove certificates from p2p.fleet.refuse on {name}, or renew them by hand: {_MANUAL}"
+        return (
+            f"remove certificates from p2p.fleet.refuse on {name}, or renew them there by hand. k3s and k0s renew them "
+            "when they restart. With kubeadm, use its command `certs renew`, and restart the static pods"
+        )
     if machine.is_renewal_planned(now):
         return f"wait: {name} will renew them at {datetime.fromtimestamp(machine.planned, UTC):%H:%M} UTC"
     return f"run `kairos doctor` on {name} to see why they were not renewed"

@@ -14,7 +14,7 @@ from kairos_core import ControlError
 from kairos_fleet.cli.remote_client import LONGEST_WAIT, RemoteClient
 from kairos_fleet.cli.rollout_client import RolloutClient
 from kairos_fleet.errors import FleetError
-from kairos_fleet.etcd.space import COMMAND, FULL, LOW, MANUAL, Space, read_space
+from kairos_fleet.etcd.space import COMMAND, FULL, LOW, Space, read_space
 from kairos_fleet.remote.request import Query
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.text import format_size
@@ -31,6 +31,16 @@ def defragment(api: str | None, timeout: float = LONGEST_WAIT) -> None:
 
     Drops etcd's history, defragments one master at a time, and ends the alarm NOSPACE. No object is deleted. Each
     master pauses while it is defragmented. Needs the operator key, if the network has one.
+
+    If the objects themselves fill the quota, raise it on one master at a time, and restart its agent. For 4 GiB:
+
+    \b
+      k3s      add --etcd-arg=quota-backend-bytes=4294967296 to k3s.args
+      k0s      set quota-backend-bytes: "4294967296" in
+               spec.storage.etcd.extraArgs of k0s.config
+      kubeadm  add --quota-backend-bytes=4294967296 to the command in
+               /etc/kubernetes/manifests/etcd.yaml, and to the ConfigMap
+               kubeadm-config
     """
     client = ApiClient(api)
     signer = Signer.find(client, "defragment etcd")
@@ -64,7 +74,7 @@ def repair(masters: Sequence[Machine], step: Step) -> None:
     if not shrunk:
         return
     master, fullest = max(shrunk, key=lambda each: each[1].share)
-    advice = f"raise etcd's quota-backend-bytes on every master ({MANUAL})"
+    advice = f"raise etcd's quota-backend-bytes on every master (see {COMMAND} --help)"
     if fullest.share >= FULL:
         raise FleetError(f"the cluster's objects fill etcd on {master.name}. First {advice}, then run: {COMMAND}")
     for master, _ in shrunk:  # the first ends the alarm; the others then report that at once

@@ -15,9 +15,7 @@ LOW = 0.8
 FULL = 0.95
 """The share of the quota at which ending the alarm would not last."""
 
-
 COMMAND = "kairos cluster defragment"
-MANUAL = "docs/how-to/etcd-full.md"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -152,5 +152,5 @@ def _build_advice(cpus: set[str]) -> str:
     if len(cpus) == 1:
         return advice
     # With -t, Podman keeps only one CPU. The cache of Podman 4.3 can give one CPU's image to the other.
-    advice += " (this needs buildx and Docker's containerd image store; see docs/how-to/push-an-image.md)"
+    advice += " (this needs buildx and Docker's containerd image store)"
     return f"{advice}. With Podman, use a new tag: podman build --no-cache --platform {platforms} --manifest NAME:TAG"
