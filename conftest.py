@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-from kairos_core.system.directories import config_directory
+from kairos_sdk.system.directories import config_directory
 from kairos_testing import repeats
 from kairos_testing.isolation import ISOLATED
 

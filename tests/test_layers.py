@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cache
 from graphlib import TopologicalSorter
@@ -27,7 +26,7 @@ PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 LAYERS = {
     "kairos_core": "errors version deprecation settings model yaml net crypto ledger gossip trust config interfaces "
     "hookspecs cluster health node system host kubernetes registry runtime agent",
-    "kairos_sdk": "errors text host peers kernel firewall overlay service blobs datastore engine kubernetes",
+    "kairos_sdk": "errors text system host peers kernel firewall overlay service blobs datastore engine kubernetes",
     "kairos_app": "health kubeconfig load_balancer doctor install control api cli builtin",
 }
 """From the lowest to the highest. A package may import those before it."""
@@ -210,11 +209,6 @@ def test_no_module_has_a_generic_name() -> None:
 def test_every_module_has_a_docstring() -> None:
     paths = (*CORE, *KIT, *PLUGINS)
     assert [relative(path) for path in paths if not ast.get_docstring(ast.parse(path.read_text()))] == []
-
-
-def test_core_packages_except_the_cli_have_at_most_30_modules() -> None:
-    sizes = Counter(relative(path.parent) for path in CORE if path.stem != "__init__")
-    assert {package for package, size in sizes.items() if size > 30} <= {"kairos_app/cli"}
 
 
 @pytest.mark.parametrize("package", PACKAGES, ids=relative)

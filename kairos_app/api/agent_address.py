@@ -15,8 +15,8 @@ from kairos_app.api.clusters import known_clusters
 from kairos_core.errors import ConfigError
 from kairos_core.model import Address
 from kairos_core.system import IS_LINUX, IS_WINDOWS, is_root, user_id
-from kairos_core.system.directories import runtime_directory
-from kairos_core.system.sockets import peer_credentials, unix_socket
+from kairos_sdk.system.directories import runtime_directory
+from kairos_sdk.system.sockets import peer_credentials, unix_socket
 
 DEFAULT_ENDPOINTS = ("unix:///run/kairos/api.sock", "http://127.0.0.1:8080")
 """The endpoints tried in this order when none is named: an agent's socket, then the port of `kairos bridge`."""

@@ -19,7 +19,7 @@ from itertools import count
 from pathlib import Path
 
 from kairos_core.errors import ConfigError
-from kairos_core.system import directories
+from kairos_sdk.system import directories
 
 __all__ = ["Cluster", "new_cluster_file", "remember_cluster"]
 

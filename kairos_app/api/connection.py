@@ -10,7 +10,7 @@ from typing import cast
 import h11
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from kairos_core.system.sockets import limit_unacknowledged
+from kairos_sdk.system.sockets import limit_unacknowledged
 
 SLOW_REQUEST = 15.0
 """Seconds in which a whole request must arrive. Prevents Slowloris attacks, which never finish a request."""

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from kairos_core.errors import ControlError
-from kairos_core.system.sockets import unix_socket
+from kairos_sdk.system.sockets import unix_socket
 
 _BACKLOG = 64
 _SYSTEMD_FIRST = 3  # sd_listen_fds(3): passed sockets begin at descriptor 3

@@ -28,8 +28,8 @@ from kairos_app.api.agent_address import Endpoint, bridge_sockets, on_demand_dir
 from kairos_app.api.clusters import VARIABLE, Cluster, file_digest
 from kairos_core.errors import ControlError
 from kairos_core.system.files import lock, make_private_directory
-from kairos_core.system.processes import start_detached
 from kairos_core.version import __version__
+from kairos_sdk.system.processes import start_detached
 
 __all__ = ["ClusterBridge"]
 

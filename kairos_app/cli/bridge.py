@@ -17,15 +17,9 @@ from kairos_app.api.clusters import selected_cluster
 from kairos_app.cli.bridge_files import files_directory
 from kairos_app.cli.examples import examples
 from kairos_app.cli.ignored_flags import GoFlags, pass_over
-from kairos_app.cli.local_agent import (
-    BRIDGE_RUN,
-    LocalAgent,
-    choose_listening,
-    find_users_bridge,
-    with_free_vpn_port,
-    without_tunnel,
-)
+from kairos_app.cli.local_agent import BRIDGE_RUN, LocalAgent, with_free_vpn_port, without_tunnel
 from kairos_app.cli.options import cluster_option, config_option
+from kairos_app.cli.other_bridges import choose_listening, find_users_bridge
 from kairos_app.cli.rootless import make_run_directory, needs_root, unprivileged
 from kairos_app.cli.run_node import Listening, run_node
 from kairos_app.cli.start import DEFAULT_RUN, Documents, read_config

@@ -18,8 +18,8 @@ import click
 
 from kairos_app.api.on_demand import is_held
 from kairos_core.system import is_root
-from kairos_core.system.directories import cache_directory
 from kairos_core.system.files import lock, make_private_directory
+from kairos_sdk.system.directories import cache_directory
 
 _ALIVE = "alive.lock"
 

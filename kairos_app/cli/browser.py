@@ -3,7 +3,7 @@
 import os
 import sys
 
-from kairos_core.system.processes import start_detached
+from kairos_sdk.system.processes import start_detached
 
 __all__ = ["open_browser"]
 

@@ -13,14 +13,16 @@ from typing import Any
 import yaml
 
 from kairos_app.cli.bridge import joining_settings, read_operator_config
+from kairos_app.cli.log_format import set_up_logging, show_names_in_logs
 from kairos_app.cli.rootless import unprivileged
-from kairos_app.cli.run_node import first_error, operator_keys, set_up_logging, show_names_in_logs
+from kairos_app.cli.run_node import first_error, operator_keys
 from kairos_core.errors import KairosError, TransportError
 from kairos_core.host.files import write_whole
 from kairos_core.interfaces.job import JobHost
 from kairos_core.interfaces.peer_service import PeerService
-from kairos_core.system import IS_LINUX, event_loop
+from kairos_core.system import IS_LINUX
 from kairos_core.system.files import make_private_directory
+from kairos_sdk.system import event_loop
 
 __all__ = ["RootlessMember"]
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import gc
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
@@ -13,6 +11,7 @@ import click
 
 from kairos_app.cli.options import PLACES, config_option, state_option
 from kairos_app.cli.run_node import Listening, run_node
+from kairos_core.host.memory import permanent_objects
 from kairos_core.system import IS_LINUX
 
 if TYPE_CHECKING:
@@ -32,21 +31,6 @@ run_dir_option = click.option(
     show_default=True,
     help="Directory of the API socket.",
 )
-
-
-@contextmanager
-def permanent_objects() -> Iterator[None]:
-    """Pause the garbage collector, then exempt all existing objects from later collections (`gc.freeze`).
-
-    Use it once, around the imports at startup: modules and classes are never freed, and each full collection would scan
-    them for 70 ms. Reference cycles that are already garbage stay too (0.4 MB in an agent).
-    """
-    gc.disable()
-    try:
-        yield
-        gc.freeze()
-    finally:
-        gc.enable()
 
 
 @click.command()

@@ -14,6 +14,7 @@ from kairos_app.control.interface import NO_KEY, Control, NodeStatus
 from kairos_app.control.kubeconfig import admin_kubeconfig
 from kairos_app.control.node_report import NodeReport
 from kairos_app.control.ping import ping
+from kairos_app.control.refusals import NEEDS_ORDER
 from kairos_app.control.tunnel_meter import TunnelMeter
 from kairos_app.load_balancer.failover import PortReadiness, failover_of
 from kairos_core.agent.agent import Node
@@ -33,8 +34,8 @@ from kairos_core.ledger.buckets import CARRIED, PEERS, ROLES, SAVED_LABELS, Poli
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import Finding, PeerId, Role
 from kairos_core.registry.providers import Kind
-from kairos_core.runtime.admin_requests import NEEDS_ORDER, request_leave
 from kairos_core.runtime.belongings import set_aside_data_of
+from kairos_core.runtime.leave_requests import request_leave
 from kairos_core.runtime.master_reports import read_master_reports
 from kairos_core.runtime.order_preview import OrderPreview
 from kairos_core.runtime.plugin_hosts import read_topic

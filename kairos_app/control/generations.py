@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from kairos_app.control.refusals import NEEDS_ORDER
 from kairos_core.cluster import roles
 from kairos_core.cluster.fencing import CONFIRM, stronger
+from kairos_core.cluster.lost_cluster import check_is_lost
+from kairos_core.cluster.roles import ready_masters
 from kairos_core.errors import ControlError, StoreError
-from kairos_core.runtime.admin_requests import NEEDS_ORDER, check_is_lost, ready_masters
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 

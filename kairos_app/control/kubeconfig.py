@@ -1,5 +1,6 @@
 """Decrypts the admin kubeconfig that the masters share, and points it at an API server that this machine reaches."""
 
+from kairos_app.control.refusals import NEEDS_ORDER
 from kairos_app.kubeconfig.api_servers import ranked_servers
 from kairos_app.kubeconfig.rewrite import rewrite_kubeconfig, server_address
 from kairos_app.load_balancer.failover import Failover
@@ -9,7 +10,6 @@ from kairos_core.cluster.fencing import DISPUTED, is_disputed
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.model import API_PORT, Role
-from kairos_core.runtime.admin_requests import NEEDS_ORDER
 
 
 def admin_kubeconfig(node: Node, failover: Failover | None) -> str:

@@ -7,11 +7,11 @@ from typing import Any
 from kairos_core.cluster import leave_requests, node_removal, roles
 from kairos_core.cluster.machine_names import is_safe_name, safe_name
 from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.roles import ready_masters
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.errors import ControlError
 from kairos_core.health.situation import Situation
 from kairos_core.model import PeerId, Role
-from kairos_core.runtime.admin_requests import ready_masters
 
 
 def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> None:

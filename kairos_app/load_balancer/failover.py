@@ -29,9 +29,9 @@ from kairos_core.cluster.view import ApiServer, View
 from kairos_core.model import Address
 from kairos_core.runtime.clock import wait_until_set
 from kairos_core.runtime.peer_services import FORWARD_SERVICE
-from kairos_core.system.directories import runtime_directory
 from kairos_core.system.files import lock, make_private_directory
 from kairos_sdk.host.connections import close_connections, has_connections
+from kairos_sdk.system.directories import runtime_directory
 
 logger = logging.getLogger(__name__)
 

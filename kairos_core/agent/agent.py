@@ -47,13 +47,13 @@ from kairos_core.node.reconciler import Sources
 from kairos_core.node.state_machine import DEPARTURE_TIME, LOOK_AT_ADDRESSES, PureNode
 from kairos_core.registry.builtin_names import network_ports, wants_firewall
 from kairos_core.registry.registry import PluginRegistry
-from kairos_core.runtime.admin_requests import obey_leave_requests
 from kairos_core.runtime.belongings import inherited_address, publish_set_aside_data
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.connectivity import publish_reach
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.jobs import JobRunner, NodeJobHost
 from kairos_core.runtime.leases import Leases
+from kairos_core.runtime.leave_requests import obey_leave_requests
 from kairos_core.runtime.master_reports import publish_master_report
 from kairos_core.runtime.nat_traversal import GOSSIP, NatTraversal
 from kairos_core.runtime.networks import NetworkRunner

@@ -280,3 +280,9 @@ def _init_role(view: View, decision: Decision) -> Role | None:
     if node is not None and node.incarnation != decision.incarnation:
         return None  # its disk was wiped: it must never initialise again
     return Role.MASTER if decision.masters is None else Role.CLUSTER_INIT
+
+
+def ready_masters(view: View, decision: Decision) -> list[PeerId]:
+    """Return the masters that answer and whose Kubernetes is ready."""
+    alive = masters(view, decision) & view.alive
+    return sorted(peer for peer in alive if peer in view.reports and view.reports[peer].engine == "ready")

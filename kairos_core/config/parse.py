@@ -14,9 +14,10 @@ from typing import Any, TypeAlias
 
 from pydantic import TypeAdapter, ValidationError
 
+from kairos_core.config.edgevpn_env import apply_edgevpn_env
 from kairos_core.config.error_messages import Problem, from_validation, nearest, raise_any, unknown_key
 from kairos_core.config.introspection import Model, fields, is_open, models, select
-from kairos_core.config.legacy import LEGACY_BLOCKS, apply_edgevpn_env, modernise
+from kairos_core.config.legacy import LEGACY_BLOCKS, modernise
 from kairos_core.config.migration import (
     Migration,
     nest_misplaced_keys,

@@ -1,1 +1,4 @@
-"""Access to this machine: network interfaces, files, nftables and processes."""
+"""What the node itself needs from this machine: its interfaces and routes, files, fingerprint and memory.
+
+Child processes, downloads and firewalls are in `kairos_sdk.host`.
+"""

@@ -1,4 +1,4 @@
-"""Tunes the allocator, and returns freed memory to the operating system.
+"""Tunes the garbage collector and the allocator, and returns freed memory to the operating system.
 
 Startup needs more memory than an idle node: modules are loaded, dozens of TLS handshakes run concurrently, and the
 whole ledger arrives. glibc keeps the freed memory as fragments between blocks that are still in use.
@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from kairos_core.deprecation import keep_old_names
 from kairos_core.system import IS_LINUX
 
 FIRST_TRIM = 15.0
@@ -45,4 +46,16 @@ def give_back() -> None:
         trim(ctypes.c_size_t(0))
 
 
-keep_old_names(__name__)
+@contextmanager
+def permanent_objects() -> Iterator[None]:
+    """Pause the garbage collector, then exempt all existing objects from later collections (`gc.freeze`).
+
+    Use it once, around the imports at startup: modules and classes are never freed, and each full collection would scan
+    them for 70 ms. Reference cycles that are already garbage stay too (0.4 MB in an agent).
+    """
+    gc.disable()
+    try:
+        yield
+        gc.freeze()
+    finally:
+        gc.enable()

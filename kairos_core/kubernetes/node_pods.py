@@ -3,15 +3,14 @@
 The Node authorizer lets a kubelet read the Secrets of every pod object that is bound to its node's name, whether or not
 the Node exists. Only that kubelet confirms a graceful deletion, and a drain skips the pods of DaemonSets.
 
-Source: kubernetes.io, reference/access-authn-authz/node, reference/kubernetes-api/workload-resources/pod-v1 and
-concepts/workloads/pods/pod-lifecycle.
+Source: kubernetes.io, reference/access-authn-authz/node and concepts/workloads/pods/pod-lifecycle.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Any
@@ -22,6 +21,7 @@ from kairos_core.errors import EngineError
 from kairos_core.kubernetes.api_requests import AnswerTooLargeError, SlowAnswerError, request_server, silence
 from kairos_core.kubernetes.credentials import parse_kubeconfig
 from kairos_core.kubernetes.objects import Object, path_of
+from kairos_core.kubernetes.secrets import secrets_of
 
 SETTLE = 1.0
 """Seconds between deleting pods and listing them again: time for controllers to replace them, and for the Node
@@ -32,9 +32,6 @@ ROUNDS = 5
 
 MAX_REASON = 120
 """Maximum length of the API server's message in an error, which must fit into a removal status."""
-
-_REFERENCES = frozenset(("secret", "secretRef", "secretKeyRef", "nodePublishSecretRef", "imagePullSecrets"))
-"""The fields of a pod whose `name` is that of a Secret. Volumes have a `secretName` instead."""
 
 
 class NodePods:
@@ -146,20 +143,3 @@ class NodePods:
         except (ValueError, KeyError, TypeError):
             reason = text.strip()
         raise EngineError(f"status {status}: {reason[-MAX_REASON:]}")
-
-
-def secrets_of(pods: Iterable[Mapping[str, Any]]) -> set[str]:
-    """Return the Secrets that these pods refer to, each as NAMESPACE/NAME. Their kubelet can read all of them."""
-    return {f"{pod['metadata']['namespace']}/{name}" for pod in pods for name in _names(pod["spec"])}
-
-
-def _names(value: Any, field: str = "") -> Iterator[str]:
-    if isinstance(value, list):
-        for item in value:
-            yield from _names(item, field)
-    elif isinstance(value, dict):
-        for key, item in value.items():
-            if key == "secretName" or (key == "name" and field in _REFERENCES):
-                yield str(item)
-            else:
-                yield from _names(item, key)

@@ -15,6 +15,7 @@ from pathlib import Path
 from kairos_core.cluster import leases
 from kairos_core.cluster.address_pool import capacity, examine_pool, how_to_grow
 from kairos_core.cluster.leases import Claim, Holding, Standing
+from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import AddressTakenError, NetworkError
 from kairos_core.gossip.wire import Life
 from kairos_core.host.files import write_whole
@@ -45,9 +46,6 @@ COPIES = 2
 """Nodes that publish each reservation. The others only remember it, so the ledger grows slowly with the network."""
 
 _EVERYWHERE = IPv4Network("0.0.0.0/0")
-
-FILE = "leased-address"
-"""The file with this node's VPN address. The lease in the ledger expires if the machine is off for a day."""
 
 
 class Leases:
@@ -384,25 +382,4 @@ def _load(file: Path | None) -> tuple[Holding, ...]:
         return ()
 
 
-class LastLease:
-    """The file that stores the VPN address that this node last held."""
-
-    def __init__(self, state: Path, me: PeerId) -> None:
-        self._file = state / FILE
-        self._me = me
-
-    def load(self) -> IPv4Address | None:
-        """Return the saved VPN address, or None if the file is missing, damaged or from another node identity."""
-        try:
-            address, peer = self._file.read_text().split()
-            return IPv4Address(address) if peer == str(self._me) else None
-        except (OSError, ValueError):
-            return None
-
-    def save(self, address: IPv4Address) -> None:
-        """Save the VPN address to the file. A failure is only logged, since the network works without the file."""
-        if address != self.load():
-            try:
-                write_whole(self._file, f"{address} {self._me}\n".encode())
-            except OSError as error:
-                logger.warning("cannot save this node's VPN address in %s: %s", self._file, error.strerror)
+keep_old_names(__name__)

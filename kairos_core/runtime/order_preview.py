@@ -10,6 +10,7 @@ from typing import Any
 
 from kairos_core.cluster import continuation, roles
 from kairos_core.cluster.fencing import is_disputed
+from kairos_core.cluster.lost_cluster import check_is_lost
 from kairos_core.cluster.ordered_state import draft_generation
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
@@ -17,7 +18,6 @@ from kairos_core.errors import ControlError
 from kairos_core.ledger.buckets import DECISIONS, VALUES
 from kairos_core.ledger.entry import pack
 from kairos_core.model import PeerId
-from kairos_core.runtime.admin_requests import check_is_lost
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 

@@ -32,7 +32,8 @@ from kairos_core.net.drops import Drop
 from kairos_core.node.replica import INTRODUCTION
 from kairos_core.runtime.clock import wait_until_set
 from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.runtime.leases import LastLease, Leases
+from kairos_core.runtime.last_lease import LastLease
+from kairos_core.runtime.leases import Leases
 
 if TYPE_CHECKING:
     from kairos_core.trust.approvals import Approvals

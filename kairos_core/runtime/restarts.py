@@ -8,62 +8,26 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
-import json
 import logging
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
+from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import EngineError
-from kairos_core.host.files import write_whole
 from kairos_core.host.fingerprint import boot_id
 from kairos_core.interfaces import Engine
 from kairos_core.interfaces.job import Job
 from kairos_core.interfaces.restart_gate import RESTART_GATE, RestartGate
 from kairos_core.model import EngineState, EngineStatus, Finding, NodePlan, Severity
+from kairos_core.runtime.arguments_record import ArgumentsRecord, Rejected, Working, digest_of
+from kairos_core.runtime.startup import Startup
 from kairos_core.settings import SecretStr
 
 logger = logging.getLogger(__name__)
 
 _NO_ARGUMENTS = SecretStr("")
-
-STABLE = 10.0
-"""Seconds for which Kubernetes must stay ready, or keep failing. A single crash is not a failed start."""
-
-TIMEOUT = 300.0
-"""Seconds that Kubernetes may take to become ready. A lower value would blame the arguments on slow machines."""
-
-
-@dataclass(slots=True)
-class Startup:
-    """Tracks one attempt to start Kubernetes, until `has_succeeded` is True or `error` reports a failure."""
-
-    has_succeeded: bool = False
-    error: str = ""
-    _began: float | None = None
-    _ready_since: float | None = None
-    _first_failure: float | None = None
-
-    def observe(self, status: EngineStatus, now: float) -> None:
-        """Record the engine's status. Time during which an administrator has stopped the engine is not counted."""
-        if status.state is EngineState.STOPPED:
-            self._began = self._ready_since = self._first_failure = None
-            return
-        self._began = now if self._began is None else self._began
-        if status.state is EngineState.READY:
-            self._ready_since = now if self._ready_since is None else self._ready_since
-            self.has_succeeded = now - self._ready_since >= STABLE
-            return
-        self._ready_since = None
-        if status.state is EngineState.FAILED:
-            self._first_failure = now if self._first_failure is None else self._first_failure
-            if now - self._first_failure >= STABLE:
-                self.error = status.message or "it has failed"
-        elif now - self._began >= TIMEOUT:
-            self.error = f"it was not ready after {TIMEOUT:.0f} s: {status.message or status.state}"
 
 
 class SafeRestarts:
@@ -242,71 +206,4 @@ class SafeRestarts:
         await self.end_turn()
 
 
-@dataclass(frozen=True, slots=True)
-class Working:
-    """The Kubernetes arguments with which this node last became ready.
-
-    `setup` identifies the node's role, the boot and the network interface at that time.
-    """
-
-    arguments: SecretStr
-    is_master: bool
-    setup: str
-
-
-@dataclass(frozen=True, slots=True)
-class Rejected:
-    """The hash of the arguments with which Kubernetes failed to start, and the error message."""
-
-    digest: str
-    error: str
-
-
-def digest_of(arguments: SecretStr) -> str:
-    """Return the SHA-256 of engine arguments."""
-    return hashlib.sha256(arguments.get_secret_value().encode()).hexdigest()
-
-
-class ArgumentsRecord:
-    """Stores the working and the failed Kubernetes arguments in two files. Blocks. File errors are never raised."""
-
-    def __init__(self, state: Path) -> None:
-        self._working_file = state / "working-arguments.json"
-        self.rejected_file = state / "rejected-arguments.json"
-        self.working: Working | None = None
-        self.rejected: Rejected | None = None
-
-    def load(self) -> None:
-        """Read the working and the rejected Kubernetes arguments from their files."""
-        if saved := _read(self._working_file, arguments=str, is_master=bool, setup=str):
-            self.working = Working(SecretStr(saved["arguments"]), saved["is_master"], saved["setup"])
-        if saved := _read(self.rejected_file, digest=str, error=str):
-            self.rejected = Rejected(saved["digest"], saved["error"])
-
-    def save_working(self, working: Working | None) -> None:
-        """Save the arguments with which Kubernetes has started. None deletes the file."""
-        self.working = working
-        _write(self._working_file, working and {**asdict(working), "arguments": working.arguments.get_secret_value()})
-
-    def save_rejected(self, rejected: Rejected | None) -> None:
-        """Save the hash of the arguments with which Kubernetes failed to start. None deletes the file."""
-        self.rejected = rejected
-        _write(self.rejected_file, rejected and asdict(rejected))
-
-
-def _read(file: Path, **fields: type) -> Any:
-    try:
-        saved = json.loads(file.read_bytes())
-        return saved if all(isinstance(saved[name], kind) for name, kind in fields.items()) else None
-    except (OSError, ValueError, TypeError, KeyError):
-        return None
-
-
-def _write(file: Path, value: object) -> None:
-    try:
-        if value is None:
-            file.unlink(missing_ok=True)
-        else:
-            write_whole(file, json.dumps(value).encode())
-    except OSError as error:
-        logger.warning("cannot write %s: %s", file, error.strerror)
+keep_old_names(__name__)

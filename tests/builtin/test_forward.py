@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from kairos_app.builtin.forward import access_log, multiplexer, origin, server
 from kairos_app.builtin.forward import client as caller
-from kairos_app.builtin.forward import multiplexer, origin, server
 from kairos_app.builtin.forward.channel import refuse
 from kairos_app.builtin.forward.client import ForwardClient, find_machine
 from kairos_app.builtin.forward.wire import HEADER, MAX_WINDOW, FrameKind, Reason, encode_control
@@ -134,14 +134,14 @@ async def test_after_sleep_the_first_connection_gets_a_new_stream(rig, monkeypat
 
 
 async def test_only_the_allowed_ports_are_forwarded(rig, caplog):
-    caplog.set_level("INFO", server.logger.name)
+    caplog.set_level("INFO", access_log.logger.name)
     rig.target._ports = PortRanges.parse([f"1-{rig.port - 1}"])
     await expect_reset(rig.connect(), rig.connect())
     assert "Add it to p2p.incoming_forwards there" in caplog.text
     rig.target._ports = PortRanges.parse([rig.port])
     for _ in range(2):
         await exchange(*await rig.pair())
-    logged = [each.getMessage() for each in caplog.records if each.name == server.logger.name]
+    logged = [each.getMessage() for each in caplog.records if each.name == access_log.logger.name]
     assert [line.partition(f"({rig.laptop.id}) ")[2] for line in logged] == [
         f"to port {rig.port}: refused (port not allowed)",
         f"to port {rig.port}: allowed",
@@ -164,14 +164,14 @@ async def test_an_older_client_reports_an_unknown_refusal_code_as_a_generic_refu
 
 
 def test_port_forward_logging_is_limited_per_connecting_peer_and_in_total(caplog):
-    log = server.AccessLog()
+    log = access_log.AccessLog()
     for number in range(30):
         for port in range(1, 50):
             log.record(PeerId(bytes([number]) * 32), "a\nb", port, Reason.PORT_NOT_ALLOWED, 0.0)
-    assert len(caplog.messages) == len(caplog.text.splitlines()) == server.MAX_LINES
-    assert caplog.messages[server.MAX_LINES_PER_CALLER - 1].endswith("of this caller are logged for 600 s")
+    assert len(caplog.messages) == len(caplog.text.splitlines()) == access_log.MAX_LINES
+    assert caplog.messages[access_log.MAX_LINES_PER_CALLER - 1].endswith("of this caller are logged for 600 s")
     assert "of any caller" in caplog.messages[-1]
-    log.record(NODE.peer, "laptop", 22, Reason.BUSY, server.INTERVAL)
+    log.record(NODE.peer, "laptop", 22, Reason.BUSY, access_log.INTERVAL)
     assert caplog.messages[-1] == f"forward from 'laptop' ({NODE.peer}) to port 22: refused (busy)"
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_app.builtin.dashboard import overview as dashboard_overview
+from kairos_app.builtin.dashboard import overview_feed
 from kairos_app.builtin.dashboard.overview import CABLE, WATCH, overview
 from kairos_app.health import summary
 from kairos_core.model import Finding, Severity
@@ -70,9 +70,9 @@ async def test_the_dashboard_stream_sends_the_full_state_first_and_then_only_upd
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for name in ("SAMPLE_INTERVAL", "SAMPLE_RESTS", "HEARTBEAT"):
-        monkeypatch.setattr(dashboard_overview, name, 0)
+        monkeypatch.setattr(overview_feed, name, 0)
     control = FakeControl()
-    async with aclosing(dashboard_overview.overview_events(control)) as events:
+    async with aclosing(overview_feed.overview_events(control)) as events:
         whole = json.loads((await anext(events)).partition(b"data: ")[2])
         assert whole == overview(control)
         control.change(machines=(control.node.me, fake_machine(2, alive=False)))
@@ -85,8 +85,8 @@ async def test_the_dashboard_stream_sends_the_full_state_first_and_then_only_upd
 async def test_all_connected_dashboards_share_one_copy_of_the_status(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(dashboard_overview, "SAMPLE_INTERVAL", 3600)
-    control, feed = FakeControl(), dashboard_overview.overview_events
+    monkeypatch.setattr(overview_feed, "SAMPLE_INTERVAL", 3600)
+    control, feed = FakeControl(), overview_feed.overview_events
     async with aclosing(feed(control)) as one, aclosing(feed(control)) as other:
         first = await anext(one)
         control.change(entries=8)

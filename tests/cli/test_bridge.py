@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_app.cli import bridge as module
-from kairos_app.cli import local_agent
+from kairos_app.cli import local_agent, other_bridges
 from kairos_app.cli.run_node import Listening
 from kairos_core.config import Config
 from kairos_core.crypto.token import format_token, new_token, parse_token
@@ -38,7 +38,7 @@ class Run:
 def no_local_agent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(local_agent, "AGENT_SOCKET", tmp_path / "agent.sock")
     monkeypatch.setattr(local_agent, "AGENT_IDENTITY", tmp_path / "identity")
-    monkeypatch.setattr(local_agent, "DEFAULT_PORTS", [free_port()])
+    monkeypatch.setattr(other_bridges, "DEFAULT_PORTS", [free_port()])
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     for name in ("SUDO_UID", "SUDO_USER"):
@@ -215,7 +215,7 @@ def test_a_bridge_takes_the_next_port_if_the_default_port_is_in_use(
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         free = free_port()
-        monkeypatch.setattr(local_agent, "DEFAULT_PORTS", [taken.getsockname()[1], free])
+        monkeypatch.setattr(other_bridges, "DEFAULT_PORTS", [taken.getsockname()[1], free])
         assert f"serves its API on 127.0.0.1:{free}" in bridge(tmp_path, KAIROS_TOKEN=TOKEN).output
     assert str(run.listening.tcp) == f"127.0.0.1:{free}"
 

@@ -27,7 +27,7 @@ print(before - resident())
 
 CYCLES = """
 import gc, weakref
-from kairos_app.cli.start import permanent_objects
+from kairos_core.host.memory import permanent_objects
 
 class Cycle:
     def __init__(self):

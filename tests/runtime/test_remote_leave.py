@@ -17,8 +17,7 @@ from kairos_core.cluster.view_builder import Electorate, ViewBuilder
 from kairos_core.ledger.buckets import ROLES
 from kairos_core.ledger.ledger import draft
 from kairos_core.model import PeerId, Role
-from kairos_core.runtime import admin_requests
-from kairos_core.runtime.admin_requests import obey_leave_requests
+from kairos_core.runtime.leave_requests import obey_leave_requests
 
 PEERS = FIRST, SECOND, THIRD, WORKER, OTHER, BRIDGE, UNKNOWN = [PeerId(bytes([number]) * 32) for number in range(7)]
 NAMES = dict(zip(PEERS, ("first", "second", "third", "worker", "other", "bridge"), strict=False))
@@ -124,7 +123,7 @@ async def test_a_machine_obeys_a_removal_request_unless_a_worker_made_it(monkeyp
     async def changes():
         yield
 
-    monkeypatch.setattr(admin_requests, "request_leave", leave := AsyncMock())
+    monkeypatch.setattr("kairos_core.runtime.leave_requests.request_leave", leave := AsyncMock())
     view = with_request(view_of(WORKER), WORKER, author)
     actions = SimpleNamespace(decision=HA, local=SimpleNamespace(durable=DurableState("1")))
     reconciler = SimpleNamespace(view=view, look=lambda: view, actions=actions)

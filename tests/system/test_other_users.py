@@ -17,8 +17,8 @@ from kairos_app.api import client as client_module
 from kairos_app.api.agent_address import Endpoint, find_endpoints
 from kairos_app.api.client import AgentError, ApiClient
 from kairos_app.api.socket_owner import listener_owner
-from kairos_core.system import directories
 from kairos_core.system.files import make_private_directory
+from kairos_sdk.system import directories
 from kairos_testing.macos import MACOS
 
 pytestmark = pytest.mark.system

@@ -1,28 +1,17 @@
-"""Arranges the agent's status, findings and history for the dashboard, whose scripts only display the result.
-
-The event stream sends all of that data (the overview) first, and then only changes. The overview is polled, because
-findings and tunnels change without a ledger update. All clients share one sample.
-"""
+"""Arranges the agent's status, findings and history for the dashboard, whose scripts only display the result."""
 
 from __future__ import annotations
 
-import asyncio
 import re
-import time
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
-from ipaddress import ip_network
 from typing import Any
-from weakref import WeakValueDictionary
 
 from kairos_app.api.schema import machine_document
-from kairos_app.api.sse import encode_event
 from kairos_app.control.interface import Control, MachineStatus, NodeStatus
 from kairos_app.health.words import machine_words
-from kairos_core import MAX_ROUTES, Finding, JobHost, Severity
-from kairos_sdk.overlay.entries import VPN_TOPIC
+from kairos_core import Finding, Severity, keep_old_names
 
 Document = dict[str, Any]
 
@@ -34,15 +23,6 @@ _MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"
 
 _COMMAND = re.compile(r"(?:^|(?<=: ))(?:kairos|kubectl|timedatectl|journalctl|systemctl|ip) [\w ./=-]+\Z", re.ASCII)
 """Matches a command at the end of a remedy. Shell metacharacters are excluded, because users paste it as root."""
-
-SAMPLE_INTERVAL = 0.25
-"""Minimum seconds between two samples. A higher value shows changes later, and uses less CPU."""
-
-SAMPLE_RESTS = 19
-"""The pause after a sample, as a multiple of its duration: all open dashboards together use at most 5 % of a CPU."""
-
-HEARTBEAT = 3.0
-"""Seconds without a change after which an empty event is sent. Without events, the dashboard reports a hung agent."""
 
 
 def overview(control: Control) -> Document:
@@ -175,48 +155,4 @@ def _guests(members: Sequence[Mapping[str, Any]]) -> Iterator[Document]:
             yield {name: member.get(name) for name in ("name", "addresses", "admitted_by", "allow")}
 
 
-class _Sampler:
-    """Caches the dashboard's data about a node, and refreshes it when the polling interval has passed."""
-
-    def __init__(self, control: Control) -> None:
-        self._control = control
-        self._due = 0.0
-        self._latest: Document = {}
-
-    def sample(self) -> Document:
-        if time.monotonic() >= self._due:
-            began = time.thread_time()
-            self._latest = overview(self._control)
-            self._due = time.monotonic() + max(SAMPLE_INTERVAL, SAMPLE_RESTS * (time.thread_time() - began))
-        return self._latest
-
-
-_samplers: WeakValueDictionary[Control, _Sampler] = WeakValueDictionary()  # freed when the last client disconnects
-
-
-async def overview_events(control: Control) -> AsyncIterator[bytes]:
-    """Yield the dashboard's updates as server-sent events, forever. A slow client skips updates; none are queued."""
-    sampler = _samplers.setdefault(control, _Sampler(control))
-    shown: Document = {}
-    sent_at = 0.0
-    while True:
-        latest = sampler.sample()
-        changed = {} if latest is shown else difference(shown, latest)
-        shown = latest
-        if changed or time.monotonic() >= sent_at + HEARTBEAT:
-            yield encode_event("overview", changed)
-            sent_at = time.monotonic()
-        await asyncio.sleep(SAMPLE_INTERVAL)
-
-
-def advertised_routes(host: JobHost) -> Iterator[dict[str, Any]]:
-    """Yield each machine that advertises a valid subnet route, or is an exit node. Needs no VPN tunnel."""
-    for peer, entry in sorted(host.published(VPN_TOPIC).items()):
-        is_exit_node = entry.get("exit") is True
-        routes = []
-        for text in found[:MAX_ROUTES] if isinstance(found := entry.get("routes"), list) else ():
-            with suppress(ValueError):
-                if (network := ip_network(str(text).partition("%")[0])).prefixlen or not is_exit_node:
-                    routes.append(str(network))
-        if routes or is_exit_node:
-            yield {"peer": str(peer), "routes": routes, "is_exit_node": is_exit_node}
+keep_old_names(__name__)

@@ -45,13 +45,13 @@ def page_routes() -> list[Route]:
 
 
 async def _overview(call: Call) -> EventStream:
-    from kairos_app.builtin.dashboard.overview import overview_events  # noqa: PLC0415 - unused on most agents
+    from kairos_app.builtin.dashboard.overview_feed import overview_events  # noqa: PLC0415 - unused on most agents
 
     return EventStream(overview_events(call.control), call.stopping)
 
 
 async def _subnet_routes(call: Call) -> Response:
-    from kairos_app.builtin.dashboard.overview import advertised_routes  # noqa: PLC0415 - unused on most agents
+    from kairos_app.builtin.dashboard.subnet_routes import advertised_routes  # noqa: PLC0415 - unused on most agents
 
     host = call.control.job_host()
     return json_response(list(advertised_routes(host)) if host else [])

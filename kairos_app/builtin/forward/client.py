@@ -1,7 +1,4 @@
-"""Accepts local TCP connections and forwards each to one port of a peer or a Service. Reconnects when the stream ends.
-
-The command runs such a forward itself, or asks a running agent to run it.
-"""
+"""Accepts local TCP connections and forwards each to one port of a peer or a Service. Reconnects if a stream ends."""
 
 from __future__ import annotations
 
@@ -11,7 +8,6 @@ import socket
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import count
 
 from kairos_app.builtin.forward.channel import refuse
@@ -30,7 +26,6 @@ from kairos_app.builtin.forward.wire import (
 )
 from kairos_core import (
     Address,
-    ConfigError,
     Drop,
     JobHost,
     Member,
@@ -38,6 +33,7 @@ from kairos_core import (
     ProtocolError,
     Stream,
     TransportError,
+    keep_old_names,
     unknown_name_message,
 )
 from kairos_sdk.text import clean
@@ -81,11 +77,6 @@ _EXPOSED_REFUSALS: dict[int, str] = {
     Reason.NO_TARGET: "`kairos expose` cannot resolve the name that it was given. See its log",
 }
 
-REPORT_INTERVAL = 0.25
-"""Seconds between two checks of why the target is not reached yet."""
-
-UNKNOWN_NAME_REPORTS = 16
-"""Consecutive reports of an unknown name that end the default wait. A new member needs time to learn all names."""
 
 Report = Callable[[str, str], None]
 """Receives the kind of an event (`waiting`, `forwarding` or `warning`) and its message."""
@@ -303,50 +294,4 @@ async def _read_answer(stream: Stream) -> None:
         raise TransportError(_REFUSALS.get(decode_frame(answer).number, "the machine refuses to forward"))
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ForwardRequest:
-    """A request to forward a port. `wait` is the timeout in seconds for reaching the target machine (0: no limit).
-
-    With `waits_for_name`, the forward waits that long even if no machine has the target's name.
-    """
-
-    remote: Address | ServicePort
-    listen: Address
-    wait: float
-    waits_for_name: bool
-
-
-def listen_on(address: Address) -> socket.socket:
-    """Open the local port. Raises ConfigError."""
-    family = socket.AF_INET6 if address.is_ipv6 else socket.AF_INET
-    try:
-        listener = socket.create_server((address.host, address.port), family=family, backlog=socket.SOMAXCONN)
-    except (OSError, TypeError) as error:  # TypeError: a host name that cannot be encoded
-        why = str(getattr(error, "strerror", error)).partition(" (while")[0]
-        raise ConfigError(f"cannot listen on {address}: {why}. Choose a free port above 1023 with --listen") from None
-    listener.setblocking(False)
-    return listener
-
-
-async def run_forward(request: ForwardRequest, listener: socket.socket, host: JobHost, report: Report) -> None:
-    """Reach the target, and forward the listener's connections until cancelled. Raises TransportError."""
-    client = ForwardClient(request.remote, host, warn=lambda message: report("warning", message))
-    reaching = asyncio.create_task(client.reach(request.wait or None))
-    unknown = 0
-    try:
-        while not (await asyncio.wait({reaching}, timeout=REPORT_INTERVAL))[0]:
-            unknown = unknown + 1 if client.is_name_unknown else 0
-            if unknown >= UNKNOWN_NAME_REPORTS and not request.waits_for_name:
-                raise TransportError(f"{client.last_error} (to wait until it joins, add --timeout 5m)")
-            has_peers = any(each.peer != host.me.peer for each in host.members())
-            report(
-                "waiting", f"Waiting for {request.remote}: {client.last_error}" if has_peers else "Joining the network"
-            )
-    finally:
-        reaching.cancel()
-        await asyncio.wait({reaching})
-    stream = reaching.result()
-    report(
-        "forwarding", f"Forwarding {Address(*listener.getsockname()[:2])} to {request.remote}. Press Ctrl-C to stop."
-    )
-    await client.run(stream, listener)
+keep_old_names(__name__)

@@ -11,9 +11,10 @@ import click
 from click.core import ParameterSource
 
 from kairos_app.api.client import ApiClient
-from kairos_app.builtin.forward.client import ForwardRequest, Report, listen_on, run_forward
+from kairos_app.builtin.forward.client import Report
 from kairos_app.builtin.forward.manifest import ForwardingPod
 from kairos_app.builtin.forward.remote import ServicePort, parse_remote
+from kairos_app.builtin.forward.session import ForwardRequest, listen_on, run_forward
 from kairos_app.cli.bridge import joining_options
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option

@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 
 from kairos_core import Address
-from kairos_core.system.processes import seconds_since_boot
+from kairos_sdk.system.processes import seconds_since_boot
 
 LONGEST_SLEEP = 20.0
 """Seconds of sleep after which the peer has closed the stream. A lower value may close one that still works."""

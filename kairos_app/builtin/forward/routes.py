@@ -13,15 +13,15 @@ from kairos_app.api.sse import EventStream, encode_event
 from kairos_core import Address, JobHost, KairosError
 
 if TYPE_CHECKING:
-    from kairos_app.builtin.forward.client import ForwardRequest
+    from kairos_app.builtin.forward.session import ForwardRequest
 
 MAX_EVENTS = 64
 """Events that may wait for a slow client. Later events are dropped."""
 
 
 async def _forward(call: Call) -> EventStream:
-    from kairos_app.builtin.forward.client import ForwardRequest  # noqa: PLC0415 - most nodes never need it
     from kairos_app.builtin.forward.remote import parse_remote  # noqa: PLC0415
+    from kairos_app.builtin.forward.session import ForwardRequest  # noqa: PLC0415 - most nodes never need it
 
     if (host := call.control.job_host()) is None:
         raise Refusal(409, "refused", "this agent does not support connections to other nodes")
@@ -44,7 +44,7 @@ async def _forward(call: Call) -> EventStream:
 
 async def _events(request: ForwardRequest, host: JobHost, insert_names: Callable[[str], str]) -> AsyncIterator[bytes]:
     """Run a forward and yield its events. The forward ends when the client closes the event stream."""
-    from kairos_app.builtin.forward.client import listen_on, run_forward  # noqa: PLC0415
+    from kairos_app.builtin.forward.session import listen_on, run_forward  # noqa: PLC0415
 
     events = asyncio.Queue[tuple[str, str] | None]()
 

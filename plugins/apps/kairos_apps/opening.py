@@ -25,7 +25,7 @@ from kairos_apps.table import show_applications
 from kairos_apps.waiting import Page, Waiter
 from kairos_core import ControlError
 from kairos_core.system import IS_WINDOWS
-from kairos_core.system.event_loop import run as run_loop
+from kairos_sdk.system.event_loop import run as run_loop
 
 NAME_TIMEOUT = 20.0
 """Seconds that a machine which resolves the names of nodes waits for a new name. It then uses the local proxy."""

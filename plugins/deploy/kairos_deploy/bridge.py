@@ -17,10 +17,10 @@ from kairos_app.api.clusters import remember_cluster
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_core import ControlError, load_yaml
 from kairos_core.system import is_root
-from kairos_core.system.directories import runtime_directory
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.processes import KAIROS, DeployError, own_command, run
 from kairos_sdk.host.files import read_or_empty
+from kairos_sdk.system.directories import runtime_directory
 
 START_TIMEOUT = 90.0
 DASHBOARD = ("127.0.0.1", 8080)

@@ -14,7 +14,6 @@ import click
 from kairos_app.cli.examples import examples
 from kairos_app.cli.progress import WholeSeconds, yes_option
 from kairos_core import ConfigError
-from kairos_core.system.event_loop import on_signals
 from kairos_deploy.config_file import default_path
 from kairos_deploy.deployment import Deployment, Options
 from kairos_deploy.machine import Machine
@@ -22,6 +21,7 @@ from kairos_deploy.new_config import Choices, cluster_options
 from kairos_deploy.processes import DeployError
 from kairos_deploy.ssh import Connection, checked_destination, control_socket_in
 from kairos_sdk.host.releases import Release
+from kairos_sdk.system.event_loop import on_signals
 
 
 def _checked_hosts(_context: click.Context, _parameter: click.Parameter, hosts: tuple[str, ...]) -> list[str]:

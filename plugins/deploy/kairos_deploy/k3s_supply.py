@@ -9,12 +9,12 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.output import printable
-from kairos_core.system.directories import cache_directory
 from kairos_deploy.config_file import RELEASE, ConfigFile
 from kairos_deploy.facts import disk_problems
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import Choices, resolve_k3s_version
 from kairos_deploy.processes import DeployError, run_kairos
+from kairos_sdk.system.directories import cache_directory
 
 REPLACEABLE = "/usr/local/bin/k3s"
 """The only k3s binary that the engine replaces with another version."""

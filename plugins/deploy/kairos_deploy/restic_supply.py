@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core.system.directories import cache_directory
 from kairos_deploy.archives import sha256_of
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.facts import Facts
 from kairos_deploy.machine import Machine, on_each
 from kairos_deploy.processes import DeployError, run_kairos
+from kairos_sdk.system.directories import cache_directory
 
 DIRECTORY = "/var/lib/kairos/volumes/restic"
 """The agent looks for the release file here, and verifies it."""

@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Callable
 from typing import TypeAlias
 
-from kairos_core.system.sockets import keep_alive, limit_unacknowledged
+from kairos_sdk.system.sockets import keep_alive, limit_unacknowledged
 
 CLOSE_TIME = 2.0
 """Seconds to flush unsent data when a stream closes. Raising it waits longer for a stuck peer."""

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from kairos_core import Address, TransportError
 from kairos_core.system import IS_WINDOWS
-from kairos_core.system.sockets import reuse_address
+from kairos_sdk.system.sockets import reuse_address
 from kairos_transport_tls.settings import DEFAULT_PORT, TlsSettings
 
 _BACKLOG = 128

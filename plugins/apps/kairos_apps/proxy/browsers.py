@@ -23,9 +23,9 @@ from kairos_apps.authority import parse
 from kairos_apps.trust_stores import nss_store
 from kairos_core import ControlError
 from kairos_core.system import IS_LINUX, IS_WINDOWS, is_root
-from kairos_core.system.directories import state_directory
 from kairos_core.system.files import make_private_directory, replace
-from kairos_core.system.processes import start_detached
+from kairos_sdk.system.directories import state_directory
+from kairos_sdk.system.processes import start_detached
 
 START_TIME = 1.5
 """Seconds after which a browser that still runs counts as started."""

@@ -8,8 +8,8 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from kairos_core.system.directories import cache_directory
 from kairos_core.system.files import lock
+from kairos_sdk.system.directories import cache_directory
 
 KEPT = 6
 """The number of cached results of each kind. An archive takes 40 MB, and so does a runtime."""

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kairos_core import ControlError
-from kairos_core.system.directories import cache_directory
+from kairos_sdk.system.directories import cache_directory
 
 ABANDONED = 86400.0
 """Seconds without a change after which a directory must be that of a killed command."""

@@ -1,44 +1,18 @@
-"""Handles requests to leave the network (`cluster.leave_requests`), and checks whether a cluster is lost."""
+"""Handles requests to leave the network (`cluster.leave_requests`)."""
 
 from __future__ import annotations
 
 import logging
 
-from kairos_core.cluster import leave_requests, roles
+from kairos_core.cluster import leave_requests
 from kairos_core.cluster.durable_state import Leaving
-from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import View
-from kairos_core.deprecation import keep_old_names
+from kairos_core.cluster.roles import ready_masters
 from kairos_core.errors import ControlError, KairosError
-from kairos_core.model import PeerId, Role
+from kairos_core.model import Role
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
 logger = logging.getLogger(__name__)
-
-NEEDS_ORDER = "needs a signed order in this network. Run this where the operator's key is:"
-
-
-def check_is_lost(view: View, decision: Decision | None) -> None:
-    """Raise ControlError unless a cluster was elected and has no ready master."""
-    if decision is None:
-        raise ControlError(
-            f"the master election of cluster generation {view.generation} has not finished, so there is no cluster to "
-            "replace. To see why, run: kairos doctor. If the election can never finish, use --force"
-        )
-    ready = ready_masters(view, decision)
-    if ready:
-        names = ", ".join(view.nodes[peer].name or peer.short for peer in ready if peer in view.nodes)
-        raise ControlError(
-            f"the cluster {decision.cluster_id} is running on {names}. A new generation would abandon everything "
-            "in it. If that is what you want, use --force" + ("" if view.mandate else " on a master")
-        )
-
-
-def ready_masters(view: View, decision: Decision) -> list[PeerId]:
-    """Return the masters that answer and whose Kubernetes is ready."""
-    masters = roles.masters(view, decision) & view.alive
-    return sorted(peer for peer in masters if peer in view.reports and view.reports[peer].engine == "ready")
 
 
 async def request_leave(reconciler: ReconcilerDriver, *, at_once: bool) -> None:
@@ -89,6 +63,3 @@ async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver
         else:
             logger.warning("an administrator has removed this machine, so it leaves. To rejoin later: kairos join")
             return
-
-
-keep_old_names(__name__)

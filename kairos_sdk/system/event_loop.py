@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 if sys.platform == "win32":
-    from kairos_core.system.windows_loop import WindowsLoop as _new_loop
+    from kairos_sdk.system.windows_loop import WindowsLoop as _new_loop
 else:
     _new_loop = None
 

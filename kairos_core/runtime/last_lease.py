@@ -1,0 +1,39 @@
+"""Saves this node's VPN address on disk, because the lease in the ledger expires if the machine is off for a day."""
+
+from __future__ import annotations
+
+import logging
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from kairos_core.host.files import write_whole
+from kairos_core.model import PeerId
+
+logger = logging.getLogger(__name__)
+
+FILE = "leased-address"
+"""The file with this node's VPN address. The lease in the ledger expires if the machine is off for a day."""
+
+
+class LastLease:
+    """The file that stores the VPN address that this node last held."""
+
+    def __init__(self, state: Path, me: PeerId) -> None:
+        self._file = state / FILE
+        self._me = me
+
+    def load(self) -> IPv4Address | None:
+        """Return the saved VPN address, or None if the file is missing, damaged or from another node identity."""
+        try:
+            address, peer = self._file.read_text().split()
+            return IPv4Address(address) if peer == str(self._me) else None
+        except (OSError, ValueError):
+            return None
+
+    def save(self, address: IPv4Address) -> None:
+        """Save the VPN address to the file. A failure is only logged, since the network works without the file."""
+        if address != self.load():
+            try:
+                write_whole(self._file, f"{address} {self._me}\n".encode())
+            except OSError as error:
+                logger.warning("cannot save this node's VPN address in %s: %s", self._file, error.strerror)
