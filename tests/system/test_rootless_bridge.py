@@ -89,6 +89,7 @@ async def test_a_non_root_user_adds_and_removes_a_wireguard_guest_with_the_opera
 
     added = await kairos("vpn peer add sam --generate-key --allow nodes:6443 --output /run/user/sam.conf --via node")
     assert "is in /run/user/sam.conf" in added
-    assert await kairos("vpn peer show sam") == (await node.run("kairos", "vpn", "peer", "show", "sam")).stdout
+    on_node = await node.run("kairos", "vpn", "peer", "show", "sam")
+    assert await kairos("vpn peer show sam") == on_node.stdout + on_node.stderr
     assert "sam is removed" in await kairos("vpn peer remove sam")
     assert "sam" not in (await node.run("kairos", "vpn", "peers")).stdout
