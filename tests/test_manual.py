@@ -59,3 +59,20 @@ def test_the_site_includes_linked_files_outside_docs_but_none_outside_the_reposi
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
     assert HOOKS["linked_files"](root) == {"README.md", "docs/page.md", "plugin/README.md", "plugin/picture.png"}
+
+
+def test_the_glossary_defines_every_term_that_the_readme_introduces() -> None:
+    section = (ROOT / "README.md").read_text().partition("\n## How it works")[2].partition("\n## ")[0]
+    introduced = {" ".join(term.split()) for term in re.findall(r"\*\*(.+?)\*\*", section, re.DOTALL)}
+    singular = {re.sub(r"ies$", "y", term).removesuffix("s") for term in introduced}
+    glossary = (ROOT / "docs/reference/glossary.md").read_text().partition("\n## Older names")[0]
+    defined = set(re.findall(r"^\| ([^|,]+)[^|]* \|", glossary, re.MULTILINE))
+    assert "agent" in singular
+    assert singular - defined == set(), "add these terms to docs/reference/glossary.md"
+
+
+def test_the_readme_starts_with_the_installation_and_a_deployment() -> None:
+    install, deploy, develop, *_ = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    assert "pip install -c constraints.txt . ./plugins/*" in install, "by path: no index has these packages"
+    assert re.fullmatch(r"kairos deploy .*\nkubectl get nodes\n", deploy)
+    assert re.fullmatch(r"\./run demo .*\n\./run test .*\n", develop)

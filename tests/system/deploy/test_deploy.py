@@ -88,7 +88,7 @@ async def test_the_readme_commands_set_up_real_kubernetes_on_machines_without_py
     site.env["KAIROS_ENGINE"] = "kubeadm"
     commands = readme_commands()
     assert len(commands) <= 3
-    script = "\n".join(["set -e", f"cd {shlex.quote(str(ROOT))}", *commands])
+    script = "\n".join(["set -e", *commands])
 
     first = await site.sh(script)
     assert "starts on demand" in first.stdout
