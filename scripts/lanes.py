@@ -33,8 +33,9 @@ CHUNK = 2
 """Tests sent to a worker at a time: one in the system lane, so that no slow test queues behind another, and CHUNK in
 the cpu lane. Workers with fast tests are sent more than they finish, so they never wait; slow tests come first."""
 
-FIRST_ERROR_LINES, LAST_ERROR_LINES = 10, 30
-"""The lines of a long error that are printed when a test fails. The summary at the end has the whole traceback."""
+# The lines of a long error that are printed when a test fails. The summary at the end has the whole traceback.
+FIRST_ERROR_LINES = 10
+LAST_ERROR_LINES = 30
 
 MAX_RERUN_HINTS = 20
 """The most failed tests for which a rerun command is printed."""

@@ -36,8 +36,11 @@ __all__ = ["ClusterBridge"]
 IDLE_VARIABLE = "KAIROS_BRIDGE_IDLE"
 """The environment variable with the seconds after which an unused bridge stops. 0 means never."""
 
-START_TIMEOUT, STOP_TIMEOUT = 90.0, 20.0
-"""Seconds that a bridge may take to start and to stop on a busy machine."""
+START_TIMEOUT = 90.0
+"""Seconds that a bridge may take to start on a busy machine."""
+
+STOP_TIMEOUT = 20.0
+"""Seconds that a bridge may take to stop on a busy machine."""
 
 POLL = 0.02
 

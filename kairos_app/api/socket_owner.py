@@ -14,7 +14,12 @@ from pathlib import Path
 
 from kairos_core.system import user_id
 
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, _TCP_ESTABLISHED = 4, 20, 1, 1
+# Sources: linux/netlink.h, linux/sock_diag.h and net/tcp_states.h.
+_NETLINK_SOCK_DIAG = 4
+_SOCK_DIAG_BY_FAMILY = 20
+_NLM_F_REQUEST = 1
+_TCP_ESTABLISHED = 1
+
 _ALL = 0xFFFFFFFF  # all TCP states, and no socket cookie
 _HEADER = struct.Struct("=IHHII")  # nlmsghdr
 _REPLY = struct.Struct("=xB2x48x12xII")  # inet_diag_msg: the state, the user ID and the inode

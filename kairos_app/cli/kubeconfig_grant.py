@@ -13,8 +13,11 @@ from kairos_core.trust.signed_orders import OPERATOR
 GRANT_DURATION = 24 * 3600
 """Seconds for which masters encrypt the kubeconfig for a bridge. A fetched kubeconfig keeps working afterwards."""
 
-SEALING_TIMEOUT, POLL_INTERVAL = 15.0, 0.1
-"""Seconds to wait for a master to respond to a grant, and seconds between polls."""
+SEALING_TIMEOUT = 15.0
+"""Seconds to wait for a master to respond to a grant."""
+
+POLL_INTERVAL = 0.1
+"""Seconds between two checks for the master's response."""
 
 
 def fetch_granted(

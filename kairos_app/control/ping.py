@@ -14,8 +14,11 @@ from kairos_core.gossip.probe_targets import HELPERS
 from kairos_core.health.situation import Situation
 from kairos_core.model import PeerId
 
-DIRECT_TIMEOUT, HELPER_TIMEOUT = 1.0, 1.5
-"""Seconds to wait for a direct answer, and then for an answer through other members."""
+DIRECT_TIMEOUT = 1.0
+"""Seconds to wait for a direct answer."""
+
+HELPER_TIMEOUT = 1.5
+"""Further seconds to wait for an answer through other members."""
 
 
 async def ping(node: Node, peer: PeerId) -> dict[str, Any] | None:

@@ -7,7 +7,9 @@ from dataclasses import dataclass
 
 from kairos_core.model import Address, Finding, Reachability, Severity
 
-DIRECT, PUNCHED, RELAYED = "direct", "punched", "relayed"
+DIRECT = "direct"
+PUNCHED = "punched"
+RELAYED = "relayed"
 
 SAME_NETWORK = "in the same network"
 

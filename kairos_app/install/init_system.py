@@ -63,7 +63,8 @@ class Init(ABC):
 class SystemdInit(Init):
     """Controls the agent's service with systemctl."""
 
-    name, definition = "systemd", Unit(SERVICE).file
+    name = "systemd"
+    definition = Unit(SERVICE).file
 
     @property
     def log_command(self) -> str:
@@ -97,7 +98,9 @@ class SystemdInit(Init):
 class OpenRcInit(Init):
     """Controls the agent's service with rc-service."""
 
-    name, definition, log = "OpenRC", Script(SERVICE).file, log_file(SERVICE)
+    name = "OpenRC"
+    definition = Script(SERVICE).file
+    log = log_file(SERVICE)
 
     @property
     def log_command(self) -> str:
@@ -127,15 +130,20 @@ class OpenRcInit(Init):
 class SystemdRelay(SystemdInit):
     """Controls the relay's service with systemctl."""
 
-    service, program, definition = RELAY, "relay", Unit(RELAY).file
+    service = RELAY
+    program = "relay"
+    definition = Unit(RELAY).file
     blank = RelayService(("kairos",))
 
 
 class OpenRcRelay(OpenRcInit):
     """Controls the relay's service with rc-service."""
 
-    service, program, definition = RELAY, "relay", Script(RELAY).file
-    blank, log = RelayService(("kairos",)), log_file(RELAY)
+    service = RELAY
+    program = "relay"
+    definition = Script(RELAY).file
+    blank = RelayService(("kairos",))
+    log = log_file(RELAY)
 
 
 _INITS: dict[InitSystem, type[Init]] = {InitSystem.SYSTEMD: SystemdInit, InitSystem.OPENRC: OpenRcInit}

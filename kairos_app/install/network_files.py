@@ -23,7 +23,9 @@ if TYPE_CHECKING:
 FILES = (APPLIED_SETTINGS, "working-arguments.json", "rejected-arguments.json", "leased-address")
 """The saved arguments contain applied settings, and Kubernetes would fall back to them."""
 
-_RECORD, _ASIDE, _VOTER = "network", "networks", "voter-"
+_RECORD = "network"  # the file that names the network to which the state files belong
+_ASIDE = "networks"  # the directory with the state files of other networks
+_VOTER = "voter-"  # the prefix of marker files, which a network's name follows
 
 
 def network_name(config: Config) -> str:

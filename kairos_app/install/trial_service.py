@@ -51,7 +51,9 @@ depend() {{
 class SystemdWatchdog(SystemdInit):
     """Controls the watchdog's service with systemctl."""
 
-    service, program, definition = NAME, "watchdog", Unit(NAME).file
+    service = NAME
+    program = "watchdog"
+    definition = Unit(NAME).file
 
     def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
         places = " ".join(map(quote_word, (service.program[0], service.program[-1])))
@@ -62,7 +64,10 @@ class SystemdWatchdog(SystemdInit):
 class OpenRcWatchdog(OpenRcInit):
     """Controls the watchdog's service with rc-service."""
 
-    service, program, definition, log = NAME, "watchdog", Script(NAME).file, log_file(NAME)
+    service = NAME
+    program = "watchdog"
+    definition = Script(NAME).file
+    log = log_file(NAME)
 
     def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
         daemon = Script(NAME).format_daemon(shlex.quote(service.program[0]), service.program[1:])

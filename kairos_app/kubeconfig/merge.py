@@ -27,8 +27,11 @@ from kairos_core.yaml.parsers import compose_first
 MAX_NODES = 1_000_000
 """Values in a file, with each alias expanded; a cluster has about 30. A few nested aliases can stand for billions."""
 
-_PLAIN, _NULL, _STRING = "tag:kairos,2026:plain", "tag:yaml.org,2002:null", "tag:yaml.org,2002:str"
-_MAP, _LIST = "tag:yaml.org,2002:map", "tag:yaml.org,2002:seq"
+_PLAIN = "tag:kairos,2026:plain"
+_NULL = "tag:yaml.org,2002:null"
+_STRING = "tag:yaml.org,2002:str"
+_MAP = "tag:yaml.org,2002:map"
+_LIST = "tag:yaml.org,2002:seq"
 _EMPTY = "{apiVersion: v1, kind: Config}"
 
 

@@ -42,9 +42,12 @@ PROBE_TIMEOUT = 2.0
 """Seconds in which an API server must accept a connection to count as running: time for one lost SYN. Lowering it
 fails over sooner, and may close working connections on a slow link."""
 
-EAGER, RELAXED_INTERVAL = 60.0, 10.0
-"""Seconds after the loss of a master during which its connections are closed at each check, and seconds between later
-rounds. Once is not enough: k3s' own load balancer dials the dead master again, and older versions have no timeout."""
+EAGER = 60.0
+"""Seconds after the loss of a master during which its connections are closed at each check. Once is not enough: k3s'
+own load balancer dials the dead master again, and older versions have no timeout."""
+
+RELAXED_INTERVAL = 10.0
+"""Seconds between two closings of a lost master's connections, after the first EAGER seconds."""
 
 Forward: TypeAlias = Callable[[socket.socket], Coroutine[Any, Any, None]]
 

@@ -31,8 +31,11 @@ SEARCH_TIME = 15.0
 """Seconds that a machine with a changed fingerprint waits for a clone, once it has an address. A higher value finds
 clones on slow networks, but delays the first start after a hardware change."""
 
-ANSWER_DELAY, ANSWER_INTERVAL = 0.5, 10.0
-"""Seconds until the first answer to a clone, and between later ones, which limits the traffic of running clones."""
+ANSWER_DELAY = 0.5
+"""Seconds until the first answer to a clone."""
+
+ANSWER_INTERVAL = 10.0
+"""Seconds between later answers to a clone. It limits the traffic of clones that keep running."""
 
 CLONE_LIFETIME = 40.0
 """Seconds for which a clone is reported after its last entry. A running clone writes every ten to twenty seconds."""

@@ -38,7 +38,8 @@ from kairos_core.settings import SecretStr
 from kairos_core.system.files import lock, open_private
 
 DEFAULT_STATE = Path("/var/lib/kairos")
-_LEFT, _LOCK = "left", "lock"
+_LEFT = "left"  # this file exists after the machine has left the network
+_LOCK = "lock"
 _IDENTITY = ("machine", "identity")
 
 

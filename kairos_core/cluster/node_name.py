@@ -7,7 +7,12 @@ import re
 from kairos_core.cluster.view import View
 
 _OTHERS = re.compile(r"[^A-Za-z0-9-]+")
-_LONGEST, _LONGEST_LABEL = 253, 63
+
+_LONGEST = 253
+"""Maximum characters in the name of a Kubernetes Node, which is a DNS subdomain."""
+
+_LONGEST_LABEL = 63
+"""Maximum characters in a DNS label, and in the value of a Kubernetes label."""
 
 NODE_NAME = re.compile(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?")
 """Valid node names (RFC 1123 subdomains). A malicious member could name itself `--selector=all-others`."""

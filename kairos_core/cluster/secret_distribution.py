@@ -21,7 +21,11 @@ from kairos_core.cluster.view import View
 from kairos_core.model import EngineStatus, PeerId, Role
 from kairos_core.settings import SecretStr
 
-SERVER_TOKEN, WORKER_TOKEN, JOIN_TOKEN, KUBECONFIG = "server-token", "worker-token", "join-token", "kubeconfig"
+# The names under which masters share secrets in the ledger.
+SERVER_TOKEN = "server-token"  # noqa: S105
+WORKER_TOKEN = "worker-token"  # noqa: S105
+JOIN_TOKEN = "join-token"  # noqa: S105
+KUBECONFIG = "kubeconfig"
 
 Share = Mapping[str, tuple[PeerId, ...]]
 """The recipients of each secret, by its name in the ledger."""

@@ -15,7 +15,8 @@ _DHT = "EDGEVPNDHT"
 
 _USED = ("ADDRESS", "DHCP", "ROUTER", _DHT)
 
-_FALSE, _TRUE = ("false", "f", "0"), ("true", "t", "1")
+_FALSE = ("false", "f", "0")
+_TRUE = ("true", "t", "1")
 
 _DISABLE_DHT = ("p2p", "disable_dht")
 

@@ -46,9 +46,12 @@ higher value tolerates slower machines, but waits longer for a peer that has sto
 STREAM_TIMEOUT = 10.0
 """Seconds until a sync over a stream counts as failed."""
 
-RETRY_AFTER, MAX_RETRY_AFTER = 2.0, 32.0
-"""Seconds until the next comparison with a peer; doubles after each round without a new entry, until the digests match.
-Limits the work caused by a forged digest, or by a ledger with entries that we reject."""
+RETRY_AFTER = 2.0
+"""Seconds until the next comparison with a peer. The pause doubles after each round without a new entry, until the
+digests match. That limits the work caused by a forged digest, or by a ledger with entries that this node rejects."""
+
+MAX_RETRY_AFTER = 32.0
+"""The longest pause, in seconds, between two comparisons with a peer whose digest differs."""
 
 MAX_GIVEN_BYTES = 16 * 1024
 """Maximum bytes of entries to send in datagrams. More needs a stream, which has flow control."""

@@ -12,8 +12,11 @@ from collections.abc import Hashable
 
 from kairos_core.net.rate_limit import RateLimiter
 
-FORGERY_RATE, FORGERIES = 0.1, 8.0
-"""Rate per second and burst of forged entries tolerated before blocking. Each costs 140 us to verify."""
+FORGERY_RATE = 0.1
+"""Forged entries per second that are tolerated before their sender is blocked. Each costs 140 us to verify."""
+
+FORGERIES = 8.0
+"""Forged entries that are tolerated in one burst."""
 
 BLOCK_DURATION = 60.0
 """Seconds that a sender stays blocked. A longer time saves CPU, but also affects peers that are blocked by mistake."""

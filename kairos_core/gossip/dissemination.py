@@ -43,16 +43,22 @@ PULL_AGAIN = 1.0
 FETCH_AGAIN = 5.0
 """Seconds until a missing entry is asked for again over a stream, which may have to wait for other streams."""
 
-ANNOUNCED_RATE, ANNOUNCED_BURST = 512.0, 2048.0
-"""Rate per second and burst of announcements for entries received over streams. Most need none: a joining node receives
-entries that all others have, and after a partition heals, digests reveal the rest."""
+ANNOUNCED_RATE = 512.0
+"""Entries per second that are announced after they came over a stream. Most need no announcement: a joining node
+receives entries that all others have, and after a partition heals, digests reveal the rest."""
+
+ANNOUNCED_BURST = 2048.0
+"""Entries from streams that are announced in one burst."""
 
 MAX_ASKED = 8192
 """Maximum outstanding requests for entries. Bounds memory if a member announces entries that it does not have."""
 
-ANSWER_RATE, ANSWER_BURST = 65_536.0, 131_072.0
-"""Rate per second and burst, in bytes, of entries and cells sent to one peer in response to its datagrams. Limits
+ANSWER_RATE = 65_536.0
+"""Bytes per second of entries and cells that one peer gets in response to its datagrams. The limit hinders
 amplification attacks that replay a short request from a victim's address. A peer that needs more uses a stream."""
+
+ANSWER_BURST = 131_072.0
+"""Bytes of such responses that one peer gets in one burst."""
 
 _IDS = MAX_BODY // SHORT_ID
 

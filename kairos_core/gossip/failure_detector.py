@@ -51,9 +51,12 @@ MAX_MISSES = 4
 MISSES_BEFORE_STREAM = 2
 """Unanswered probes after which we open a stream to a member that is not alive: it may not know our tag yet."""
 
-STREAM_RATE, STREAM_BURST = 8.0, 16.0
-"""Rate per second and burst of streams requested after unanswered probes. When many machines start together, answers
-are late rather than lost, and a handshake with each machine would delay them further."""
+STREAM_RATE = 8.0
+"""Streams per second that are requested after unanswered probes. When many machines start together, answers are late
+rather than lost, and a handshake with each machine would delay them further."""
+
+STREAM_BURST = 16.0
+"""Streams that are requested in one burst after unanswered probes."""
 
 MAX_TIMER_DELAY = 0.5
 """Seconds by which a timer may be late. Beyond that this process was stalled, and answers may be in its socket."""

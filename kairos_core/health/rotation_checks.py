@@ -9,7 +9,9 @@ from kairos_core.trust.enrollment import PendingMachine
 from kairos_core.trust.secret_rotation import SecretRotation
 from kairos_core.trust.secret_versions import orders_to_adopt
 
-DOOR, SECRET = "door", "network secret"
+# The names of the checks in findings.
+DOOR = "door"
+SECRET = "network secret"  # noqa: S105
 
 MAX_NAMED = 3
 

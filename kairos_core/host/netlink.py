@@ -43,17 +43,61 @@ PROTOCOL = 75
 """Marks the routes and rules that Kairos owns (`ip route show proto 75`). No other known software uses this number."""
 
 # Sources: linux/netlink.h, rtnetlink.h, if.h, if_addr.h and fib_rules.h.
-MAIN_TABLE, LOCAL_TABLE, UNICAST, LOCAL, UNREACHABLE, THROW = 254, 255, 1, 2, 7, 9
-_LINK, _ADDRESS, _ROUTE, _NEIGHBOR, _RULE = 16, 20, 24, 28, 32  # RTM_NEW*
+MAIN_TABLE = 254
+LOCAL_TABLE = 255
+UNICAST = 1
+LOCAL = 2
+UNREACHABLE = 7
+THROW = 9
+
+# RTM_NEW*: the types of messages.
+_LINK = 16
+_ADDRESS = 20
+_ROUTE = 24
+_NEIGHBOR = 28
+_RULE = 32
+
 _MESSAGES = {_LINK: "ifinfmsg", _ADDRESS: "ifaddrmsg", _ROUTE: "rtmsg", _NEIGHBOR: "ndmsg", _RULE: "fibmsg"}
+
 # Each operation is an offset from RTM_NEW*, and the NLM_F_* flags.
-_ADD, _REPLACE, _CHANGE, _DELETE, _DUMP = (0, 0x605), (0, 0x505), (0, 0x005), (1, 0x005), (2, 0x301)
-_ERROR, _DONE, _INTERRUPTED, _HEADER_SIZE = 2, 3, 0x10, 16
-_IFF_UP, _IFF_LOOPBACK, _IFF_POINTOPOINT, _IFF_MULTICAST = 0x1, 0x8, 0x10, 0x1000
-_TEMPORARY, _UNUSABLE = 0x01, 0x08 | 0x20 | 0x40  # IFA_F_*; unusable is duplicate, deprecated or tentative
-_SCOPE_GLOBAL, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY, _CLONED, _LOOKUP, _UNSET = 0, 253, 254, 255, 0x200, 1, 2**32 - 1
-_GET, _LOOKUP_TABLE = (2, 0x005), 0x1000
-_LINK_ATTRIBUTES, _TYPE_MASK, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 32, 0x3FFF, 10, 18, 1  # linux/if_link.h
+_ADD = (0, 0x605)
+_REPLACE = (0, 0x505)
+_CHANGE = (0, 0x005)
+_DELETE = (1, 0x005)
+_GET = (2, 0x005)
+_DUMP = (2, 0x301)
+
+_ERROR = 2  # NLMSG_ERROR
+_DONE = 3  # NLMSG_DONE
+_INTERRUPTED = 0x10  # NLM_F_DUMP_INTR
+_HEADER_SIZE = 16  # of struct nlmsghdr
+
+_IFF_UP = 0x1
+_IFF_LOOPBACK = 0x8
+_IFF_POINTOPOINT = 0x10
+_IFF_MULTICAST = 0x1000
+
+_TEMPORARY = 0x01  # IFA_F_TEMPORARY
+_UNUSABLE = 0x08 | 0x20 | 0x40  # IFA_F_*: duplicate, deprecated or tentative
+
+_SCOPE_GLOBAL = 0
+_SCOPE_LINK = 253
+_SCOPE_HOST = 254
+_SCOPE_ANY = 255  # RT_SCOPE_NOWHERE, with which a deletion matches every scope
+
+_CLONED = 0x200  # RTM_F_CLONED
+_LOOKUP = 1  # FR_ACT_TO_TBL
+_UNSET = 2**32 - 1  # -1 in an unsigned attribute
+_LOOKUP_TABLE = 0x1000  # RTM_F_LOOKUP_TABLE
+
+_LINK_ATTRIBUTES = 32  # their offset in a reply: after struct nlmsghdr and struct ifinfomsg
+_TYPE_MASK = 0x3FFF  # NLA_TYPE_MASK
+
+# Source: linux/if_link.h.
+_IFLA_MASTER = 10
+_IFLA_LINKINFO = 18
+_IFLA_INFO_KIND = 1
+
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 

@@ -19,7 +19,10 @@ DEBOUNCE = 0.1
 POLL_INTERVAL = 5.0
 """Seconds between two reads of the addresses on macOS and Windows. A lower value notices a new network sooner."""
 
-_LINK_GROUP, _ADDRESS_GROUPS, _ROUTE_GROUPS = 0x1, 0x10 | 0x100, 0x40 | 0x400  # RTMGRP_* in linux/rtnetlink.h
+# RTMGRP_* in linux/rtnetlink.h. Addresses and routes have one group for IPv4, and one for IPv6.
+_LINK_GROUP = 0x1
+_ADDRESS_GROUPS = 0x10 | 0x100
+_ROUTE_GROUPS = 0x40 | 0x400
 
 
 class Monitor:

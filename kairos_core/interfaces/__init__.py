@@ -451,4 +451,6 @@ class Engine(ABC):
         return None
 
 
-Beacon, BeaconNames = DiscoveryHost, RendezvousNames  # earlier names, which stay supported
+# Earlier names, which stay supported.
+Beacon = DiscoveryHost
+BeaconNames = RendezvousNames

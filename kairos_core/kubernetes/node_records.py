@@ -17,7 +17,9 @@ from kairos_core.kubernetes.node_pods import NodePods
 from kairos_core.kubernetes.objects import ClusterObjects, Object
 from kairos_core.model import PeerId
 
-NAMESPACE, NAME = "kube-system", "kairos-nodes"
+# The ConfigMap that records which machine each Node belongs to.
+NAMESPACE = "kube-system"
+NAME = "kairos-nodes"
 
 _ORIGIN = "_origin"
 """The key of the last restore after which all Nodes were checked. Every other key is a node name."""

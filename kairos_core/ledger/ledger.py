@@ -46,10 +46,13 @@ from kairos_core.model import PeerId
 from kairos_core.net.drops import Drop
 from kairos_core.net.rate_limit import RateLimiter
 
-AUTHOR_RATE, AUTHOR_BURST = 20.0, 256.0
-"""Rate per second and burst of entries that one author may replace, or push unrequested. Stops a member from
-overloading every node with signatures to verify and entries to forward. New keys that this node requested are exempt:
-`quota` limits their number, and a joining node needs them all."""
+AUTHOR_RATE = 20.0
+"""Entries per second that one author may replace, or push unrequested. The limit stops a member from overloading every
+node with signatures to verify and entries to forward. New keys that this node requested are exempt: `quota` limits
+their number, and a joining node needs them all."""
+
+AUTHOR_BURST = 256.0
+"""Entries that one author may replace, or push unrequested, in one burst."""
 
 MAX_RENEWALS = 224
 """Maximum entries renewed in one batch. Together with the 32 that `kairos_core.gossip.republisher` publishes, they stay

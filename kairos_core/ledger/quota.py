@@ -20,9 +20,13 @@ MAX_ENTRIES = 65_536
 MAX_BYTES = 32 << 20
 """Bytes of all entries. Stops a member from filling every node's memory with large entries."""
 
-RESERVED_ENTRIES, RESERVED_BYTES = 8192, 8 << 20
-"""The reserve for the nodes' own entries, above MAX_ENTRIES and MAX_BYTES. At ten entries and 3 kB per machine, 800
-machines can join a full ledger. The reserve can use this much memory on every node."""
+RESERVED_ENTRIES = 8192
+"""Entries above MAX_ENTRIES that are reserved for the nodes' own entries. At ten entries per machine, 800 machines can
+join a full ledger."""
+
+RESERVED_BYTES = 8 << 20
+"""Bytes above MAX_BYTES that are reserved for the nodes' own entries, of which a machine needs 3 kB. The reserve can
+use this much memory on every node."""
 
 MAX_PER_AUTHOR = 4096
 """Maximum values per author, and separately its maximum other entries. Stops one member from filling the ledger."""
@@ -35,9 +39,15 @@ AUTHOR_BYTES = 10 << 20
 exceeds `archive.MAX_KEPT_BYTES`, because one member may republish the whole archive. With a higher limit, fewer members
 can fill the ledger."""
 
-LEFT_ENTRIES, LEFT_BYTES, LEFT_PER_AUTHOR = 4096, 12 << 20, 1024
-"""The room (entries, bytes, values per author) that is still free when this node stops setting new values: 8 MiB for
-republishing the whole archive, and the rest for the nodes' own entries."""
+LEFT_ENTRIES = 4096
+"""Entries that are still free when this node stops setting new values. They are for the nodes' own entries."""
+
+LEFT_BYTES = 12 << 20
+"""Bytes that are still free when this node stops setting new values: 8 MiB for republishing the whole archive, and the
+rest for the nodes' own entries."""
+
+LEFT_PER_AUTHOR = 1024
+"""Values of its own quota that are still free when this node stops setting new values."""
 
 ENTRY_OVERHEAD = 130
 """Bytes per entry besides its bucket, key and value, rounded up. Constant, so a renewal never exceeds a limit."""

@@ -15,7 +15,8 @@ from typing import Any
 
 from kairos_core.net.port_ranges import PortRanges
 
-NODES, INTERNET = "nodes", "internet"
+NODES = "nodes"
+INTERNET = "internet"
 
 DEFAULT_RULE = "nodes:53,80,443,30000-32767"
 """DNS, ingress and NodePort Services. This is an allowlist, because Kubernetes' own ports are configurable."""

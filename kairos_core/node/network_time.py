@@ -27,8 +27,11 @@ MORE_CLOCKS = 32
 MAX_CLOCKS = 256
 """Maximum peer clocks remembered. Bounds memory if a member creates fake peers; more would not improve the result."""
 
-FIRST_RECHECK, LAST_RECHECK = 30.0, 3600.0
-"""Seconds until an outvoted node asks its peers again: the interval doubles from the first value to the last."""
+FIRST_RECHECK = 30.0
+"""Seconds until a node whose clock was outvoted asks its peers again. The interval then doubles."""
+
+LAST_RECHECK = 3600.0
+"""The longest interval, in seconds, after which such a node asks again."""
 
 
 class NetworkTime:

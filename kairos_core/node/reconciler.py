@@ -41,10 +41,16 @@ RESTS = 9
 """The pause after a controller run, as a multiple of its duration, which limits the controller to a tenth of a CPU. A
 higher value saves CPU in large networks; a lower one lets their nodes react sooner."""
 
-SMALL_NETWORK, REPORT_PAUSE, MAX_REPORT_PAUSE = 10, 0.5, 60.0
-"""A report that only describes progress follows the last one after a pause: REPORT_PAUSE seconds for each peer beyond
-SMALL_NETWORK. Every node verifies every report, and "14 of 50 nodes are here" changes once for each node that joins:
-without the pause, the work of the whole network would grow with the cube of its size."""
+SMALL_NETWORK = 10
+"""Peers up to which every report is published without a pause."""
+
+REPORT_PAUSE = 0.5
+"""Seconds, for each peer beyond SMALL_NETWORK, between a report and a next one that only describes progress. Every node
+verifies every report, and "14 of 50 nodes are here" changes once for each node that joins: without the pause, the work
+of the whole network would grow with the cube of its size."""
+
+MAX_REPORT_PAUSE = 60.0
+"""The longest pause, in seconds, before a report that only describes progress."""
 
 SAVE_AGAIN = 5.0
 """Seconds until a failed save of the durable state (a full disk) is tried again."""

@@ -37,8 +37,12 @@ RESERVED: Mapping[tuple[Kind, str], Feature] = {
 Among the networks of one feature these names are preferred, for the reason given at DEFAULT_OFFERS.
 """
 
-FIREWALL_PLUGIN, FIREWALL_JOB = "firewall", "p2p.vpn.firewall"
-"""The plugin of kairos-core that closes Kubernetes' ports, and its job. A missing plugin cannot say it is essential."""
+FIREWALL_PLUGIN = "firewall"
+"""The plugin of kairos-core that closes Kubernetes' ports. It is named here because a missing plugin cannot say that it
+is essential."""
+
+FIREWALL_JOB = "p2p.vpn.firewall"
+"""The job of FIREWALL_PLUGIN."""
 
 IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker", "kubelet")
 """The Kubernetes services of the built-in engines. Their logs matter even if the plugin cannot be loaded."""

@@ -15,8 +15,11 @@ from kairos_core.model import EngineState, PeerId
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
-MAX_PATHS, MAX_PATH = 16, 200
-"""The most paths of set-aside data that a machine lists, and the characters of each."""
+MAX_PATHS = 16
+"""The most paths of set-aside data that a machine lists."""
+
+MAX_PATH = 200
+"""The most characters that are read of each path."""
 
 
 async def publish_set_aside_data(driver: GossipDriver, reconciler: ReconcilerDriver, engine: Engine) -> None:

@@ -30,9 +30,12 @@ logger = logging.getLogger(__name__)
 SAVE_AGAIN = 5.0
 """Seconds until a failed save (a full disk) is tried again; unsaved entries stay in memory."""
 
-REST, MAX_REST = 20, 4.0
-"""After handling a change, a reader pauses for REST times the sum of its CPU time and the event loop's lag, MAX_REST
-seconds at most. So an overloaded node prioritises gossip and the election, and readers catch up in one run."""
+REST = 20
+"""After handling a change, a reader pauses for this multiple of the sum of its CPU time and the event loop's lag. So an
+overloaded node prioritises gossip and the election, and readers catch up in one run."""
+
+MAX_REST = 4.0
+"""The longest pause of a reader, in seconds."""
 
 BATCH_TIME_PER_PEER = 0.04
 """Seconds for each peer beyond SMALL_NETWORK during which changes are collected before they are read or saved. Both the

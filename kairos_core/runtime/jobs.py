@@ -42,8 +42,11 @@ logger = logging.getLogger(__name__)
 RUN_AGAIN = 5.0
 """Seconds until a failed job is restarted, and that it must then run before its error is cleared."""
 
-SHORTEST_REST, LONGEST_REST = 0.1, 2.0
-"""Bounds in seconds of a job's pause after it has handled a change. Longer pauses save CPU, but jobs react later."""
+SHORTEST_REST = 0.1
+"""The shortest pause of a job, in seconds, after it has handled a change."""
+
+LONGEST_REST = 2.0
+"""The longest such pause, in seconds. Longer pauses save CPU, but jobs react later."""
 
 _ROLES = {role.value: role for role in Role}
 

@@ -32,9 +32,12 @@ SETTLE = 2.0
 GRACE = 10.0
 """Seconds that a remembered holder keeps a disputed address while the lists of the witnesses arrive."""
 
-WITNESSES, LASTING_DISPUTE = 8, 60.0
-"""Besides the masters, about WITNESSES nodes publish whom they saw first at a disputed address; the others only after
-LASTING_DISPUTE seconds. Most disputes are accidents that end sooner, and every node verifies every witness's entry."""
+WITNESSES = 8
+"""About this many nodes, besides the masters, publish at once whom they saw first at a disputed address. They are few
+because every node verifies every witness's entry."""
+
+LASTING_DISPUTE = 60.0
+"""Seconds after which all other nodes publish that too. Most disputes are accidents that end sooner."""
 
 UPDATE_PAUSE = 1.0
 """The minimum number of seconds between two updates of the remembered holders."""

@@ -32,8 +32,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-PAUSE, CHECK_AGAIN = 1.0, 5.0
-"""The fewest seconds between two checks, and the seconds until an open question or a failed check is repeated."""
+PAUSE = 1.0
+"""The fewest seconds between two checks."""
+
+CHECK_AGAIN = 5.0
+"""Seconds until a check is repeated that has failed, or has left a question open."""
 
 SETTLE = 120.0
 """Seconds after which a restored Node that is still Ready has a kubelet. Kubernetes notices a missing one in 50."""

@@ -16,12 +16,18 @@ from pathlib import Path
 
 assert sys.platform == "win32"  # for mypy
 
-_kernel, _security = ctypes.WinDLL("kernel32", use_last_error=True), ctypes.WinDLL("advapi32", use_last_error=True)
-_CURRENT_PROCESS_TOKEN, _TOKEN_USER = wintypes.HANDLE(-4), 1
+_kernel = ctypes.WinDLL("kernel32", use_last_error=True)
+_security = ctypes.WinDLL("advapi32", use_last_error=True)
+_CURRENT_PROCESS_TOKEN = wintypes.HANDLE(-4)  # the pseudo handle that GetCurrentProcessToken returns
+_TOKEN_USER = 1  # TokenUser in TOKEN_INFORMATION_CLASS
 _PROTECTED_DACL = wintypes.DWORD(0x80000004)
-_READ, _WRITE, _SHARE_ALL = 0x80000000, 0x40000000, 7
+_READ = 0x80000000  # GENERIC_READ
+_WRITE = 0x40000000  # GENERIC_WRITE
+_SHARE_ALL = 7  # FILE_SHARE_READ, FILE_SHARE_WRITE and FILE_SHARE_DELETE
 _DISPOSITIONS = {os.O_CREAT | os.O_EXCL: 1, 0: 3, os.O_CREAT: 4}  # CREATE_NEW, OPEN_EXISTING, OPEN_ALWAYS
-_FAIL_IMMEDIATELY, _EXCLUSIVE, _LOCK_VIOLATION = 1, 2, 33
+_FAIL_IMMEDIATELY = 1  # LOCKFILE_FAIL_IMMEDIATELY
+_EXCLUSIVE = 2  # LOCKFILE_EXCLUSIVE_LOCK
+_LOCK_VIOLATION = 33  # ERROR_LOCK_VIOLATION
 _LOCKED_BYTE = 1 << 62  # locks are mandatory on Windows, so lock a byte that nobody reads
 
 

@@ -34,7 +34,8 @@ from kairos_core.model import Address, PeerId
 from kairos_core.net.drops import Drop
 from kairos_core.net.rate_limit import RateLimiter
 
-COOKIE, DIGEST = 6, 10
+COOKIE = 6  # bytes of the keyed hash of a sender's address
+DIGEST = 10  # bytes of the hash that identifies a bundle
 _HEAD = struct.Struct(f"!B{COOKIE}s{DIGEST}sH")
 _TOTAL = struct.Struct("!I")
 NOTICE_SIZE = SEAL_OVERHEAD + _HEAD.size
@@ -54,13 +55,19 @@ MAX_REMEMBERED = 256
 MAX_SERVERS = 16
 """Maximum members to which a pending machine sends enrollment requests, at one datagram per second each."""
 
-SOURCE_RATE, SOURCE_BURST = 50.0, 1000.0
-"""Rate per second and burst (one whole bundle) of datagrams to one address, and of PARTs to one host. All hosts
-together get ten times as many PARTs. Stops an attacker from saturating a member's uplink; a higher limit lets more
-machines rejoin concurrently. Short responses have no global limit, because any non-member could exhaust it."""
+SOURCE_RATE = 50.0
+"""Datagrams per second to one address, and PARTs per second to one host. All hosts together get ten times as many
+PARTs. The limit stops an attacker from saturating a member's uplink; a higher one lets more machines rejoin
+concurrently. Short responses have no global limit, because any non-member could exhaust it."""
 
-BUNDLE_RATE, BUNDLE_BURST = 2.0, 16.0
-"""Rate per second and burst of bundles accepted from one host; each may require signature checks."""
+SOURCE_BURST = 1000.0
+"""Datagrams to one address, and PARTs to one host, in one burst: enough for one whole bundle."""
+
+BUNDLE_RATE = 2.0
+"""Bundles per second that are accepted from one host. Each may require signature checks."""
+
+BUNDLE_BURST = 16.0
+"""Bundles that are accepted from one host in one burst."""
 
 PENDING_TIMEOUT = 15.0
 """Seconds that a machine stays pending after its last request, and that it keeps retrying a silent member."""
@@ -71,7 +78,10 @@ MAX_NAME = 63
 class EnrollmentMessageType(IntEnum):
     """The first byte of an enrollment message."""
 
-    NOTICE, ASK, PART, KNOCK = range(1, 5)
+    NOTICE = 1
+    ASK = 2
+    PART = 3
+    KNOCK = 4
 
 
 @dataclass(frozen=True, slots=True)

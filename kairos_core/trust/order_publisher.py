@@ -28,9 +28,15 @@ COPIES = 3
 LEASE_LEFT = LEASE / 4
 """Seconds of lease that another node's copy needs to count. Live authors renew their copies much earlier."""
 
-LEAST_WAIT, WAIT_PER_NODE, LONGEST_WAIT = 2.0, 0.5, 60.0
-"""The delay in seconds before a missing copy is published: minimum, per live node, and maximum. With shorter delays
-more nodes publish the same order; with longer ones new nodes wait longer."""
+LEAST_WAIT = 2.0
+"""The shortest delay, in seconds, before a missing copy of an order is published."""
+
+WAIT_PER_NODE = 0.5
+"""The delay grows by up to these seconds for each live node. With shorter delays more nodes publish the same order;
+with longer ones new nodes wait longer."""
+
+LONGEST_WAIT = 60.0
+"""The most seconds that are added to LEAST_WAIT."""
 
 MAX_COPIES_AT_ONCE = 32
 """Maximum entries that one `plan` call publishes: well below the ledger's burst limit per author."""

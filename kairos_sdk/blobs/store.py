@@ -28,8 +28,11 @@ KEEP_UNPINNED = 86400.0
 IN_USE = 600.0
 """Seconds after its arrival in which a complete file is not deleted to make room: its user may not have read it yet."""
 
-FREE_SHARE, MAX_FREE = 0.1, 5_000_000_000
-"""The share of the disk that stays free even if the kubelet needs less, and its limit in bytes."""
+FREE_SHARE = 0.1
+"""The share of the disk that stays free even if the kubelet needs less."""
+
+MAX_FREE = 5_000_000_000
+"""The most bytes that FREE_SHARE keeps free on a large disk."""
 
 BRIDGE_FREE = 100_000_000
 """The most bytes that a bridge keeps free. It has no pods to protect, and deletes its files when it stops."""

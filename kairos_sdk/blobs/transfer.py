@@ -30,14 +30,26 @@ __all__ = ["CHUNK", "Blobs", "Download", "LocalError", "MismatchError", "Missing
 CHUNK = 1 << 17
 """Bytes per message. Each must arrive within `messages.TIMEOUT`, so a larger value needs a faster link."""
 
-SITE_PATIENCE, SITE_POLL = 30.0, 0.5
-"""Seconds to wait for progress of the node that fetches for this site, and between two requests to that node."""
+SITE_PATIENCE = 30.0
+"""Seconds to wait for progress of the node that fetches for this site."""
 
-SOURCE_TURN, GOOD_SPEED = 30.0, 500_000
-"""After this many seconds below this many bytes per second, the next source continues a transfer."""
+SITE_POLL = 0.5
+"""Seconds between two requests to the node that fetches for this site."""
 
-READ_SIZE, WRITE_SIZE, WRITE_DELAY = 3 * CHUNK, 8 * CHUNK, 0.5
-"""Bytes per disk operation, and seconds before fewer are written. Lower values cost CPU time, higher ones memory."""
+SOURCE_TURN = 30.0
+"""Seconds below GOOD_SPEED after which the next source continues a transfer."""
+
+GOOD_SPEED = 500_000
+"""Bytes per second from which a transfer stays with its source."""
+
+READ_SIZE = 3 * CHUNK
+"""Bytes per read from the disk. A lower value costs CPU time, a higher one memory."""
+
+WRITE_SIZE = 8 * CHUNK
+"""Bytes per write to the disk. A lower value costs CPU time, a higher one memory."""
+
+WRITE_DELAY = 0.5
+"""Seconds after which fewer than WRITE_SIZE bytes are written."""
 
 FORWARD_POLL = 0.1
 """Seconds between two checks for new bytes in a file that is forwarded while it arrives."""

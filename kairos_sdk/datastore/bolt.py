@@ -19,10 +19,24 @@ _LEAF_ENTRY = struct.Struct("=IIII")  # flags, offset, key size, value size
 _BUCKET = struct.Struct("=QQ")  # root page (0: the page follows inline), sequence
 _META = struct.Struct("=IIIIQQQQQ")
 _CHECKSUM = struct.Struct("=Q")
-_BRANCH, _LEAF, _META_PAGE = 1, 2, 4
-_MAGIC, _VERSION, _NO_FREE_LIST = 0xED0CDAED, 2, 2**64 - 1
+
+# The kinds of pages.
+_BRANCH = 1
+_LEAF = 2
+_META_PAGE = 4
+
+# Values in a meta page.
+_MAGIC = 0xED0CDAED
+_VERSION = 2
+_NO_FREE_LIST = 2**64 - 1
+
 _PAGE_SIZES = (4096, 8192, 16384, 32768, 65536)
-_MAX_DEPTH, _MAX_NODE = 32, 256 << 20
+
+_MAX_DEPTH = 32
+"""The most levels of a tree that are read. It bounds the recursion in a damaged file."""
+
+_MAX_NODE = 256 << 20
+"""The most bytes of one node of a tree. It bounds the memory that a damaged file can claim."""
 
 
 class Entry(NamedTuple):

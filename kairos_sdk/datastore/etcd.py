@@ -36,8 +36,10 @@ REVISION = struct.Struct(">QcQ")
 """The key of a change: the revision, `_`, and the change's index in that revision. A deletion has one more byte."""
 
 _COMPACTED = b"finishedCompactRev"
-_LEASES, _RETIRED_LEASES = MASTER_LEASES.encode(), b"/registry/formermaster/"  # of the same length
-_DIGEST, _CHUNK = 32, 1 << 20
+_LEASES = MASTER_LEASES.encode()
+_RETIRED_LEASES = b"/registry/formermaster/"  # as long as _LEASES, because it overwrites that in place
+_DIGEST = 32  # bytes of the SHA-256 at the end of a snapshot
+_CHUNK = 1 << 20  # bytes per read
 
 
 def download(context: ssl.SSLContext, target: Path, port: int = CLIENT_PORT) -> None:

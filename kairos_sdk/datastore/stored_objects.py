@@ -10,7 +10,12 @@ SYSTEM_NAMESPACE = "/registry/namespaces/kube-system"
 MASTER_LEASES = "/registry/masterleases/"
 """The prefix of the keys that make API servers endpoints of the Service `kubernetes`. Each ends with an address."""
 
-_REVISIONS_PER_SECOND, _MIN_STEP = 100_000, 1_000_000
+_REVISIONS_PER_SECOND = 100_000
+"""How fast the revision of a restored datastore follows the clock; see `restored_revision`."""
+
+_MIN_STEP = 1_000_000
+"""A restored datastore is at least this many revisions ahead of its snapshot."""
+
 _PROTOBUF = b"k8s\0"
 
 

@@ -32,8 +32,11 @@ lower one detects a deleted node sooner."""
 POLL_INTERVAL = 1.0
 """Seconds between requests about a node that is not ready."""
 
-BACKOFF, MAX_POLL_INTERVAL = 3, 15.0
-"""A slow API server is asked less often: the interval is at least BACKOFF times the last request's duration."""
+BACKOFF = 3
+"""A slow API server is asked less often: the interval is at least this multiple of the last request's duration."""
+
+MAX_POLL_INTERVAL = 15.0
+"""The longest interval, in seconds, between two requests to a slow API server."""
 
 GRACE = 50.0
 """Seconds for which a ready node stays ready while no API server is reachable, as in Kubernetes itself."""

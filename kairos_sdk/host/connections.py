@@ -22,8 +22,18 @@ __all__ = ["close_connections"]
 logger = logging.getLogger(__name__)
 
 _NETLINK_SOCK_DIAG = 4
-_ERROR, _DONE, _SOCK_DIAG_BY_FAMILY, _SOCK_DESTROY = 2, 3, 20, 21
-_REQUEST, _ACK, _DUMP = 0x1, 0x4, 0x300
+
+# Types of messages, from linux/netlink.h and linux/sock_diag.h.
+_ERROR = 2
+_DONE = 3
+_SOCK_DIAG_BY_FAMILY = 20
+_SOCK_DESTROY = 21
+
+# NLM_F_* in linux/netlink.h.
+_REQUEST = 0x1
+_ACK = 0x4
+_DUMP = 0x300
+
 _IN_USE = 1 << 1 | 1 << 2 | 1 << 8  # ESTABLISHED, SYN_SENT, CLOSE_WAIT: a process may be waiting on these
 
 _HEADER = struct.Struct("=IHHII")  # nlmsghdr: length, type, flags, sequence number, port id

@@ -21,7 +21,10 @@ __all__ = ["TCP_NOTSENT_LOWAT", "pidfd_open", "pidfd_send_signal", "spawn_in_ses
 TCP_NOTSENT_LOWAT = 25
 """The TCP socket option that limits unsent bytes. It has this number on all architectures (linux/tcp.h)."""
 
-_SYS_PIDFD_SEND_SIGNAL, _SYS_PIDFD_OPEN = 424, 434  # the same on x86, ARM, RISC-V, POWER and s390
+# These system calls have the same number on x86, ARM, RISC-V, POWER and s390.
+_SYS_PIDFD_SEND_SIGNAL = 424
+_SYS_PIDFD_OPEN = 434
+
 _DEFAULT_SIGNALS = (13, signal.SIGINT)  # 13 is SIGPIPE, a name that Windows lacks
 
 

@@ -32,7 +32,9 @@ Ruleset = Sequence[Mapping[str, Any]]
 Chain = tuple[str, str, str]
 """Family, table and name."""
 
-_ACCEPTED, _REFUSED, _CONTINUE = "accept", "drop", "continue"
+_ACCEPTED = "accept"
+_REFUSED = "drop"
+_CONTINUE = "continue"
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,12 @@ Piece: TypeAlias = DesiredLink | InterfaceAddress | Route | Rule | Sysctl
 _Slot: TypeAlias = tuple[int, Prefix, int]  # table, destination and metric: one route per slot is in effect
 
 _KERNEL = 2  # RTPROT_KERNEL
-_IPV6_SUBNET_METRIC, _IPV6_DEFAULT_METRIC = 256, 1024
+
+_IPV6_SUBNET_METRIC = 256
+"""The metric of the route that the kernel adds for the subnet of an IPv6 address."""
+
+_IPV6_DEFAULT_METRIC = 1024
+"""The metric that the kernel gives an IPv6 route that was added with the metric 0."""
 
 
 class Action(Enum):

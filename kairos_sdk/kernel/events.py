@@ -26,8 +26,18 @@ BUFFER = 4 << 20
 """Bytes of notifications that may queue up. An overflow costs one unnecessary reconciliation."""
 
 _SO_RCVBUFFORCE = 33
-_LINK, _ADDRESS, _ROUTE, _RULE, _NETCONF = 16, 20, 24, 32, 80  # RTM_NEW*; RTM_DEL* is one more
-_REPLACE, _RTA_OIF, _FRA_PROTOCOL, _TABLE_ATTRIBUTE = 0x100, 4, 21, 1
+
+# RTM_NEW* in linux/rtnetlink.h. Each RTM_DEL* is one more.
+_LINK = 16
+_ADDRESS = 20
+_ROUTE = 24
+_RULE = 32
+_NETCONF = 80
+
+_REPLACE = 0x100  # NLM_F_REPLACE
+_RTA_OIF = 4
+_FRA_PROTOCOL = 21
+_TABLE_ATTRIBUTE = 1  # the attribute with the table's name in a message of nftables
 _CONNECTED = socket.AF_INET, MAIN_TABLE, 2  # family, table and protocol (RTPROT_KERNEL)
 _OWN_RULE = struct.pack("=HHB", 5, _FRA_PROTOCOL, PROTOCOL)
 

@@ -15,9 +15,15 @@ from kairos_sdk.kernel.state import DesiredState, ObservedState, Sysctl
 __all__ = ["has_ipv6"]
 
 FORWARDING = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"}
-DISABLE_IPV6, RP_FILTER = "net/ipv6/conf/{}/disable_ipv6", "net/ipv4/conf/{}/rp_filter"
-_ACCEPT_RA, _FORWARDS = "net/ipv6/conf/{}/accept_ra", "net/ipv4/conf/{}/forwarding"
-_STRICT, _LOOSE = "1", "2"
+DISABLE_IPV6 = "net/ipv6/conf/{}/disable_ipv6"
+RP_FILTER = "net/ipv4/conf/{}/rp_filter"
+_ACCEPT_RA = "net/ipv6/conf/{}/accept_ra"
+_FORWARDS = "net/ipv4/conf/{}/forwarding"
+
+# Values of rp_filter, the reverse path filter.
+_STRICT = "1"
+_LOOSE = "2"
+
 _ADVERTISED = 9  # RTPROT_RA
 
 

@@ -24,8 +24,12 @@ VPN_TOPIC = "vpn"
 RECORD_VERSION = 2
 """The version of net_vpn's record format. A peer that publishes another version, or none, gets plain WireGuard."""
 KEY_SIZE = 32
-MAX_ENTRY_HOSTS, MAX_ENTRY_SEEN = 8, 2
-"""Items read from the fields `hosts` and `seen`. Limits the hosts to which one entry can make this node send."""
+
+MAX_ENTRY_HOSTS = 8
+"""Items read from the field `hosts`. It limits the hosts to which one entry can make this node send."""
+
+MAX_ENTRY_SEEN = 2
+"""Items read from the field `seen`, for the same reason."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,10 @@ __all__ = ["RenewedAtStart", "read_certificates"]
 
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----([^-]+)-----END")
 _IN_KUBECONFIG = re.compile(r"client-certificate-data: *(\S+)")
-_VERSION, _UTC_TIME = 0xA0, 0x17
+
+# DER tags in a certificate (RFC 5280, section 4.1).
+_VERSION = 0xA0
+_UTC_TIME = 0x17
 
 
 def read_certificates(disk: Disk, names: Iterable[str]) -> list[Certificate]:

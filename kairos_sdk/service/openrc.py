@@ -56,8 +56,12 @@ _ROTATION = """{mark}
 }}
 """
 
-STARTED, MISSING, STOPPED, UNSUPERVISED, CRASHED = 0, 1, 3, 4, 32
-"""Exit codes of `rc-service NAME status`. Source: openrc-run(8); supervise_status in supervise-daemon.sh."""
+# Exit codes of `rc-service NAME status`. Source: openrc-run(8); supervise_status in supervise-daemon.sh.
+STARTED = 0
+MISSING = 1
+STOPPED = 3
+UNSUPERVISED = 4
+CRASHED = 32
 
 
 @dataclass(frozen=True, slots=True)

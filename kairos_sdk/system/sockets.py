@@ -11,7 +11,8 @@ from contextlib import suppress
 
 __all__ = ["keep_alive", "limit_unacknowledged", "reuse_address"]
 
-_TCP_RXT_CONNDROPTIME, _TCP_MAXRT = 0x80, 5  # macOS' netinet/tcp.h, and Windows' ws2ipdef.h
+_TCP_RXT_CONNDROPTIME = 0x80  # macOS' netinet/tcp.h
+_TCP_MAXRT = 5  # Windows' ws2ipdef.h
 
 _UCRED = struct.Struct("iII")  # Linux's unix(7): the process, user and group IDs
 _XUCRED = struct.Struct("II68x")  # macOS' sys/ucred.h: a version, the user ID, and the groups

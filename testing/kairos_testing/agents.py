@@ -33,9 +33,12 @@ SOCKET = "/run/kairos/api.sock"
 POLL = 0.1
 """Seconds between status requests to an agent. A lower value measures more precisely, but costs the agents more CPU."""
 
-BACKOFF, LONGEST_POLL = 0.2, 0.5
-"""The polling interval grows to this fraction of the time waited, up to this many seconds: polling five agents every
-POLL uses a quarter of a CPU. Higher values detect the end of a long wait later."""
+BACKOFF = 0.2
+"""The polling interval grows to this fraction of the time waited: polling five agents every POLL uses a quarter of a
+CPU. A higher value detects the end of a long wait later."""
+
+LONGEST_POLL = 0.5
+"""The longest polling interval, in seconds."""
 
 REST = 3.0
 """The pause after polling all agents, as a multiple of the time that took. A lower value detects changes sooner on a

@@ -24,7 +24,8 @@ CALLER = Member(PeerId(b"\1" * 32), "two\nlines \x1b[2J", "kairos", "192.0.2.1")
 class FakeStream(Stream):
     """A stream whose peer sends `messages` and then disconnects. `sent` collects the replies."""
 
-    peer, address = CALLER.peer, Address("192.0.2.1", 7373)
+    peer = CALLER.peer
+    address = Address("192.0.2.1", 7373)
 
     def __init__(self, messages: Iterable[bytes] = ()) -> None:
         self.sent: list[bytes] = []

@@ -8,8 +8,9 @@ import socket
 import tempfile
 from pathlib import Path
 
-_FIRST, _END = 20_000, 30_000
-"""The range of ports, below the one from which Linux assigns ports itself (32768, net.ipv4.ip_local_port_range)."""
+# The range of ports, below the one from which Linux assigns ports itself (32768, net.ipv4.ip_local_port_range).
+_FIRST = 20_000
+_END = 30_000
 
 
 def free_port(kind: socket.SocketKind = socket.SOCK_STREAM) -> int:

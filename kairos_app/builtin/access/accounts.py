@@ -22,10 +22,14 @@ from kairos_sdk.kubernetes.client import KubernetesClient
 NAMESPACE = OWNER = "kairos-access"
 """The namespace of the ServiceAccounts, and the value of the label `app.kubernetes.io/managed-by` on all objects."""
 
-USER_LABEL, EXPIRY_ANNOTATION = "kairos.io/user", "kairos.io/expires"
+USER_LABEL = "kairos.io/user"
+EXPIRY_ANNOTATION = "kairos.io/expires"
 
-MIN_TTL, MAX_TTL = 600, 3650 * 86400
-"""Limits of a token's lifetime, in seconds. Kubernetes rejects a shorter lifetime."""
+MIN_TTL = 600
+"""The shortest lifetime of a token, in seconds. Kubernetes rejects a shorter one."""
+
+MAX_TTL = 3650 * 86400
+"""The longest lifetime of a token, in seconds: ten years."""
 
 _BINDING_KINDS = ("ClusterRoleBinding", "RoleBinding")
 _RBAC = "rbac.authorization.k8s.io"

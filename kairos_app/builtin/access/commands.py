@@ -26,7 +26,10 @@ from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import Progress, timeout_option
 from kairos_core import ApiServerUnavailableError, ControlError, load_yaml
 
-DEFAULT_ROLE, DEFAULT_TTL = "view", 30 * 86400
+DEFAULT_ROLE = "view"
+
+DEFAULT_TTL = 30 * 86400
+"""Seconds for which a user's token is valid, unless the command names another lifetime."""
 
 CLOCK_TOLERANCE = 300
 """Seconds by which a token may expire earlier than requested without a warning, because clocks differ."""

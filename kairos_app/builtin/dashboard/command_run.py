@@ -23,11 +23,17 @@ logger = logging.getLogger(__name__)
 MAX_RUNNING = 8
 """Commands that run at the same time."""
 
-MAX_LINE, MAX_OUTPUT = 1 << 20, 16 << 20
-"""Bytes that are shown of one line, and of the whole output. A plan may list all machines in one line."""
+MAX_LINE = 1 << 20
+"""Bytes that are shown of one line. The limit is high because a plan may list all machines in one line."""
 
-TIME_LIMIT, STOP_TIMEOUT = 7200.0, 5.0
-"""Seconds after which a command is interrupted, and further seconds after which it is killed."""
+MAX_OUTPUT = 16 << 20
+"""Bytes that are shown of a command's whole output."""
+
+TIME_LIMIT = 7200.0
+"""Seconds after which a command is interrupted."""
+
+STOP_TIMEOUT = 5.0
+"""Seconds after which an interrupted command is killed."""
 
 _QUESTION = b"[y/N]:"  # the end of the prompt of click.confirm
 

@@ -16,7 +16,8 @@ from kairos_core import Finding, Severity, keep_old_names
 Document = dict[str, Any]
 
 CABLE = "cable"  # the check that fails when this machine reaches no other
-WATCH, RESTORE = "kairos status --watch", "kairos restore"
+WATCH = "kairos status --watch"
+RESTORE = "kairos restore"
 
 _OUTAGES = "outages"  # the table of applications shows these findings
 _MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"}

@@ -16,7 +16,10 @@ from kairos_app.control.interface import CORE_BUCKETS, Control
 
 Row = tuple[str, str, Any]  # bucket, key and value
 
-DNS, VALUES = "dns", "values"
+DNS = "dns"
+
+VALUES = "values"
+"""The ledger's bucket that stores the buckets of EdgeVPN's clients, each under its own prefix."""
 
 HEALTHCHECK = "healthcheck"
 """The bucket in which EdgeVPN clients look for live nodes. Computed on request, because liveness is not in the ledger.

@@ -12,8 +12,11 @@ logger = logging.getLogger(__name__)
 INTERVAL = 600.0
 """Seconds in which a caller, port and outcome are logged only once."""
 
-MAX_LINES, MAX_LINES_PER_CALLER = 100, 10
-"""Maximum log lines in one interval. The second limit keeps one caller from hiding the others."""
+MAX_LINES = 100
+"""Maximum log lines in one interval."""
+
+MAX_LINES_PER_CALLER = 10
+"""Maximum log lines about one caller in one interval, so that one caller cannot hide the others."""
 
 
 class AccessLog:

@@ -16,7 +16,10 @@ SYN_RETRIES = 2
 """SYN retransmissions before a port counts as unreachable: 7 s in total. Each further one doubles that time."""
 
 _LINGER = struct.Struct("HH" if sys.platform == "win32" else "ii")
-_RESET_ON_CLOSE, _FLUSH_ON_CLOSE = _LINGER.pack(1, 0), _LINGER.pack(0, 0)
+
+# Values of SO_LINGER. With a linger time of 0, closing a socket resets its connection (socket(7)).
+_RESET_ON_CLOSE = _LINGER.pack(1, 0)
+_FLUSH_ON_CLOSE = _LINGER.pack(0, 0)
 
 
 class ChannelOwner(Protocol):

@@ -40,8 +40,11 @@ from kairos_sdk.text import clean
 
 logger = logging.getLogger(__name__)
 
-FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
-"""The bounds, in seconds, of the growing pause between attempts to reach the peer."""
+FIRST_PAUSE = 0.05
+"""Seconds between the first two attempts to reach the peer. The pause then grows."""
+
+LONGEST_PAUSE = 2.0
+"""The longest pause, in seconds, between two attempts to reach the peer."""
 
 DIAL_TIMEOUT = 30.0
 """Seconds that one attempt to reach the peer may take."""

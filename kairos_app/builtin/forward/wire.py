@@ -31,8 +31,11 @@ _CONTROL = struct.Struct("!BII")
 EXPOSED = "exposed"
 """The topic in which `kairos expose` announces that it accepts forwards, although it has no VPN address."""
 
-MIN_WINDOW, MAX_WINDOW = 64 << 10, 4 << 20
-"""The bounds of a channel's credit in bytes. A channel transfers at most one window per round trip."""
+MIN_WINDOW = 64 << 10
+"""The smallest credit of a channel, in bytes."""
+
+MAX_WINDOW = 4 << 20
+"""The largest credit of a channel, in bytes. A channel transfers at most this much per round trip."""
 
 SHARED_WINDOW = 16 << 20
 """Bytes of credit that all channels of a process share. A higher value lets stalled readers hold more memory."""

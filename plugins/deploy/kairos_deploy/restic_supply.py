@@ -18,8 +18,11 @@ from kairos_sdk.system.directories import cache_directory
 DIRECTORY = "/var/lib/kairos/volumes/restic"
 """The agent looks for the release file here, and verifies it."""
 
-CHECK_TIMEOUT, TIMEOUT = 12.0, 120.0
-"""Seconds after which a machine counts as unable to download, and seconds for a slow download with its copy."""
+CHECK_TIMEOUT = 12.0
+"""Seconds after which a machine counts as unable to download."""
+
+TIMEOUT = 120.0
+"""Seconds for a slow download together with its copy."""
 
 
 async def bring_restic(machines: Sequence[Machine], config: ConfigFile, *, always: bool) -> None:

@@ -29,12 +29,18 @@ from kairos_core import Address
 from kairos_discovery_dht.bencode import Value, encode
 from kairos_discovery_dht.krpc import unpack
 
-PIECE, _SINCE = 22, 4
+PIECE = 22
+"""Bytes of the relays' addresses that fit into the slot of one record, after its `who`."""
+
+_SINCE = 4  # bytes of the time before the relays' addresses
 
 MAX_TEXT = 6 * PIECE - _SINCE
 """Maximum total length of the addresses. Every 22 characters use the slot of one member's record."""
 
-WHO, NONCE, TAG = 6, 12, 16
+# The sizes of fields in bytes; see the format above.
+WHO = 6
+NONCE = 12
+TAG = 16
 
 _RECORD = struct.Struct("!6sI16sH")
 

@@ -25,8 +25,11 @@ MAX_TRANSACTION = 16
 MAX_TOKEN = 64
 """Maximum length of a write token (BEP 5) in bytes; libtorrent's have 4, ours 8."""
 
-MAX_NODES, MAX_VALUES = 16, 100
-"""Nodes and peer addresses read from one reply: twice the usual 8 nodes, and as many addresses as libtorrent sends."""
+MAX_NODES = 16
+"""Nodes read from one reply: twice the usual 8."""
+
+MAX_VALUES = 100
+"""Peer addresses read from one reply: as many as libtorrent sends."""
 
 _LANS = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
 

@@ -8,9 +8,12 @@ WINDOW = 10.0
 """Seconds per window. Tokens are refilled only between windows: a continuous refill would allow twice the limit in the
 first ten seconds, for which libtorrent would block us (see `Policy.to_one`)."""
 
-ANSWERS_TO_ONE, ANSWERS = 200, 2000
-"""Replies per window, per host and in total. Limits reflection attacks with a spoofed source address. The nodes of a
-site share one external address, so a lower per-host limit slows down discovery for large sites."""
+ANSWERS_TO_ONE = 200
+"""Replies to one host per window. The limit hinders reflection attacks with a spoofed source address. The nodes of a
+site share one external address, so a lower value slows down discovery for large sites."""
+
+ANSWERS = 2000
+"""Replies to all hosts together per window."""
 
 
 class DatagramLimiter:

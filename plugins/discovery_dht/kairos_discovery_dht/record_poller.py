@@ -16,9 +16,12 @@ from kairos_discovery_dht.pending_queries import PendingQueries
 ANNOUNCED = 1500.0
 """Seconds until an announcement is repeated: nodes keep it for 45 minutes, some for 30."""
 
-FALLBACK, MAX_FALLBACK = 5.0, 300.0
+FALLBACK = 5.0
 """Seconds for which announcements (BEP 5) replace an address list that no node stores; doubled after each failure. The
 list is then retried, because the failure may be temporary and other members still use the list."""
+
+MAX_FALLBACK = 300.0
+"""The most seconds until the address list is retried."""
 
 
 class RecordPoller:

@@ -65,8 +65,11 @@ FEW = 8
 """With fewer known nodes, a lookup in the public DHT starts at the bootstrap hosts. A higher value adds load on these
 hosts; a lower value delays startup if the known nodes are gone."""
 
-UNSIGNED_TOTAL, UNSIGNED_PER_HOST = 64, 3
-"""Announced addresses tried per ten seconds, in total and per host. Announcements are not authenticated."""
+UNSIGNED_TOTAL = 64
+"""Announced addresses that are tried per ten seconds. There is a limit because announcements are not authenticated."""
+
+UNSIGNED_PER_HOST = 3
+"""Announced addresses of one host that are tried per ten seconds."""
 
 
 @dataclass(slots=True, kw_only=True)

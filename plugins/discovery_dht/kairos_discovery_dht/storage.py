@@ -21,12 +21,18 @@ from kairos_discovery_dht.address_record import MAX_VERSION, signed_text
 from kairos_discovery_dht.bencode import Value, encode
 from kairos_discovery_dht.krpc import Contact, Query, encode_failure, encode_reply, is_id, pack, pack_contacts
 
-KEPT_ITEM, KEPT_ANNOUNCEMENT = 7200.0, 2700.0
-"""Lifetime in seconds of an item (BEP 44: two hours) and of an announcement, unless it is written again."""
+KEPT_ITEM = 7200.0
+"""Seconds for which an item is kept unless it is written again: the two hours of BEP 44."""
 
-MAX_STORED, MAX_OF_HOST = 1024, 64
-"""Maximum stored items and announcements, in total and per host; 1024 items use 1.5 MB. Further ones are refused:
-evicting old entries would let a flood empty the table."""
+KEPT_ANNOUNCEMENT = 2700.0
+"""Seconds for which an announcement is kept unless it is written again."""
+
+MAX_STORED = 1024
+"""Maximum stored items and announcements; 1024 items use 1.5 MB. Further ones are refused: evicting old entries would
+let a flood empty the table."""
+
+MAX_OF_HOST = 64
+"""Maximum stored items and announcements from one host."""
 
 MAX_VALUE = 1000
 """Maximum size of an encoded value in bytes (BEP 44)."""

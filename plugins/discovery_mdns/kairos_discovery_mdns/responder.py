@@ -36,7 +36,10 @@ MAX_RESOLVING = 32
 """Maximum concurrent address queries. Further instances are resolved in the next round."""
 
 _MDNS_PORT = 5353  # RFC 6762, section 2
-_PTR, _IN = 12, 1  # RFC 1035, sections 3.2.2 and 3.2.4
+
+# A record's type and class (RFC 1035, sections 3.2.2 and 3.2.4).
+_PTR = 12
+_IN = 1
 
 
 class Responder:

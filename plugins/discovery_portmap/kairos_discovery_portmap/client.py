@@ -23,13 +23,18 @@ LIFETIME = 1800
 """Requested lifetime of a mapping in seconds; it is renewed after half. A higher value sends less, but detects a router
 restart later, and the ports are closed until then."""
 
-TRIES, FIRST_WAIT = 3, 0.5
-"""Attempts per protocol, and the seconds before the first retry, which then double. Higher values tolerate slower
-routers, but delay the fallback to NAT-PMP."""
+TRIES = 3
+"""Attempts per protocol. A higher value tolerates slower routers, but delays the fallback to NAT-PMP."""
 
-SHORTEST_REST, LONGEST_REST = 60.0, 21600.0
-"""Minimum and maximum backoff in seconds for a router that refuses or does not respond. The minimum is short because
-the router may boot together with the machines. A lower maximum adds load on routers without port mapping."""
+FIRST_WAIT = 0.5
+"""Seconds before the first retry. They double with each further retry."""
+
+SHORTEST_REST = 60.0
+"""The shortest backoff, in seconds, for a router that refuses or does not respond. It is short because the router may
+boot together with the machines."""
+
+LONGEST_REST = 21600.0
+"""The longest such backoff, in seconds. A lower value adds load on routers without port mapping."""
 
 RESPREAD = 5.0
 """Seconds over which new requests are spread after a router loses its mappings (RFC 6887, section 8.5), because all

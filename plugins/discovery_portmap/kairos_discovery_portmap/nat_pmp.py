@@ -16,10 +16,13 @@ from kairos_discovery_portmap.drops import PortmapDrop
 from kairos_discovery_portmap.messages import InternalPort, Protocol, Request, Response
 
 VERSION = 0
-_ADDRESS, _RESPONSE = 0, 0x80
+_ADDRESS = 0  # the opcode that asks for the external address (RFC 6886)
+_RESPONSE = 0x80  # added to the opcode in a response
 _OPCODES = {Protocol.UDP: 1, Protocol.TCP: 2}
 _PROTOCOLS = {opcode: protocol for protocol, opcode in _OPCODES.items()}
-_REQUEST, _HEADER, _MAPPING = struct.Struct("!BBxxHHI"), struct.Struct("!BBHI"), struct.Struct("!HHI")
+_REQUEST = struct.Struct("!BBxxHHI")
+_HEADER = struct.Struct("!BBHI")
+_MAPPING = struct.Struct("!HHI")
 
 RESULTS = ("", "unsupported version", "not authorized", "network failure", "out of resources", "unsupported opcode")
 """The meaning of each result code (RFC 6886, section 3.5)."""

@@ -17,8 +17,10 @@ from kairos_discovery_portmap.drops import PortmapDrop
 from kairos_discovery_portmap.messages import InternalPort, Protocol, Request, Response
 
 VERSION = 2
-_MAP, _RESPONSE = 1, 0x80
-_REQUEST_HEADER, _RESPONSE_HEADER = struct.Struct("!BBxxI16s"), struct.Struct("!BBxBII12x")
+_MAP = 1  # the opcode that asks for a mapping (RFC 6887)
+_RESPONSE = 0x80  # added to the opcode in a response
+_REQUEST_HEADER = struct.Struct("!BBxxI16s")
+_RESPONSE_HEADER = struct.Struct("!BBxBII12x")
 _MAPPING = struct.Struct("!12sBxxxHH16s")
 _ANY = IPv6Address("::ffff:0:0").packed  # any external IPv4 address
 

@@ -32,7 +32,8 @@ from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 
 MAGIC = b"kairoom1"
-NONCE, CALL = 32, 16
+NONCE = 32  # bytes of the nonce in a challenge
+CALL = 16  # bytes of a call's ID
 CHALLENGE_SIZE = len(MAGIC) + NONCE
 
 MAX_DATA = 1 << 16

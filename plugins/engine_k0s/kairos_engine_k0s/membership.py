@@ -17,7 +17,8 @@ from kairos_engine_k0s.tokens import authority_in, authority_of, token_for, with
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.installed_files import Disk
 
-_CA_KEY, _ETCD = "pki/ca.key", "etcd/member/snap/db"
+_CA_KEY = "pki/ca.key"
+_ETCD = "etcd/member/snap/db"
 
 
 def rejoin_token(disk: Disk, launch: Launch, plan: NodePlan) -> str | None:

@@ -20,7 +20,9 @@ _BUNDLE_RENAMED = (1, 36, 1)
 class K0sUpgrader(BinaryUpgrader):
     """Replaces the k0s binary. k0s migrates its data when it starts."""
 
-    engine, url, programs = "k0s", "https://github.com/k0sproject/k0s/releases/download", ("k0s",)
+    engine = "k0s"
+    url = "https://github.com/k0sproject/k0s/releases/download"
+    programs = ("k0s",)
     first_build = "k0s.0"
     cgroup_v1_fix = "add --kubelet-extra-args=--fail-cgroupv1=false to k0s.args and k0s-worker.args"
 

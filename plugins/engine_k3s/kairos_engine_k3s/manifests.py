@@ -15,7 +15,8 @@ from collections.abc import Iterable
 from kairos_core import EngineError, Manifest, NodePlan
 from kairos_sdk.service.definition import File
 
-_DEPLOYED, _STATIC = "server/manifests", "agent/pod-manifests"
+_DEPLOYED = "server/manifests"
+_STATIC = "agent/pod-manifests"
 
 EMPTY = "# Emptied by Kairos: so k3s deletes what it deployed from here, which it would keep without the file.\n"
 

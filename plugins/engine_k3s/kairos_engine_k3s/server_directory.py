@@ -16,8 +16,9 @@ from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
 
-SQLITE, ETCD = "db/state.db", "db/etcd/member/snap/db"
-"""The database files below the server's directory."""
+# The database files below the server's directory.
+SQLITE = "db/state.db"
+ETCD = "db/etcd/member/snap/db"
 
 _log = logging.getLogger(__name__)
 

@@ -22,7 +22,9 @@ Source: etcd.io, upgrades/upgrade_3_7; docs.k3s.io, release-notes."""
 class K3sUpgrader(BinaryUpgrader):
     """Replaces the k3s binary. k3s migrates its data when it starts."""
 
-    engine, url, programs = "k3s", RELEASES, ("k3s",)
+    engine = "k3s"
+    url = RELEASES
+    programs = ("k3s",)
     first_build = FIRST_BUILD
     cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"
 

@@ -25,7 +25,9 @@ from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.service.installed_files import Disk
 
-_CONFIG, _SNAPSHOT, _DATA = "/run/kubeadm.yaml", "/var/snapshot.db", "/var/etcd"
+_CONFIG = "/run/kubeadm.yaml"
+_SNAPSHOT = "/var/snapshot.db"
+_DATA = "/var/etcd"
 _PHASES = (("certs", "all"), ("kubeconfig", "super-admin"), ("etcd", "local"), ("control-plane", "apiserver"))
 _API_FLAGS = ("--bind-address=127.0.0.1", f"--secure-port={API_PORT}", "--watch-cache=false")
 """The cache would hold all objects in memory."""

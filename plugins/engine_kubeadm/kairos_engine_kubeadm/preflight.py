@@ -26,8 +26,9 @@ _RUNTIME_SOCKETS = ("run/containerd/containerd.sock", "run/crio/crio.sock", "run
 _CNI_DIRECTORIES = ("opt/cni/bin", "usr/lib/cni", "usr/libexec/cni")
 _NFTABLES_KERNEL = (5, 13)
 
-_CRI_1, _CRI_2 = "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.runtime"
-"""The plugin that has the settings for Kubernetes, in containerd 1 and 2."""
+# The plugin that has the settings for Kubernetes, in containerd 1 and in containerd 2.
+_CRI_1 = "io.containerd.grpc.v1.cri"
+_CRI_2 = "io.containerd.cri.v1.runtime"
 
 _EDIT = "in /etc/containerd/config.toml, {}; then: systemctl restart containerd"
 

@@ -26,8 +26,11 @@ from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
 
-API_TIMEOUT, POLL = 120.0, 1.0
-"""Seconds to wait for an expected answer of the API server, and between two requests."""
+API_TIMEOUT = 120.0
+"""Seconds to wait for an expected answer of the API server."""
+
+POLL = 1.0
+"""Seconds between two requests to the API server."""
 
 STATIC_POD_RESTART = 10.0
 """Seconds in which a new kubelet may restart the API server once more. The master must not count as done before."""
@@ -50,7 +53,9 @@ _CLUSTER_VERSION = re.compile(r"^kubernetesVersion: (\S+)", re.MULTILINE)
 class KubeadmUpgrader(BinaryUpgrader):
     """Upgrades Kubernetes on this node with kubeadm. The callback `node_name` returns the Kubernetes node name."""
 
-    engine, url, programs = "kubeadm", "https://dl.k8s.io/release", tuple(_VERSION_ARGUMENTS)
+    engine = "kubeadm"
+    url = "https://dl.k8s.io/release"
+    programs = tuple(_VERSION_ARGUMENTS)
     clients = ("kubectl",)
     cgroup_v1_fix = (  # kubeadm has a check of its own, whatever the kubelet allows
         "add --fail-cgroupv1=false to kubeadm.kubelet_args, and SystemVerification to kubeadm.ignore_preflight_errors"

@@ -19,8 +19,11 @@ from kairos_sdk.blobs.transfer import Blobs, LocalError
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message, number
 
-PATIENCE, ATTEMPTS = 15.0, 4
-"""Seconds to wait for the upstream node's first bytes, and the attempts before other nodes are asked."""
+PATIENCE = 15.0
+"""Seconds to wait for the upstream node's first bytes."""
+
+ATTEMPTS = 4
+"""Attempts with the upstream node before other nodes are asked."""
 
 TAG_DELAY = 5.0
 """Seconds to wait for a signed tag, which may reach a peer before it reaches this machine."""

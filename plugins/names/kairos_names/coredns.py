@@ -16,7 +16,9 @@ from kairos_names.block import with_block
 from kairos_names.zone import DOMAIN, TTL, Zone
 
 OWNER = "kairos-names"
-_NAMESPACE, _CUSTOM, _KEY = "kube-system", "coredns-custom", "kairos-names.server"
+_NAMESPACE = "kube-system"
+_CUSTOM = "coredns-custom"
+_KEY = "kairos-names.server"
 _IMPORT = re.compile(r"^[ \t]*import /etc/coredns/custom/\*\.server", re.MULTILINE)
 _ZONE = re.compile(rf"^([^#\n]*[ \t,/])?{DOMAIN}\.?(:53)?([ \t,][^#\n]*)?\{{", re.MULTILINE | re.IGNORECASE)
 

@@ -25,9 +25,12 @@ TTL = 5
 MAX_NAME = 100
 """Maximum characters of a name without the domain; a ledger key allows 128."""
 
-MAX_RECORDS, MAX_ADDRESSES = 1000, 4
-"""Maximum number of records, and of addresses per record. Higher values let a member slow down lookups on all machines
-and exceed the 1 MiB limit of a ConfigMap."""
+MAX_RECORDS = 1000
+"""Maximum number of records. A higher value lets a member slow down lookups on all machines, and exceed the 1 MiB limit
+of a ConfigMap."""
+
+MAX_ADDRESSES = 4
+"""Maximum number of addresses per record, for the same reasons."""
 
 _LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")  # RFC 1123, 2.1
 

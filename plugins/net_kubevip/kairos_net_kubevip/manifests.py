@@ -14,8 +14,9 @@ from kairos_net_kubevip.fields import FLAGS, environment_of, kubeconfig_of, leas
 from kairos_net_kubevip.settings import KubeVipSettings
 from kairos_sdk.engine.manifests import format_manifest
 
-RBAC_FILE, WORKLOAD_FILE = "kubevipmanifest.yaml", "kubevip.yaml"
-"""The same file names as upstream Kairos, so that an upgrade replaces its manifests."""
+# The same file names as upstream Kairos, so that an upgrade replaces its manifests.
+RBAC_FILE = "kubevipmanifest.yaml"
+WORKLOAD_FILE = "kubevip.yaml"
 
 _NAMESPACE = "kube-system"
 _USUAL_PORT = str(API_PORT)

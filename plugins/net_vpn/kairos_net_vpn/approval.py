@@ -14,7 +14,8 @@ from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.signing import Signer
 from kairos_core import ConfigError, ControlError, GuestAccess
 
-GUEST, ROUTES = "guest", "routes"
+GUEST = "guest"
+ROUTES = "routes"
 
 
 @contextmanager

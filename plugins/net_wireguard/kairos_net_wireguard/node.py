@@ -39,9 +39,13 @@ UPKEEP_INTERVAL = 5.0
 other processes. It costs about 0.5 ms per peer."""
 DEBOUNCE = 0.2
 """Seconds to wait after a ledger change before applying it, because changes arrive in bursts."""
-REST, LONGEST_REST = 20, 15.0
-"""The pause after a refresh, as a multiple of its duration, and the longest pause in seconds. This limits refreshes to
-5 % of a CPU with a thousand peers. Higher values delay new peers in large networks."""
+
+REST = 20
+"""The pause after a refresh, as a multiple of its duration. This limits refreshes to 5 % of a CPU with a thousand
+peers. A higher value delays new peers in large networks."""
+
+LONGEST_REST = 15.0
+"""The longest pause after a refresh, in seconds."""
 
 _log = logging.getLogger(__name__)
 

@@ -33,7 +33,8 @@ HEAD = _HEAD.size + _CHECKSUM
 
 _FRAME = struct.Struct(f">{MARK}sI{_CHECKSUM}s")
 _CHANGE = struct.Struct(">BIII")
-_PUT, _DELETE = 1, 2
+_PUT = 1
+_DELETE = 2
 SNAPSHOT_RECORD = 1 << 20
 """A snapshot starts a new record after this many bytes. Raising it loses more entries to one corrupt byte."""
 

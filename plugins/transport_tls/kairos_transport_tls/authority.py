@@ -21,8 +21,12 @@ from kairos_transport_tls import der
 
 _ED25519 = der.sequence(der.identifier("2b6570"))
 _COMMON_NAME = der.identifier("550403")
-_KEY_ID, _USAGE = der.identifier("551d0e"), der.identifier("551d0f")
-_CONSTRAINTS, _ISSUER_KEY_ID = der.identifier("551d13"), der.identifier("551d23")
+
+# The object identifiers of certificate extensions (RFC 5280, section 4.2.1).
+_KEY_ID = der.identifier("551d0e")
+_USAGE = der.identifier("551d0f")
+_CONSTRAINTS = der.identifier("551d13")
+_ISSUER_KEY_ID = der.identifier("551d23")
 
 # A machine with a dead clock battery boots in 1970. X.509 dates start in 1950, and 9999 means "no expiry" (RFC 5280,
 # 4.1.2.5). Certificates expire with the token's epochs, not with these dates.
@@ -39,7 +43,8 @@ def _name(text: str) -> bytes:
     return der.sequence(der.set_of_one(der.sequence(_COMMON_NAME, der.text(text))))
 
 
-_AUTHORITY, _NODE = _name("kairos network"), _name("kairos node")
+_AUTHORITY = _name("kairos network")
+_NODE = _name("kairos node")
 
 
 def _public_key(raw: bytes) -> bytes:
@@ -107,7 +112,8 @@ def leaf_pem(authority: Authority, identity: Identity) -> bytes:
 
 
 _SAMPLE = _certificate(_leaf_body(b"P" * 32, b"I" * 20), bytes(SIGNATURE))
-_KEY_AT, _ISSUER_AT = _SAMPLE.index(b"P" * 32), _SAMPLE.index(b"I" * 20)
+_KEY_AT = _SAMPLE.index(b"P" * 32)
+_ISSUER_AT = _SAMPLE.index(b"I" * 20)
 
 
 def peer_of(leaf: bytes | None) -> PeerId:

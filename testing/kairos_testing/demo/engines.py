@@ -22,8 +22,11 @@ from kairos_testing.kubernetes.images import BASE_IMAGES, PAUSE, busybox_files, 
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import Lab, LabError, Machine
 
-MASTER_MEMORY, WORKER_MEMORY = 900 << 20, 300 << 20
-"""Bytes of memory that a node with a real Kubernetes needs: its measured use plus 25 %."""
+MASTER_MEMORY = 900 << 20
+"""Bytes of memory that a master with a real Kubernetes needs: its measured use plus 25 %."""
+
+WORKER_MEMORY = 300 << 20
+"""The same for a worker."""
 
 _MEMORY_LIMITS = ("sys/fs/cgroup/memory.max", "sys/fs/cgroup/memory/memory.limit_in_bytes")
 
@@ -49,7 +52,9 @@ class DemoEngine(ABC):
 class FakeK3s(DemoEngine):
     """The fake k3s, which runs no pods."""
 
-    name, title, is_real = "stand-in", "a fake Kubernetes, which runs no pods", False
+    name = "stand-in"
+    title = "a fake Kubernetes, which runs no pods"
+    is_real = False
 
     async def install(self, lab: Lab, nodes: Sequence[Machine]) -> None:
         install_fake_k3s(lab.programs)
@@ -83,7 +88,9 @@ class RealK3s(DemoEngine):
 class UpstreamKubernetes(DemoEngine):
     """Upstream Kubernetes, set up with kubeadm."""
 
-    name, plugin, has_dns = "kubeadm", "kubeadm", True
+    name = "kubeadm"
+    plugin = "kubeadm"
+    has_dns = True
 
     def __init__(self, distribution: Distribution) -> None:
         self._distribution = distribution

@@ -16,8 +16,11 @@ from urllib.parse import urlsplit
 from kairos_testing.k3s.log import log
 from kairos_testing.k3s.pair import Pair, authority_hash
 
-TIMEOUT, HEARTBEAT_TIMEOUT = 10.0, 5.0
-"""Seconds for one request, as in k3s. Heartbeats get less, so that tests fail over to another server sooner."""
+TIMEOUT = 10.0
+"""Seconds for one request, as in k3s."""
+
+HEARTBEAT_TIMEOUT = 5.0
+"""Seconds for a heartbeat. It gets less than other requests, so that tests fail over to another server sooner."""
 
 
 class JoinRefusal(Exception):

@@ -19,8 +19,9 @@ from kairos_testing.k3s.configuration import configured_arguments
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import Fatal, log
 
-SQLITE, ETCD = "db/state.db", "db/etcd/member/snap/db"
-"""The database files below the server's directory."""
+# The database files below the server's directory.
+SQLITE = "db/state.db"
+ETCD = "db/etcd/member/snap/db"
 
 _DIGEST = 32
 _LONG_NAMES = ("--etcd-snapshot-dir=", "--etcd-s3=")

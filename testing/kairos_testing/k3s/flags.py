@@ -177,7 +177,8 @@ def _flags(command: str) -> dict[str, Flag]:
 FLAGS = {command: _flags(command) for command in ("server", "agent", "rotate")}
 """The flags of each command; `rotate` is `k3s token rotate`."""
 
-_TRUE, _FALSE = ("1", "t", "T", "true", "TRUE", "True"), ("0", "f", "F", "false", "FALSE", "False")
+_TRUE = ("1", "t", "T", "true", "TRUE", "True")
+_FALSE = ("0", "f", "F", "false", "FALSE", "False")
 
 
 class Options:

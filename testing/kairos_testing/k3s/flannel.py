@@ -19,7 +19,9 @@ from kairos_testing.k3s.log import log
 
 ASKED_FOR = "KAIROS_STAND_IN_FLANNEL"
 RANGE = IPv4Network("10.42.0.0/16")
-TUNNEL, BRIDGE, POD = "flannel.1", "cni0", "pod"
+TUNNEL = "flannel.1"
+BRIDGE = "cni0"
+POD = "pod"
 VXLAN_OVERHEAD = 50
 """Bytes that VXLAN adds to a packet."""
 

@@ -29,7 +29,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
     authority: ClassVar[str]
     timeout = 10
     protocol_version = "HTTP/1.1"
-    server_version, sys_version = "fake k3s", ""
+    server_version = "fake k3s"
+    sys_version = ""
 
     def setup(self) -> None:
         self.request.settimeout(self.timeout)

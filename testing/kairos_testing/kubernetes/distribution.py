@@ -16,7 +16,9 @@ from kairos_testing.kubernetes.system_packages import CONTAINERD, fetch_busybox,
 from kairos_testing.lab import LabError, Machine
 from kairos_testing.lab.namespaces import check_requirements
 
-VERSION, ETCD, COREDNS = "1.34.3", "3.4.16", "1.8.4"
+VERSION = "1.34.3"
+ETCD = "3.4.16"
+COREDNS = "1.8.4"
 PACKAGES = (
     *(f"kubernetes-{part}=={VERSION}" for part in ("server", "node", "client")),
     *(f"etcd=={ETCD}", f"coredns=={COREDNS}", "runc==1.4.1", "cni-plugins==1.3.0"),

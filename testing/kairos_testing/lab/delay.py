@@ -13,7 +13,10 @@ import sys
 import time
 from collections import deque
 
-_TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000  # linux/if_tun.h
+# Source: linux/if_tun.h.
+_TUNSETIFF = 0x400454CA
+_IFF_TUN = 0x0001
+_IFF_NO_PI = 0x1000
 
 
 def main() -> None:

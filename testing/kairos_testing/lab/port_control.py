@@ -17,8 +17,14 @@ from ipaddress import IPv6Address
 
 PORT = 5351
 LONGEST = 86400
-SUCCESS, UNSUPPORTED_VERSION, NOT_AUTHORIZED, MALFORMED, UNSUPPORTED_OPCODE, ADDRESS_MISMATCH = 0, 1, 2, 3, 4, 12
-"""Result codes of PCP; the first three are those of NAT-PMP too."""
+
+# Result codes of PCP; the first three are those of NAT-PMP too.
+SUCCESS = 0
+UNSUPPORTED_VERSION = 1
+NOT_AUTHORIZED = 2
+MALFORMED = 3
+UNSUPPORTED_OPCODE = 4
+ADDRESS_MISMATCH = 12
 
 NAMES = {17: "udp", 6: "tcp"}
 """The protocols that are forwarded, by their numbers in the IP header."""

@@ -20,7 +20,8 @@ from kairos_testing.lab.process import Process
 INSIDE = "192.168.1.2"
 """The address of a site's first machine. All sites use the same one, as real LANs often do."""
 
-_BEHIND, _SLOW = "site", "slow"
+_BEHIND = "site"
+_SLOW = "slow"
 
 
 class Router(StrEnum):

@@ -23,7 +23,8 @@ esac
 class FakeK3s(EngineAdapter):
     """The fake k3s, which has every version. Its executable records each start."""
 
-    name, first_version = "k3s", "v1.34.1+k3s1"
+    name = "k3s"
+    first_version = "v1.34.1+k3s1"
 
     async def install(self, machine: Machine, version: str) -> None:
         _write_program(machine.path("/usr/local/bin"), version)

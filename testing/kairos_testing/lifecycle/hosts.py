@@ -19,8 +19,11 @@ from kairos_testing.lab import LabError, Machine
 from kairos_testing.lifecycle.adapter import processes
 from kairos_testing.lifecycle.archives import write_tree
 
-CLUSTER, CONFIG_HOME = "lab", "/var/lib/kairos/config"
-"""The cluster's name on the laptop, and the operator's ~/.config."""
+CLUSTER = "lab"
+"""The cluster's name on the laptop."""
+
+CONFIG_HOME = "/var/lib/kairos/config"
+"""The operator's ~/.config."""
 
 ENVIRONMENT = {"KAIROS_OPERATOR_KEY": KEY_FILE, "XDG_CONFIG_HOME": CONFIG_HOME, "XDG_CACHE_HOME": "/run/cache"}
 
@@ -28,7 +31,8 @@ RESTART_DELAY = 2.0
 """Seconds until an agent that has exited starts again, as under systemd."""
 
 _VERSIONS = "/opt/kairos"
-_STATE, _STATE_SIZE = "/var/lib/kairos", "4g"
+_STATE = "/var/lib/kairos"
+_STATE_SIZE = "4g"
 
 
 class Host:

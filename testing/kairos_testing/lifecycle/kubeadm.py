@@ -17,7 +17,8 @@ _SERVICES = "10.99.0.0/16"
 class Kubeadm(EngineAdapter):
     """Real Kubernetes in two minor versions. Creating the adapter downloads them once. Raises LabError."""
 
-    name, patience = "kubeadm", 400.0
+    name = "kubeadm"
+    patience = 400.0
 
     def __init__(self) -> None:
         self._distribution = fetch_older_kubernetes()

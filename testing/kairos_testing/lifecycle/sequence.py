@@ -10,8 +10,11 @@ from random import Random
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.steps import STEPS
 
-FAULT_BEFORE, FAULT_DURING = 0.25, 0.3
-"""The share of steps with a fault before them, and with one during them."""
+FAULT_BEFORE = 0.25
+"""The share of steps with a fault before them."""
+
+FAULT_DURING = 0.3
+"""The share of steps with a fault during them."""
 
 
 @dataclass(frozen=True, slots=True)

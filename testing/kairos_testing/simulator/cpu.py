@@ -8,8 +8,11 @@ from dataclasses import dataclass, field
 from kairos_core.model import Address
 from kairos_core.node.ready import Ready
 
-INPUT_COST, ENTRY_COST, DATAGRAM_COST, DIAL_COST = 100e-6, 400e-6, 50e-6, 5e-3
-"""CPU seconds on a server for any input, a new entry, a sent datagram and a TLS handshake; from profiles of agents."""
+# CPU seconds on a server, from profiles of agents.
+INPUT_COST = 100e-6
+ENTRY_COST = 400e-6  # a new entry
+DATAGRAM_COST = 50e-6  # a sent datagram
+DIAL_COST = 5e-3  # a TLS handshake
 
 SOCKET_BUFFER = 166
 """Datagrams that a socket holds: Linux's default buffer has 212,992 bytes, and a small datagram takes about 1,280."""

@@ -20,8 +20,14 @@ from kairos_core.settings import SecretStr
 from kairos_testing.simulator.disk import SimulatedDisk
 from kairos_testing.simulator.etcd import Host
 
-START, END, EXPULSION = 1.0, 0.5, 0.8
-"""Virtual seconds to start Kubernetes, to uninstall it, and to remove a node from the cluster."""
+START = 1.0
+"""Virtual seconds to start Kubernetes."""
+
+END = 0.5
+"""Virtual seconds to uninstall Kubernetes."""
+
+EXPULSION = 0.8
+"""Virtual seconds to remove a node from the cluster."""
 
 RETURNS = 0.3
 """The fraction of removed nodes that rejoin on their own while their Kubernetes still runs."""

@@ -22,7 +22,8 @@ from kairos_testing.simulator.invariants import Violation, unsettled
 from kairos_testing.simulator.scenario import AGREE, revive, scenario, split
 from kairos_testing.simulator.world import TOKEN, World
 
-MACHINES, MOST_STOLEN = 4, 2
+MACHINES = 4
+MOST_STOLEN = 2
 
 
 class RotatingNode(GovernedNode):

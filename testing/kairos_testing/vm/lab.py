@@ -17,7 +17,8 @@ from kairos_testing.vm.machine import Hardware, VirtualMachine
 from kairos_testing.vm.requirements import check_requirements
 from kairos_testing.vm.system import find_system
 
-PREFIX4, PREFIX6 = "192.168.78", "fd78:7878:7878::"
+PREFIX4 = "192.168.78"
+PREFIX6 = "fd78:7878:7878::"
 _HUB = Path(__file__).parents[1] / "lab/hub.sh"
 
 

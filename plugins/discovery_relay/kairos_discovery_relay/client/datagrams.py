@@ -33,7 +33,12 @@ MAX_DATAGRAMS = 128
 
 _SEGMENTS = 64  # UDP_MAX_SEGMENTS of older kernels
 _MAX_PAYLOAD = 65507  # of one send over IPv4
-_SOL_UDP, _UDP_SEGMENT, _UDP_GRO = 17, 103, 104
+
+# Sources: linux/socket.h and linux/udp.h.
+_SOL_UDP = 17
+_UDP_SEGMENT = 103
+_UDP_GRO = 104
+
 _IP_PKTINFO = 8
 _INFO = struct.Struct("=i4s4s")  # struct in_pktinfo: interface, local address, destination
 _ANCILLARY = socket.CMSG_SPACE(_INFO.size) + socket.CMSG_SPACE(4)

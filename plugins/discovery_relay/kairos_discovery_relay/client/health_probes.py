@@ -10,7 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-REQUEST, REPLY, SIZE = b"\0?", b"\0!", 6
+REQUEST = b"\0?"
+REPLY = b"\0!"
+SIZE = 6  # bytes of a probe; see the format above
 
 ROUND = 2.0
 """Seconds between probes, and the timeout for a reply. A lower value abandons a bad relay sooner, but mistakes slow

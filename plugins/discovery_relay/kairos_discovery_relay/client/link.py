@@ -47,9 +47,15 @@ WAITING = 256 << 10
 UNSENT = 128 << 10
 """Limit on unsent bytes in the kernel (TCP_NOTSENT_LOWAT), which also keeps gossip probes from being delayed."""
 
-RETRY_SHARE, MIN_RETRY, MAX_RETRY = 0.05, 0.5, 30.0
-"""The reconnect delay as a fraction of the time since the relay was last seen, and its bounds in seconds. Jitter of up
-to 100 % keeps clients from reconnecting together. A higher fraction retries less, and notices a recovery later."""
+RETRY_SHARE = 0.05
+"""The reconnect delay as a fraction of the time since the relay was last seen. Jitter of up to 100 % keeps clients from
+reconnecting together. A higher fraction retries less, and notices a recovery later."""
+
+MIN_RETRY = 0.5
+"""The shortest reconnect delay, in seconds."""
+
+MAX_RETRY = 30.0
+"""The longest reconnect delay, in seconds."""
 
 CHUNK = 1 << 18
 

@@ -15,7 +15,9 @@ from typing import Protocol
 from kairos_core import Address, ProtocolError
 from kairos_discovery_relay.server.relay import Relay
 
-GROUP, NAME = "kairos.relay", "dht"
+# The entry point that provides the relay's DHT node.
+GROUP = "kairos.relay"
+NAME = "dht"
 
 MAX_QUERY = 1500
 """Maximum bytes read per datagram. The largest query stores a value of 1000 bytes (BEP 44)."""

@@ -18,8 +18,11 @@ from kairos_images.cli.archive import Archive, Variant, check_digest
 from kairos_images.cli.spool import GZIP_MAGIC, ZSTD_MAGIC
 from kairos_sdk.blobs.store import Blob
 
-BLOCK, SAMPLE = 1 << 20, 1 << 13
-"""Bytes that are compressed together, and that are tried first. A change gives every layer a new digest."""
+BLOCK = 1 << 20
+"""Bytes that are compressed together. A change gives every layer a new digest."""
+
+SAMPLE = 1 << 13
+"""Bytes of a block that are compressed first, as a trial. A change may give layers a new digest too."""
 
 _GZIP_HEADER = GZIP_MAGIC + b"\x08\0\0\0\0\0\0\xff"  # without a time or an operating system
 _TYPE = "application/vnd.oci.image."

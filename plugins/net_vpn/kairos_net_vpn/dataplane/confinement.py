@@ -19,14 +19,26 @@ import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-_PR_SET_DUMPABLE, _PR_CAPBSET_DROP, _PR_SET_NO_NEW_PRIVS = 4, 24, 38
-_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
+# Source: linux/prctl.h.
+_PR_SET_DUMPABLE = 4
+_PR_CAPBSET_DROP = 24
+_PR_SET_NO_NEW_PRIVS = 38
+_PR_CAP_AMBIENT = 47
+_PR_CAP_AMBIENT_CLEAR_ALL = 4
+
 _CAPABILITY_VERSION_3 = 0x20080522
 _MAX_CAPABILITIES = 64
+
 # These system calls have the same number on all architectures.
 _PIDFD_OPEN = 434
-_LANDLOCK_CREATE_RULESET, _LANDLOCK_ADD_RULE, _LANDLOCK_RESTRICT_SELF = 444, 445, 446
-_PATH_BENEATH, _READ_FILE, _READ_DIRECTORY = 1, 1 << 2, 1 << 3
+_LANDLOCK_CREATE_RULESET = 444
+_LANDLOCK_ADD_RULE = 445
+_LANDLOCK_RESTRICT_SELF = 446
+
+# Source: linux/landlock.h.
+_PATH_BENEATH = 1
+_READ_FILE = 1 << 2
+_READ_DIRECTORY = 1 << 3
 _VERSION = 1
 _FILES = {1: (1 << 13) - 1, 2: 1 << 13, 3: 1 << 14, 5: 1 << 15}
 """The rights to files that each version of Landlock added. Version 1 has all but these: to link into another directory

@@ -25,8 +25,12 @@ from kairos_net_vpn.records.vnet import GSO_NONE, GSO_UDP_L4
 MAX_SINGLE_RECEIVES = 32
 """Maximum single-datagram receive calls before the outbound path runs. After a call that returns many datagrams, it
 runs immediately. Raising it saves a poll call in a flood, and delays the outbound path by 15 us for each."""
-_INDEX, _KIND, _MEMBERS = slice(0, 4), slice(4, 7), 5
-"""The positions of fields in a record header: the session index; kind, members and member together; members."""
+
+# The positions of fields in a record's header.
+_INDEX = slice(0, 4)
+_KIND = slice(4, 7)  # kind, members and member together
+_MEMBERS = 5
+
 _MIN_DATAGRAM = HEADER_SIZE + TAG
 """Bytes of a datagram with an empty group."""
 _RETRANSMIT = bytes([control_frames.RETRANSMIT])

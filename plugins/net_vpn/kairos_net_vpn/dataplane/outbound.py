@@ -41,10 +41,15 @@ _FRAME_BUFFER_SIZE = MAX_FRAME + (1 << 16)
 _FRAME_BUFFER_STRIDE = (_FRAME_BUFFER_SIZE // 64 + 1) * 64
 """Bytes from one frame buffer to the next: each begins at a cache line."""
 _GSO_TYPE = 1
-_PROTOCOL4, _PROTOCOL6 = VNET_HEADER + 9, VNET_HEADER + 6
-"""Offsets of the protocol in a frame. Without checking it, the payload of a small UDP packet could look like a SYN."""
-_FLAGS4, _FLAGS6, _SYN = VNET_HEADER + 33, VNET_HEADER + 53, 2
-"""Offsets of the TCP flags in a frame, for IPv4 without options and for IPv6; and the SYN flag."""
+
+# Offsets of the protocol in a frame. Without checking it, the payload of a small UDP packet could look like a SYN.
+_PROTOCOL4 = VNET_HEADER + 9
+_PROTOCOL6 = VNET_HEADER + 6
+
+# Offsets of the TCP flags in a frame, for IPv4 without options and for IPv6.
+_FLAGS4 = VNET_HEADER + 33
+_FLAGS6 = VNET_HEADER + 53
+_SYN = 2  # a bit of the TCP flags
 
 
 class OutboundPipeline:

@@ -17,9 +17,16 @@ from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.vnet import GSO_NONE, GSO_UDP_L4, NO_OFFLOADS, VNET_HEADER, segment
 
-TUNGETIFF, TUNSETOFFLOAD, TUNSETVNETLE = 0x800454D2, 0x400454D0, 0x400454DC
+# Source: linux/if_tun.h.
+TUNGETIFF = 0x800454D2
+TUNSETOFFLOAD = 0x400454D0
+TUNSETVNETLE = 0x400454DC
 IFF_VNET_HDR = 0x4000
-TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6, TUN_F_USO4, TUN_F_USO6 = 0x01, 0x02, 0x04, 0x20, 0x40
+TUN_F_CSUM = 0x01
+TUN_F_TSO4 = 0x02
+TUN_F_TSO6 = 0x04
+TUN_F_USO4 = 0x20
+TUN_F_USO6 = 0x40
 _TSO = TUN_F_CSUM | TUN_F_TSO4 | TUN_F_TSO6
 _USO = TUN_F_USO4 | TUN_F_USO6  # one without the other is EINVAL
 

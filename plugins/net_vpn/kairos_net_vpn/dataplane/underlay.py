@@ -28,7 +28,10 @@ _UNSUPPORTED = _TOO_LARGE | {errno.EIO, errno.EOPNOTSUPP, errno.ENOPROTOOPT}
 """Errors that mean UDP_SEGMENT cannot be used. EIO means that the device has no checksum offload."""
 
 _DISCOVER = ((socket.IPPROTO_IP, 10), (socket.IPPROTO_IPV6, 23))  # IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
-_PMTUDISC_DONT, _PMTUDISC_PROBE = 0, 3  # linux/in.h
+
+# Source: linux/in.h.
+_PMTUDISC_DONT = 0
+_PMTUDISC_PROBE = 3
 
 _DROPS = {
     errno.EMSGSIZE: VpnDrop.OVERSIZED,

@@ -22,11 +22,23 @@ if sys.platform == "linux":  # the plugin loads on every system
     import fcntl
 
 _CLONE = "/dev/net/tun"
-_TUNSETIFF, _TUNSETPERSIST = 0x400454CA, 0x400454CB
-_IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR, _IFF_TUN_EXCL = 0x0001, 0x1000, 0x4000, 0x8000
+
+# Source: linux/if_tun.h.
+_TUNSETIFF = 0x400454CA
+_TUNSETPERSIST = 0x400454CB
+_IFF_TUN = 0x0001
+_IFF_NO_PI = 0x1000
+_IFF_VNET_HDR = 0x4000
+_IFF_TUN_EXCL = 0x8000
+
 _NO_GENERATED_ADDRESS = "1"  # IN6_ADDR_GEN_MODE_NONE, linux/if_link.h
-_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
-_IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER, _PMTUDISC_DONT = 10, 23, 0
+
+# Sources: asm-generic/socket.h, linux/in.h and linux/in6.h.
+_SO_SNDBUFFORCE = 32
+_SO_RCVBUFFORCE = 33
+_IP_MTU_DISCOVER = 10
+_IPV6_MTU_DISCOVER = 23
+_PMTUDISC_DONT = 0
 
 SOCKET_BUFFER = 8 << 20
 """Size in bytes of each UDP socket buffer: 60 ms of a saturated gigabit link, for when the data plane is not scheduled.

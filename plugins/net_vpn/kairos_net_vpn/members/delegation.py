@@ -14,7 +14,8 @@ from typing import Any
 
 from kairos_core import NetworkError, NetworkHost, PeerId, safe_name, unknown_name_message
 
-REQUESTS_TOPIC, ANSWERS_TOPIC = "vpn-requests", "vpn-answers"
+REQUESTS_TOPIC = "vpn-requests"
+ANSWERS_TOPIC = "vpn-answers"
 
 ANSWER_TIMEOUT = 20.0
 """Seconds that a bridge waits for the node. Must be shorter than the timeout of the command's request to the bridge."""

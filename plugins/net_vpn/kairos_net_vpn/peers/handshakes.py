@@ -21,9 +21,12 @@ RELAY_AFTER_ATTEMPTS = 2
 """After this many unanswered handshake initiations, relays are tried too. The second is sent 0.25 s after the first and
 the third 0.5 s later, so this is after 0.75 s."""
 
-FEW_PEERS, UNUSED_RELAY_AFTER_ATTEMPTS = 8, 7
-"""With more than FEW_PEERS peers, a LAN tunnel without a queued packet tries relays only after 20 s. When many machines
-start together, responses are delayed rather than blocked, and relaying would multiply the load."""
+FEW_PEERS = 8
+"""With more peers than this, a LAN tunnel without a queued packet tries relays late. When many machines start together,
+responses are delayed rather than blocked, and relaying would multiply the load."""
+
+UNUSED_RELAY_AFTER_ATTEMPTS = 7
+"""Handshake attempts, which take 20 s, after which such a tunnel tries relays."""
 
 RECENT_INITIATIONS = 256
 """Handshake initiations remembered in each direction, to time a late response, and to avoid a key exchange for

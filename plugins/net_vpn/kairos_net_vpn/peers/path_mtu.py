@@ -9,8 +9,12 @@ from __future__ import annotations
 
 from kairos_net_vpn.records.timers import NEVER
 
-MIN_PATH_MTU, MAX_PATH_MTU = 1280, 9000
-"""The range of the search: the minimum MTU of IPv6 (RFC 8200, section 5), and the usual size of jumbo frames."""
+MIN_PATH_MTU = 1280
+"""The lower end of the search: the minimum MTU of IPv6 (RFC 8200, section 5)."""
+
+MAX_PATH_MTU = 9000
+"""The upper end of the search: the usual size of jumbo frames."""
+
 COMMON_MTUS = (1280, 1320, 1340, 1360, 1380, 1400, 1420, 1440, 1460, 1480, 1492, 1500, 1508, 9000)
 """Path MTUs probed in the first round: those of Ethernet, PPPoE and nested tunnels. 1508 distinguishes an MTU of 1500
 from larger ones. These probes total 29 KB, plus 10 KB to repeat the last two."""

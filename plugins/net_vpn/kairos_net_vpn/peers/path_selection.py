@@ -30,15 +30,25 @@ from kairos_net_vpn.wireguard.spec import OVERHEAD
 
 CHECK_INTERVAL = 0.5
 """Seconds between rounds of PINGs while a path does not answer."""
-QUICK_ROUNDS, MAX_CHECK_INTERVAL = 3, 4.0
-"""After QUICK_ROUNDS rounds of PINGs the interval doubles each round, up to these seconds, and is at least twice the
-last round trip. A peer that answers on no path is down or overloaded, and more PINGs would make that worse."""
+
+QUICK_ROUNDS = 3
+"""Rounds of PINGs after which the interval doubles each round. A peer that answers on no path is down or overloaded,
+and more PINGs would make that worse."""
+
+MAX_CHECK_INTERVAL = 4.0
+"""The most seconds between two rounds of PINGs. Below that, the interval is at least twice the last round trip."""
+
 MAX_ROUNDS = 6
 """Rounds without an answer after which the PINGs stop, until there is new data or a new handshake."""
 PROBE_INTERVAL = 2.0
 """Seconds between PINGs to the direct endpoints of a peer that is reached through a relay."""
-IDLE_AFTER, IDLE_PROBE_INTERVAL = 60.0, 15.0
-"""After IDLE_AFTER seconds without data, direct endpoints are probed only every IDLE_PROBE_INTERVAL seconds."""
+
+IDLE_AFTER = 60.0
+"""Seconds without data after which a peer counts as idle."""
+
+IDLE_PROBE_INTERVAL = 15.0
+"""Replaces PROBE_INTERVAL for an idle peer."""
+
 PROOF_LIFETIME = 3.0
 """Seconds for which a PONG proves that a path works."""
 MAX_RTT_SHARE = 0.7

@@ -22,7 +22,13 @@ from typing import NamedTuple
 from kairos_net_vpn.records.datagrams import MAX_DATAGRAMS
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 
-PING, PONG, RELAY, RELAYED, RETRANSMIT = 1, 2, 3, 4, 5
+# The first byte of a control frame.
+PING = 1
+PONG = 2
+RELAY = 3
+RELAYED = 4
+RETRANSMIT = 5
+
 TOKEN = 8
 _RELAY_HEADER = struct.Struct("<B32sH")
 RELAY_HEADER = _RELAY_HEADER.size

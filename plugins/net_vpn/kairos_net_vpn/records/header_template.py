@@ -15,7 +15,10 @@ from kairos_net_vpn.records.reassembly import GroupRun
 MAX_TEMPLATES = 16
 """Templates in the cache of a session, 2 KB each. Raising it helps streams of super-packets with many sizes."""
 
-_FIRST, _SECOND = slice(0, 1), slice(1, 2)
+# The two halves of a header, as 8-byte words.
+_FIRST = slice(0, 1)
+_SECOND = slice(1, 2)
+
 _MEMBER = 6
 _MEMBERS = bytes(range(MAX_MEMBERS))
 

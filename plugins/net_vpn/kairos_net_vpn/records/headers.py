@@ -8,8 +8,17 @@ from functools import lru_cache
 from kairos_net_vpn.records.datagrams import HEADER_SIZE, MAX_DATAGRAMS, TAG
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 
-PACKETS, SUPER, REPORT, CONTROL = 0, 1, 2, 3
-KIND, LAST, CHACHA = 0x03, 0x40, 0x80
+# The kinds of records.
+PACKETS = 0
+SUPER = 1
+REPORT = 2
+CONTROL = 3
+
+# The bits of a header's `kind` byte.
+KIND = 0x03
+LAST = 0x40  # the record's last group
+CHACHA = 0x80  # sealed with ChaCha20-Poly1305 instead of AES-GCM
+
 MIN_INDEX = 256
 SINGLE_OVERHEAD = HEADER_SIZE + 2 + TAG
 """Bytes added to a frame that is sent in its own datagram: header, entry length and tag."""

@@ -16,7 +16,13 @@ from functools import lru_cache
 from kairos_net_vpn.records.vnet import IPV4_HEADER, IPV6_HEADER, NEEDS_CSUM, TCP, TCP_HEADER, VNET_HEADER
 
 _SYN = 0x02
-_END, _NOP, _MSS, _MSS_SIZE = 0, 1, 2, 4
+
+# Kinds of TCP options, and the length of the MSS option (RFC 9293).
+_END = 0
+_NOP = 1
+_MSS = 2
+_MSS_SIZE = 4
+
 _FRAGMENT = 0x1FFF
 
 MAX_SYN_FRAME = VNET_HEADER + IPV6_HEADER + 60

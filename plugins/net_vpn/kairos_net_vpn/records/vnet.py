@@ -17,7 +17,13 @@ from kairos_net_vpn.records.drops import Refused, VpnDrop
 
 VNET_HEADER = 10
 NEEDS_CSUM = 1
-GSO_NONE, GSO_TCPV4, GSO_TCPV6, GSO_UDP_L4, GSO_ECN = 0, 1, 4, 5, 0x80
+
+# VIRTIO_NET_HDR_GSO_* in linux/virtio_net.h.
+GSO_NONE = 0
+GSO_TCPV4 = 1
+GSO_TCPV6 = 4
+GSO_UDP_L4 = 5
+GSO_ECN = 0x80
 
 MAX_FRAME = VNET_HEADER + 65535
 NO_OFFLOADS = bytes(VNET_HEADER)
@@ -26,10 +32,24 @@ NO_OFFLOADS = bytes(VNET_HEADER)
 PLAIN_IPV4 = 0x45
 """The first byte of an IPv4 packet without options."""
 
-TCP, UDP = 6, 17
-IPV4_HEADER, IPV6_HEADER, TCP_HEADER, UDP_HEADER = 20, 40, 20, 8
-_TCP_CSUM, _UDP_CSUM = 16, 6
-_FIN_PSH, _CWR = 0x09, 0x80
+# IP protocol numbers.
+TCP = 6
+UDP = 17
+
+# The sizes of headers without options, in bytes.
+IPV4_HEADER = 20
+IPV6_HEADER = 40
+TCP_HEADER = 20
+UDP_HEADER = 8
+
+# The offset of the checksum in each header.
+_TCP_CSUM = 16
+_UDP_CSUM = 6
+
+# TCP flags.
+_FIN_PSH = 0x09
+_CWR = 0x80
+
 _GSO_CHECKSUMS = {
     (4, GSO_TCPV4): (TCP, TCP_HEADER, _TCP_CSUM),
     (4, GSO_TCPV4 | GSO_ECN): (TCP, TCP_HEADER, _TCP_CSUM),

@@ -24,7 +24,8 @@ from kairos_net_vpn.host.device import remove_leftover
 CLAIM_TIMEOUT = 3.0
 """Seconds that a data plane has to answer a takeover request. It normally answers within a millisecond."""
 _DESCRIPTORS = 4
-_PREFIX, _SUFFIX = "vpn-", ".sock"
+_PREFIX = "vpn-"
+_SUFFIX = ".sock"
 
 _log = logging.getLogger(__name__)
 

@@ -39,9 +39,14 @@ hosts connect after fewer attempts, and costs proportionally more."""
 PEER_REPLY_RATE = 500.0
 """Additional cookie replies per second, reserved for the hosts of peers. So a flood does not lock peers out, unless it
 comes from their own addresses."""
-HOST_RATE, HOST_BURST = 20.0, 5.0
-"""Handshakes from one host under load: per second, and in a burst. WireGuard's implementations have the same limits.
-Twenty nodes behind one address still connect, since a node needs only one handshake every two minutes."""
+
+HOST_RATE = 20.0
+"""Handshakes per second from one host under load, as in WireGuard's implementations. Twenty nodes behind one address
+still connect, since a node needs only one handshake every two minutes."""
+
+HOST_BURST = 5.0
+"""Handshakes from one host in one burst under load, as in WireGuard's implementations."""
+
 LOAD_TIME = 1.0
 """Seconds for which the node stays under load after the last message above the rate."""
 

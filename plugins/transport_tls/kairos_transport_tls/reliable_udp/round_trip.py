@@ -15,9 +15,11 @@ _GRANULARITY = 0.001
 """Timer granularity in seconds (RFC 9002, 6.1.2)."""
 
 
-_QUEUE_FACTOR, _QUEUE_MARGIN = 1.25, 0.01
-"""A queue is assumed when the round-trip time exceeds its minimum by this factor plus these seconds. Raising them fills
-router queues further; lowering them mistakes a busy peer for a queue."""
+_QUEUE_FACTOR = 1.25
+"""A queue is assumed when the round-trip time exceeds this multiple of its minimum, plus _QUEUE_MARGIN. Raising either
+fills router queues further; lowering either mistakes a busy peer for a queue."""
+
+_QUEUE_MARGIN = 0.01  # seconds
 
 
 class RoundTrip:

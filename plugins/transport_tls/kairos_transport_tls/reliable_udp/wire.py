@@ -39,7 +39,12 @@ SEGMENT_SIZE = MAX_DATAGRAM - _HEAD.size - _SEGMENT.size
 class Type(IntEnum):
     """The type of a reliable UDP datagram."""
 
-    OPEN, PROOF, DATA, ACK, PING, END = range(6)
+    OPEN = 0
+    PROOF = 1
+    DATA = 2
+    ACK = 3
+    PING = 4
+    END = 5
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,8 @@ NATIVE = ("ctypes.util", "ifaddr", "psutil", "urllib.request", "uuid")
 """Modules that choose their code by the system when they are imported. They need the code for the real kernel."""
 
 MAX_SOCKET_PATH = 103
-_AF_NETLINK, _AF_PACKET = 16, 17
+_AF_NETLINK = 16
+_AF_PACKET = 17
 _LOCAL_PEERCRED = (0, 1)  # the level and the option, from sys/un.h
 _SO_PEERCRED = (socket.SOL_SOCKET, socket.SO_PEERCRED)
 
