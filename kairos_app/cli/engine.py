@@ -34,7 +34,17 @@ _engine_option = config_option(
 
 @click.group(cls=CommandGroup)
 def engine() -> None:
-    """Manage the Kubernetes service on this machine."""
+    """Manage the Kubernetes service on this machine.
+
+    If etcd no longer accepts one of several k3s masters, for example after a change of its address, let it rejoin:
+
+    \b
+      1. On it, stop the agent, and run: kairos engine stop
+      2. On another master, run: k3s kubectl delete node NAME
+      3. On it, run:
+         mv /var/lib/rancher/k3s/server/db /var/lib/rancher/k3s/server/db.old
+      4. Start its agent. When it is ready, delete db.old.
+    """
 
 
 @engine.command("status")

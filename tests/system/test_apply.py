@@ -86,7 +86,7 @@ async def test_applied_settings_can_be_combined_removed_and_undone(lab: Lab) -> 
     await fleet.kairos("rollout", "undo", "--yes")
     assert await applied(worker) == both
 
-    output = await fleet.apply("p2p: {plugins: {transport: pigeon}}", code=1)
+    output = await fleet.apply("p2p: {transport: {listen: [192.0.2.1]}}", code=1)
     assert re.search(r"halted: worker: the restarted agent exited: .*pigeon.* has gone back", output), output
     assert await applied(worker) == both
     await advice(master.machine, "rollout", "kairos rollout undo settings")

@@ -149,7 +149,8 @@ async def test_a_master_whose_address_changed_gets_working_instructions_to_rejoi
     [lost] = await until([moved], lambda seen: seen[0]["me"]["engine"] == "failed", FORMED, "it says what is wrong")
     assert f"now it has {address}" in lost["me"]["message"]
     assert f"kubectl delete node {moved.name}" in lost["me"]["message"]
-    assert f"mv {DATA}/db {DATA}/db.old" in lost["me"]["message"]
+    assert "kairos engine --help" in lost["me"]["message"]
+    assert f"mv {DATA}/db " in (await moved.machine.run("kairos", "engine", "--help")).stdout
     await until(others, all_ready, FORMED, "the others go on")
     assert [pid(agent) for agent in others] == pids
 

@@ -39,6 +39,9 @@ _BOOKMARK = 1000
 
 _NOT_A_MEMBER = re.compile(r"not a member of the etcd cluster\. Found \[(.*)\], expect: (\S+=\S+)")
 
+_STEPS = "kairos engine --help"
+"""Where the steps to rejoin are. They do not fit into a status message, which is cut after 256 characters."""
+
 
 class CrashLoop:
     """Tracks the observed durations of a process's last runs to detect a crash loop.
@@ -201,16 +204,11 @@ def address_change_advice(complaint: str, launch: Launch) -> str:
     old = _host(members.get(name, ""))
     now = _host(url)
     what = f"etcd knows this master by its old address {old}, and now it has {now}. Give it the old one again, or "
-    node = argument_value(launch.effective, "node-name") or name.rpartition("-")[0]  # without etcd's random suffix
-    database = f"{launch.data_directory}/server/db"
-    rejoin = (
-        "rejoin it: stop the agent, and run kairos engine stop. On another master, run k3s kubectl delete node "
-        f"{node}. Then run mv {database} {database}.old here, and start the agent"
-    )
     if not old:
-        return f"this machine is no longer a member of the etcd cluster on its disk. If other masters run, {rejoin}"
+        return f"this machine is no longer a member of the etcd cluster on its disk. To rejoin, see {_STEPS}"
     if len(members) > 1:
-        return f"{what}{rejoin}"
+        node = argument_value(launch.effective, "node-name") or name.rpartition("-")[0]  # without etcd's random suffix
+        return f"{what}rejoin it: first, on another master, k3s kubectl delete node {node}; then see {_STEPS}"
     return f"{what}run: kairos restore"  # a reset by hand would lack the tokens in the service's environment
 
 

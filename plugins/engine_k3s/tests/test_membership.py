@@ -28,7 +28,7 @@ def test_an_ha_master_with_a_new_address_is_advised_to_rejoin() -> None:
     )
     advice = address_change_advice(WORDS + found, LAUNCH)
     assert "its old address fd00::5, and now it has fd00::9" in advice
-    assert "kubectl delete node edge-1. Then run mv /var/lib/rancher/k3s/server/db " in advice
+    assert "kubectl delete node edge-1; then see kairos engine --help" in advice
     assert "reset" not in advice
     assert len(advice) <= 256
 

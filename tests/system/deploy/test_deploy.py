@@ -190,6 +190,10 @@ async def test_a_damaged_file_or_a_failed_installation_leaves_nothing_behind(sit
     assert not site.file(CONFIG).exists()
     bad.path("/run/cat").unlink()
 
+    for choice, message in (("disabled: [tls]", "turns off every transport"), ("jobs: [owl]", "no job is called")):
+        site.file("chosen.yaml").write_text(f"p2p: {{network_token: {Network.new(1).token}, plugins: {{{choice}}}}}")
+        await fails("--config chosen.yaml good", message)
+
     await bad.run("mount", "--bind", "-o", "ro", "/etc/systemd/system", "/etc/systemd/system")
     await fails("bad", "the service could not be started")
 
