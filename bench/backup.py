@@ -37,10 +37,13 @@ from kairos_testing.demo.laptop import KUBECONFIG, LAPTOP
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError, Machine
 
-TIMEOUT, PAUSE, ROUNDS = 300.0, 4.0, 3
+TIMEOUT = 300.0
+PAUSE = 4.0
+ROUNDS = 3
 OBJECT_SIZE = 250_000
 SCRIPT = os.path.abspath(__file__)
-CONFIG_MAPS, LATENCIES = "/api/v1/namespaces/default/configmaps", "/run/tmp/latencies"
+CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
+LATENCIES = "/run/tmp/latencies"
 HEADINGS = ("DATA", "TIME", "FILE", "SENT", "AGENT", "+PEAK", "CHILD", "HOLDER +PEAK", "API MEDIAN", "API P95")
 
 Span = tuple[float, float]

@@ -25,7 +25,8 @@ from kairos_app.cli.output import format_columns
 from kairos_core import Identity
 from kairos_sdk.datastore.files import SnapshotFiles
 
-SIZES, OBJECT_SIZE = (200, 2000), 250_000
+SIZES = (200, 2000)
+OBJECT_SIZE = 250_000
 HEADINGS = ("DATA", "FILE", "BACKUP", "RESTORE", "CPU", "CPU PER MB", "PEAK", "CHILD PEAK")
 _COLUMNS = "name, created, deleted, create_revision, prev_revision, lease, value"
 

@@ -27,7 +27,9 @@ from kairos_testing.fleets import KEY_FILE, LabFleet
 from kairos_testing.images import oci_archive, pull
 from kairos_testing.lab import Lab, LabError
 
-PER_SITE, LAN, WAN = 3, 1000, 100
+PER_SITE = 3
+LAN = 1000
+WAN = 100
 HEADINGS = ("TCP", "IMAGE", "OF IT PUSH", "RATIO", "COPIES: TCP", "IMAGE", "SENT AFTER THE CHANGE")
 FORMATS = ("{:.1f} s", "{:.1f} s", "{:.1f} s", "{:.2f}", "{:.2f}", "{:.2f}", "{:.2f} MB")
 

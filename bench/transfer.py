@@ -47,9 +47,14 @@ from kairos_testing.lab.site import add_neighbour, add_site
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet
 
-SIZE, PER_SITE, TIMEOUT, PORT = 70_000_000, 5, 200.0, 5201
+SIZE = 70_000_000
+PER_SITE = 5
+TIMEOUT = 200.0
+PORT = 5201
 SCRIPT = (sys.executable, os.path.abspath(__file__))
-FILE, COPY, KIND = "/var/lib/kairos/original", "/var/lib/kairos/copy", "restart"
+FILE = "/var/lib/kairos/original"
+COPY = "/var/lib/kairos/copy"
+KIND = "restart"
 HEADINGS = ("LAN/WAN", "TCP", "ROLLOUT", "OF IT UPLOAD", "RATIO", "HIGHEST", "COPIES: TCP", "ROLLOUT, HIGHEST")
 
 

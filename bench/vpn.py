@@ -1,5 +1,5 @@
 """Compares Kairos with other VPNs: `./run bench vpn [--profile default|wire] [--loss PCT] [--tests …] [--peers …]
-[--rounds N] [--congestion NAME] [--window BYTES]`.
+[--rounds N] [--congestion NAME] [--window BYTES] [--wireguard-go PROGRAM]`.
 
 Two lab machines are connected concurrently by the bare link, by two complete Kairos agents, and by the other VPNs, each
 tuned for speed (see `tunnels/*.py`). Missing VPNs are installed from Debian's packages. Under systemd that may start
@@ -33,7 +33,7 @@ from tunnels.pods import Flannel, OursWithPods, Pods
 from tunnels.program import run_to_the_end, tell
 from tunnels.tinc import Tinc
 from tunnels.tunnel import Bare, Ours, Tunnel
-from tunnels.wireguard import WireguardGo
+from tunnels.wireguard import NewWireguardGo, WireguardGo
 
 from kairos_testing.lab import Lab, LabError
 
@@ -69,6 +69,7 @@ class Options:
     seconds: float
     congestion: str
     window: str
+    wireguard_go: str | None
 
 
 async def race(plan: Options) -> list[figures.Round]:
@@ -79,6 +80,8 @@ async def race(plan: Options) -> list[figures.Round]:
         # Start Kairos first, so that it cannot mistake another VPN's interface for its LAN.
         ours = OursWithPods(lab) if set(plan.peers) & {each.name for each in PODS} else Ours()
         tunnels = [ours, *[PEERS[name]() for name in plan.peers]]
+        if plan.wireguard_go:
+            tunnels.append(NewWireguardGo(plan.wireguard_go))
         for tunnel in tunnels:
             await tunnel.start(bed)
             await tunnel.is_up(bed)
@@ -160,6 +163,11 @@ def words(known: Sequence[str]) -> Any:
     default="",
     show_default="the machine's",
     help="UDP socket buffer of iperf3 for all VPNs, such as 2M. Linux's default holds 277 packets of 64 bytes.",
+)
+@click.option(
+    "--wireguard-go",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True),
+    help="A current wireguard-go, to measure beside the distribution's.",
 )
 @click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(file: Path | None, **options: Any) -> None:

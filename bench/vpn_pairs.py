@@ -26,7 +26,8 @@ from kairos_testing.agents import Agent
 from kairos_testing.lab import Lab, Machine
 
 USUAL = ("tcp1", "rev", "udp64", "udpmix", "rtt")
-THIS, OTHER = "this", "other"
+THIS = "this"
+OTHER = "other"
 
 
 class Version(Ours):

@@ -17,6 +17,7 @@ import re
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -138,7 +139,7 @@ async def measure(count: int, own: int, idle: int) -> None:
         idle_time, idle_cpu, idle_lists = await master.cost_of(lambda: asyncio.sleep(idle))
         rows = [(f"nothing for {idle_time:.0f} s", str(idle_lists), f"{100 * idle_cpu / idle_time:.1f} % of a core")]
         for what in ("claim", "workload"):
-            seconds, cpu, lists = await master.cost_of(lambda what=what: master.act(f"--inside={what}"))  # type: ignore[misc]
+            seconds, cpu, lists = await master.cost_of(partial(master.act, f"--inside={what}"))
             each = (cpu - seconds * idle_cpu / idle_time) / CHANGES
             rows.append((f"{CHANGES} {what}s", str(lists), f"{1000 * each:.0f} ms for each, above idle"))
         seconds, _, lists = await master.cost_of(lambda: master.volumes(claim="default/app-0"))

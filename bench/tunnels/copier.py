@@ -18,8 +18,11 @@ _GSO = ("gso_max_size", "64800")
 class Copier(Tunnel):
     """A tunnel that copies packets between TUN and UDP with the same system calls as Kairos, unencrypted."""
 
-    name, interface = "copier", "veth-copy"
-    prefix, port, cipher = "10.24.0", 7777, "none"
+    name = "copier"
+    interface = "veth-copy"
+    prefix = "10.24.0"
+    port = 7777
+    cipher = "none"
 
     async def start(self, bed: Testbed) -> None:
         one, two = bed.machines
@@ -48,15 +51,20 @@ class Copier(Tunnel):
 class SealingCopier(Copier):
     """The minimal C tunnel with AES-256-GCM. It encrypts each GSO packet as one unit."""
 
-    name, interface = "copier-aes", "veth-copyaes"
-    prefix, port, cipher = "10.25.0", 7778, "aes"
+    name = "copier-aes"
+    interface = "veth-copyaes"
+    prefix = "10.25.0"
+    port = 7778
+    cipher = "aes"
 
 
 class PythonCopier(Copier):
     """The minimal encrypting tunnel, written in Python."""
 
-    name, interface = "copier-py", "veth-copypy"
-    prefix, port = "10.26.0", 7779
+    name = "copier-py"
+    interface = "veth-copypy"
+    prefix = "10.26.0"
+    port = 7779
 
     def _command(self, machine: Machine, words: tuple[str, ...]) -> tuple[str, ...]:
         return (sys.executable, str(_LOOP), *words)

@@ -22,16 +22,27 @@ import sys
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-DATAGRAM, TURN, ROOM, BUFFER, TAG = 1448, 64, 1 << 17, 8 << 20, 16
-"""As in copier.c."""
+# As in copier.c.
+DATAGRAM = 1448
+TURN = 64
+ROOM = 1 << 17
+BUFFER = 8 << 20
+TAG = 16
 MAGIC = 0x5AA5C33C
 HEADER = struct.Struct("<IIQ")
 KEY = b"a ruler, not a VPN: known to all"
-TUNSETIFF, TUNSETOFFLOAD = 0x400454CA, 0x400454D0
-IFF_TUN, IFF_NO_PI, IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
-TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6 = 1, 2, 4
-UDP_SEGMENT, UDP_GRO = 103, 104
-SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
+TUNSETIFF = 0x400454CA
+TUNSETOFFLOAD = 0x400454D0
+IFF_TUN = 0x0001
+IFF_NO_PI = 0x1000
+IFF_VNET_HDR = 0x4000
+TUN_F_CSUM = 1
+TUN_F_TSO4 = 2
+TUN_F_TSO6 = 4
+UDP_SEGMENT = 103
+UDP_GRO = 104
+SO_SNDBUFFORCE = 32
+SO_RCVBUFFORCE = 33
 SEGMENTS = [(socket.IPPROTO_UDP, UDP_SEGMENT, struct.pack("=H", DATAGRAM))]
 
 

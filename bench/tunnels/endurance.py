@@ -13,9 +13,10 @@ STALL = 1.0
 """The longest allowed gap in traffic, in seconds."""
 PART = 0.1
 """The fraction of readings that counts as the first, and as the last."""
-REKEY, LATE = 120.0, 5.0
-"""Seconds until an active session is renewed (WireGuard's REKEY_AFTER_TIME), and until a lost handshake is retried
-(REKEY_TIMEOUT)."""
+REKEY = 120.0
+"""Seconds until an active session is renewed (WireGuard's REKEY_AFTER_TIME)."""
+LATE = 5.0
+"""Seconds until a lost handshake is retried (WireGuard's REKEY_TIMEOUT)."""
 SPARE = 1.25
 """The most handshakes per renewal. One is enough, unless handshakes cross or a response is lost."""
 

@@ -8,7 +8,10 @@ from statistics import median
 
 from tunnels.trials import ROUND_TRIPS, Sample
 
-OURS, BARE, WIREGUARD, PODS = "ours", "bare", "wireguard-go", "pods"
+OURS = "ours"
+BARE = "bare"
+WIREGUARD = "wireguard-go"
+PODS = "pods"
 
 Round = Mapping[str, Mapping[str, Sample]]
 """The samples of one round, by VPN and test."""

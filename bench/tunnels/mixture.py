@@ -26,7 +26,8 @@ from itertools import cycle
 SIZES = (64, 320, 96, 512, 128, 448, 192, 256)
 PORT = 5301
 CONNECTIONS = 4
-REQUEST, ANSWER = 64, 256
+REQUEST = 64
+ANSWER = 256
 START_TIMEOUT = 10.0
 """Timeout in seconds for the first datagram."""
 STRIDE = 64

@@ -23,7 +23,8 @@ class Nebula(Tunnel):
     link minus the IP (20), UDP (8) and nebula (16) headers and the tag (16).
     """
 
-    name, interface = "nebula", "veth-nebula"
+    name = "nebula"
+    interface = "veth-nebula"
 
     async def start(self, bed: Testbed) -> None:
         one, two = bed.machines

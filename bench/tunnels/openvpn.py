@@ -43,7 +43,8 @@ class Openvpn(Tunnel):
     The buffer sizes and `fast-io` are set as the OpenVPN manual describes.
     """
 
-    name, interface = "openvpn", "veth-openvpn"
+    name = "openvpn"
+    interface = "veth-openvpn"
 
     async def start(self, bed: Testbed) -> None:
         one, two = bed.machines

@@ -33,7 +33,8 @@ class OursWithPods(Ours):
 class Pods(Tunnel):
     """Measures pod-to-pod traffic that the VPN routes directly."""
 
-    name, interface = "pods", BRIDGE
+    name = "pods"
+    interface = BRIDGE
     below = frozenset({"ours"})
     number = 0
     """Which address of a pod is measured."""
@@ -55,7 +56,8 @@ class Pods(Tunnel):
 class Flannel(Pods):
     """Measures pod-to-pod traffic that goes through flannel's VXLAN on top of the VPN."""
 
-    name, interface = "flannel", TUNNEL
+    name = "flannel"
+    interface = TUNNEL
     below = frozenset({"ours", "pods"})
     number = 1
 

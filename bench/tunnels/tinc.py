@@ -23,7 +23,8 @@ ip link set $INTERFACE up
 class Tinc(Tunnel):
     """The tinc VPN with its default ciphers (AES-256-CBC, SHA-256) and socket buffers of 1 MiB."""
 
-    name, interface = "tinc", "veth-tinc"
+    name = "tinc"
+    interface = "veth-tinc"
 
     async def start(self, bed: Testbed) -> None:
         one, two = bed.machines

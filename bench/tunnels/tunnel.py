@@ -77,7 +77,8 @@ class Tunnel(ABC):
 class Bare(Tunnel):
     """The bare link without a VPN, used as the baseline."""
 
-    name, interface = "bare", CABLE
+    name = "bare"
+    interface = CABLE
 
     async def start(self, bed: Testbed) -> None:
         self.hosts = bed.hosts
@@ -86,7 +87,8 @@ class Bare(Tunnel):
 class Ours(Tunnel):
     """Two complete Kairos agents without Kubernetes. The CPU time includes their data planes."""
 
-    name, interface = "ours", "kairos0"
+    name = "ours"
+    interface = "kairos0"
     agents: list[Agent]
 
     def __init__(self) -> None:
