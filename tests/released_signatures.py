@@ -9,6 +9,9 @@ import pkgutil
 import sys
 from importlib import import_module
 
+SKIPPED = ("__main__", "system.windows", "sitecustomize")
+"""The ends of the names of modules that run a program, or that need another platform."""
+
 
 def parameters(value):
     """Return (name, kind, has a default) for each parameter, or None if the value has no signature."""
@@ -32,7 +35,7 @@ def signatures(module):
 def module_names(package):
     inner = pkgutil.walk_packages(import_module(package).__path__, f"{package}.")
     names = (each.name for each in inner)
-    return [package, *(name for name in names if not name.endswith("__main__") and "core.testing" not in name)]
+    return [package, *(name for name in names if not name.endswith(SKIPPED) and "core.testing" not in name)]
 
 
 if __name__ == "__main__":

@@ -17,8 +17,11 @@ import pytest
 import kairos_core
 
 ROOT = Path(__file__).parent.parent
-RELEASES = ("a69363a0", "d64500a3")
+RELEASES = ("a69363a0", "d64500a3", "672f4b32")
 DISTRIBUTIONS = ["kairos_core", "kairos_testing", *sorted(path.name for path in ROOT.glob("plugins/*/kairos_*"))]
+
+NOT_IMPORTABLE = ("kairos_core.testing", "kairos_core.system.windows", "kairos_deploy.builder.files.sitecustomize")
+"""An alias of the test kit, a module for Windows, and one for the Python of a release archive."""
 
 SIGNATURES = ROOT / "tests/released_signatures.py"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
@@ -77,7 +80,7 @@ def defined(tree):
 def test_every_released_module_class_and_function_can_be_imported(distribution):
     missing = set()
     for name, tree in (each for release in RELEASES for each in released_modules(release).items()):
-        if name.partition(".")[0] == distribution and name != "kairos_core.testing":
+        if name.partition(".")[0] == distribution and name not in NOT_IMPORTABLE:
             module = import_module(name)
             assert [each for each in exported(tree) if not hasattr(module, each)] == [], name
             missing |= {f"{name}:{each}" for each in defined(tree) if not hasattr(module, each)}

@@ -80,7 +80,7 @@ def untrust(file: BinaryIO | None, api: str | None) -> None:
             click.echo(f"Removed the root certificate from {store.name}.")
 
 
-def ensure_https(client: ApiClient, host: str, *, offers_trust: bool, yes: bool = False) -> None:
+def ensure_https(client: ApiClient, host: str, *, offers_trust: bool = True, yes: bool = False) -> None:
     """Get an application a certificate if it can have one, and offer to trust the root. Failures are only printed."""
     with _errors_as_notes():
         if _has_certificate(client, host) and not _certificates(client):  # from another CA

@@ -12,7 +12,7 @@ import click
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
-from kairos_core import ControlError
+from kairos_core import ControlError, keep_old_names
 from kairos_volumes import orders
 from kairos_volumes.cli.backing_up import claim_argument, take_backups
 from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_on
@@ -274,3 +274,6 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
         say(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
     if not no_wait:
         wait_for_pods(client, plan, wait)
+
+
+keep_old_names(__name__)
