@@ -20,34 +20,17 @@ SECTIONS = {
 }
 """The headings of `kairos help --all`, by the key with which a command selects its section."""
 
-EVERYDAY = (
-    "deploy",
-    "status",
-    "get-kubeconfig",
-    "doctor",
-    "logs",
-    "ping",
-    "dashboard",
-    "open",
-    "forward",
-    "bridge",
-    "image",
-    "node",
-    "apply",
-    "upgrade",
-    "backup",
-    "restore",
-    "volume",
-)
-"""The commands that `kairos --help` lists if they are installed, in this order. The section "everyday" follows them."""
-
 
 class Builtin(NamedTuple):
-    """A built-in command: its import path (`module:attribute`), its one-line help, and its key in `SECTIONS`."""
+    """A built-in command: its import path (`module:attribute`), its one-line help, and its key in `SECTIONS`.
+
+    `kairos --help` lists the section "everyday", and the commands of other sections that have `is_everyday`.
+    """
 
     target: str
     help: str
     section: str = "other"
+    is_everyday: bool = False
 
 
 COMMANDS: dict[str, Builtin] = {
@@ -73,7 +56,9 @@ COMMANDS: dict[str, Builtin] = {
         "kairos_app.cli.start:start", "Run the agent: find peers, take a role, start Kubernetes.", "setup"
     ),
     "admit": Builtin("kairos_app.cli.admit:admit", "List or approve the machines that wait to join.", "machines"),
-    "node": Builtin("kairos_app.cli.node:node", "Remove a machine, or replace a dead one.", "machines"),
+    "node": Builtin(
+        "kairos_app.cli.node:node", "Remove a machine, or replace a dead one.", "machines", is_everyday=True
+    ),
     "role": Builtin("kairos_app.cli.role:role", "List and set the roles of nodes.", "machines"),
     "cluster": Builtin(
         "kairos_app.cli.cluster:cluster", "List clusters, change masters, or replace a cluster.", "machines"

@@ -12,7 +12,7 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from kairos_app.cli.command_table import ALIASES, COMMANDS, EVERYDAY, SECTIONS
+from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
 from kairos_app.cli.output import printable_lines
 from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import KairosError
@@ -107,15 +107,19 @@ class LazyGroup(CommandGroup):
             raise click.ClickException(printable_lines(runnable(without_logins(str(error))) + advice)) from error
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        from kairos_app.cli.plugin_commands import plugin_command_sections
+        from kairos_app.cli.plugin_commands import everyday_commands, plugin_command_sections
 
         sections = plugin_command_sections() | {name: builtin.section for name, builtin in COMMANDS.items()}
-        rows = sorted(self._rows(), key=lambda row: _rank(row[0]))
+        everyday = everyday_commands()
+        order = list(SECTIONS)
+        rows = sorted(
+            self._rows(), key=lambda row: (order.index(sections.get(row[0], "other")), row[0] not in everyday)
+        )
         if ctx.meta.get(SHOW_ALL):
             _write_sections(formatter, rows, sections)
             return
         with formatter.section("Everyday commands"):
-            formatter.write_dl([row for row in rows if row[0] in EVERYDAY or sections.get(row[0]) == "everyday"])
+            formatter.write_dl([row for row in rows if row[0] in everyday])
         formatter.write_paragraph()
         formatter.write_text(f"To list all {len(rows)} commands: kairos help --all")
         formatter.write_text("To see the options and examples of one: kairos help COMMAND")
@@ -140,10 +144,6 @@ class LazyGroup(CommandGroup):
 def _summary(command: click.Command) -> str:
     """Return the first sentence of a command's help. With a limit, click would cut it off with "..."."""
     return command.get_short_help_str(limit=sys.maxsize)
-
-
-def _rank(name: str) -> int:
-    return EVERYDAY.index(name) if name in EVERYDAY else len(EVERYDAY)
 
 
 def _write_sections(formatter: click.HelpFormatter, rows: list[tuple[str, str]], sections: Mapping[str, str]) -> None:

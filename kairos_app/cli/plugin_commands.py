@@ -1,10 +1,11 @@
 """Finds the commands of plugins, and imports as few plugins as possible.
 
 A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - Help. [SECTION]" = "module"`.
-The optional SECTION is a key of `command_table.SECTIONS`; `[SECTION, linux]` marks a command that needs Linux. The
-module implements `register_commands`, and is imported only when the command runs. The name `cluster.NAME` adds a
-subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos doctor` check other machines. Each `before-loss.NAME`
-runs before a command gives up a machine, and each `after-loss.NAME` afterwards.
+The optional SECTION is a key of `command_table.SECTIONS`; `[SECTION, linux]` marks a command that needs Linux, and
+`[SECTION, everyday]` one that `kairos --help` lists. The module implements `register_commands`, and is imported only
+when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos
+doctor` check other machines. Each `before-loss.NAME` runs before a command gives up a machine, and each
+`after-loss.NAME` afterwards.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ __all__ = ["run_after_loss"]
 def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:
     """Return the name, the help and the help section of a declared command. An unknown section becomes "other"."""
     name, _, text = point.name.partition(" - ")
-    if found := re.fullmatch(r"(.*) \[(\w+)(?:, linux)?\]", text):
+    if found := re.fullmatch(r"(.*) \[(\w+)(?:, everyday)?(?:, linux)?\]", text):
         return name, found[1], found[2] if found[2] in SECTIONS else "other"
     return name, text, "other"
 
@@ -37,6 +38,13 @@ def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:
 def plugin_command_sections() -> dict[str, str]:
     """Return the help section of each declared plugin command, by the command's name."""
     return {name: section for name, _, section in map(parse_declaration, _declared())}
+
+
+def everyday_commands() -> set[str]:
+    """Return the names of the commands that `kairos --help` lists, built in or from a plugin."""
+    marked = (point for point in _declared() if re.search(r"(\[|, )everyday(, linux)?\]$", point.name))
+    declared = {name for name, _, _ in map(parse_declaration, marked) if name not in COMMANDS}
+    return declared | {name for name, each in COMMANDS.items() if each.section == "everyday" or each.is_everyday}
 
 
 def linux_commands() -> dict[str, str]:

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 import pytest
 
-from kairos_app.cli.command_table import EVERYDAY
+from kairos_app.cli.plugin_commands import everyday_commands
 
 ROOT = Path(__file__).parents[2]
 RELEASE = "672f4b32"
@@ -191,7 +191,7 @@ def test_each_group_describes_its_commands_in_whole_sentences(contexts):
                 assert sentence.replace("- ", "-") in text.replace("- ", "-")  # a line may end at a hyphen
 
 
-@pytest.mark.parametrize("name", EVERYDAY)
+@pytest.mark.parametrize("name", sorted(everyday_commands()))
 def test_an_everyday_command_has_two_examples_that_parse(contexts, name):
     lines = contexts[name].get_help().partition("  Examples:\n")[2].splitlines()
     calls = [line.strip().removeprefix("sudo ") for line in lines if not line.strip().startswith("#")]

@@ -18,9 +18,14 @@ from click.shell_completion import ShellComplete
 from click.testing import CliRunner, Result
 
 from kairos_app.cli import kairos, plugin_commands
-from kairos_app.cli.command_table import ALIASES, COMMANDS, EVERYDAY, SECTIONS
+from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
 from kairos_app.cli.plugin_commands import find_plugin_command, forget_commands, may_offer_commands, parse_declaration
 from kairos_core.errors import ConfigError
+
+EVERYDAY = (
+    *("deploy", "status", "ping", "get-kubeconfig", "doctor", "bridge", "dashboard", "forward", "image", "logs"),
+    *("open", "node", "apply", "backup", "restore", "upgrade", "volume"),
+)
 
 COMMAND = """
     import click
@@ -72,7 +77,6 @@ def help_sections(words: str = "help --all") -> dict[str, list[str]]:
 def test_help_lists_only_the_everyday_commands_and_says_how_to_see_all() -> None:
     sections = help_sections("--help")
     assert sections["Everyday commands"] == list(EVERYDAY)
-    assert EVERYDAY[0] == "deploy"
     assert not sections.keys() & SECTIONS.values()
     assert "kairos help --all" in run("--help").output
 
@@ -87,10 +91,14 @@ def test_help_does_not_list_the_commands_of_an_omitted_plugin(monkeypatch: pytes
     assert "deploy" not in run("help", "--all").output
 
 
-@pytest.mark.parametrize(("section", "is_listed"), [("everyday", True), ("network", False)])
+@pytest.mark.parametrize(
+    ("section", "is_listed"),
+    [("everyday", True), ("network, everyday", True), ("network, everyday, linux", True), ("network", False)],
+)
 def test_a_plugin_can_add_an_everyday_command(install: Any, section: str, is_listed: bool) -> None:
     install("acme-scan", COMMAND.format(name="scan"), command=f"scan - Scan the sky. [{section}]")
-    assert (help_sections("--help")["Everyday commands"][-1] == "scan") is is_listed
+    assert ("scan" in help_sections("--help")["Everyday commands"]) is is_listed
+    assert "Scan the sky.\n" in run("help", "--all").output
 
 
 def test_the_full_help_starts_with_deploy_and_lists_each_command_once() -> None:
