@@ -90,6 +90,6 @@ async def _install_settings(fleet: Fleet, definition: Definition) -> None:
         target = order.target  # this machine has had its turn in a rollout that has not ended
     state = fleet.host.state_directory
     if target or (state / APPLIED_SETTINGS).exists() or Trial(state).is_open:  # a trial may have removed the file
-        from kairos_fleet.apply.action import FirstSettings  # noqa: PLC0415 - most clusters have none
+        from kairos_fleet.apply.first_settings import FirstSettings  # noqa: PLC0415 - most clusters have none
 
         await FirstSettings(fleet).install(target)

@@ -27,13 +27,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-
 STABLE = 15.0
 """Seconds for which the machine must stay healthy before it keeps a change."""
 
 POLL = 1.0
 """Seconds between two checks."""
-
 
 WITNESSES = 3
 """Peers, preferably masters, of which one must reach this machine as well as before the change."""

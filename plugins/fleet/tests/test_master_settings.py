@@ -6,7 +6,7 @@ import pytest
 from kairos_engine_k3s.engine import K3sEngine
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_fleet.apply.layers import Layer, Selector
-from kairos_fleet.cli.apply import check_effect
+from kairos_fleet.cli.apply_effect import check_effect
 from kairos_fleet.definition.master_settings import MasterSettings, decode, encode, public
 from kairos_fleet.definition.record import MAX_NAME, MAX_SHARED, Definition, may_be_same
 from kairos_fleet.errors import FleetError

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_fleet.errors import FleetError
-from kairos_fleet.restart import action
+from kairos_fleet.restart import action, machine
 from kairos_fleet.restart.action import Restart
 from kairos_fleet.rollout import health
 from kairos_fleet.rollout.order import Order, key_of
@@ -38,7 +38,7 @@ class FakeMachine:
         self._patch(action, "restart_agent", self.restart_agent)
         self._patch(action, "run_program", self.reboot)
         self._patch(action, "reboot_command", tuple)
-        self._patch(action, "boot_id", lambda: self.boot)
+        self._patch(machine, "boot_id", lambda: self.boot)
 
     @property
     def action(self) -> Restart:

@@ -107,7 +107,7 @@ async def test_a_decrypted_backup_is_deleted_without_an_order_and_prepared_again
 
 
 async def test_a_failed_worker_restarts_kubernetes_only_after_a_restore(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("kairos_fleet.restore.job.REJOIN_CHECK", 0)
+    monkeypatch.setattr("kairos_fleet.restore.rejoin.REJOIN_CHECK", 0)
     host, started = Host(tmp_path), asyncio.Event()
 
     async def start() -> None:

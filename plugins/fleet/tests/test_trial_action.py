@@ -5,7 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_fleet import trial_action
-from kairos_fleet.apply.action import ApplySettings, FirstSettings
+from kairos_fleet.apply.action import ApplySettings
+from kairos_fleet.apply.first_settings import FirstSettings
 from kairos_fleet.definition.record import Definition
 from kairos_fleet.errors import FleetError
 

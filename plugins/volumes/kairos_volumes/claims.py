@@ -17,13 +17,11 @@ Object: TypeAlias = Mapping[str, Any]
 BACKUP = "kairos.io/backup"
 """The annotation of a claim that turns backups off ("no"), or only the freeze ("live")."""
 
-
 MACHINES = "kairos.io/machines"
 """The annotation of a PersistentVolume with `Volume.machines`."""
 
 RESTORE = "kairos.io/restore"
 """The annotation of a PersistentVolume with `Volume.restore`."""
-
 
 MAX_MACHINES = 4
 """Owners of a volume that its annotation remembers."""

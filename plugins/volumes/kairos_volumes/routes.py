@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
 Document = dict[str, Any]
 
-
 MASTER_TIME = 9.0
 """Seconds that a request waits for a master. It is below the API client's timeout."""
 

@@ -1,9 +1,8 @@
-"""Applies the settings from `kairos apply` on this machine when the rollout reaches it, or before its first start."""
+"""Applies the settings from `kairos apply` on this machine when the rollout reaches it."""
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import json
 import logging
 import sys
@@ -13,7 +12,17 @@ from pathlib import Path
 from typing import Any
 
 from kairos_app.install.trial import TrialStep
-from kairos_core import APPLIED_SETTINGS, EngineError, KairosError, Member, PeerId, Role, Stream, sync_to_disk
+from kairos_core import (
+    APPLIED_SETTINGS,
+    EngineError,
+    KairosError,
+    Member,
+    PeerId,
+    Role,
+    Stream,
+    keep_old_names,
+    sync_to_disk,
+)
 from kairos_fleet.apply.layers import Layer, Selector, format_file, is_protected, merge
 from kairos_fleet.apply.sealing import KIND, SealedLayer, blob_of, read_layers
 from kairos_fleet.definition.master_settings import public
@@ -30,17 +39,13 @@ from kairos_sdk.service.supervisor import complete_program
 
 logger = logging.getLogger(__name__)
 
-
 TRIES = 10
 """How often a machine asks its peers for a file or a key. It may have just started, and not reach them yet."""
 
 PAUSE = 3.0
 """Seconds between two tries."""
 
-
 VALIDATION_TIMEOUT = 120.0
-
-_FIRST_START = "start-"
 
 
 class ApplySettings(TrialAction):
@@ -239,45 +244,4 @@ class ApplySettings(TrialAction):
         return output
 
 
-class FirstSettings(ApplySettings):
-    """Installs the applied settings on a machine that is about to start Kubernetes, without waiting for a turn.
-
-    It tries them as a rollout does, but confirms them as soon as the machine reaches its peers again.
-    """
-
-    def __init__(self, fleet: Fleet) -> None:
-        super().__init__(fleet)
-        self._prepared = self._prepared.with_name(f"first-{self._prepared.name}")
-
-    async def install(self, target: Mapping[str, Any]) -> None:
-        """Return when this agent runs with these settings. It may have to restart first. Raises KairosError."""
-        trial = self._trial
-        if not await on_disk(self._is_free):
-            return
-        content = await self.content_for(target)
-        name = _FIRST_START + hashlib.sha256(repr(target).encode() + content).hexdigest()[:16]
-        order = Order(kind=KIND, id=name, title="", time=0, batches=(), target=target)
-        await on_disk(write_file, self._prepared, content)
-        if await self._step(order) is None:
-            if await on_disk(self.is_switched, order):
-                await self._close()
-                return
-            await self._validate()
-        if not await self._begin(order):
-            return
-        try:
-            await self.apply(order)
-        finally:
-            cluster = self._host.cluster
-            if trial.step is TrialStep.UNDONE and cluster and cluster.masters == {self._host.me.peer}:
-                await self._close()  # the only master starts anyway. Any other machine must not try again
-
-    def _is_free(self) -> bool:
-        """Return False during a rollout's trial. That one needs Kubernetes to start, so it cannot be waited for."""
-        return not self._trial.step or self._trial.notes["order"].startswith(_FIRST_START)
-
-    async def _observe(self) -> dict[str, Any]:
-        return {**await super()._observe(), "was_ready": False}
-
-    async def _wait_until_healthy(self, before: Mapping[str, Any], *, is_back: bool = False) -> None:
-        await super()._wait_until_healthy(before, is_back=True)
+keep_old_names(__name__)

@@ -41,7 +41,6 @@ MAX_MANIFEST = 16384
 MAX_FILES = 4096
 """Files in one backup. It bounds the work for a forged one."""
 
-
 MAX_HEADER = 16384
 """Bytes of the age header, enough for 100 recipients. The time to parse it grows with the square of its size."""
 

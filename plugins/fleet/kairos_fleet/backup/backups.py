@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-
 LIST_TIMEOUT = 6.0
 """Seconds that a listing of the backups waits for other machines."""
 
@@ -35,7 +34,6 @@ MAX_ASKED = 16
 
 MAX_RECORDS = 64
 """Records in one machine's answer. The signature of each must be verified."""
-
 
 COPY_TIMEOUT = 30.0
 """Seconds for which the answer to a request for a backup waits for its copies."""

@@ -19,7 +19,6 @@ logger = logging.getLogger(__name__)
 SLOWEST_LINK = 100_000
 """Bytes per second that a holder must reach. A slower transfer resumes at the next attempt."""
 
-
 FIRST_RETRY = 5.0
 """Seconds until a member that failed to take a copy is asked again. The pause doubles with each failure."""
 

@@ -32,7 +32,6 @@ TURN = 60.0
 LOOK = 5.0
 """Seconds between two checks whether a backup or a copy is due."""
 
-
 RETRY = 60.0
 """Seconds until a failed backup is retried. Each further failure adds as many."""
 
@@ -41,7 +40,6 @@ LAST_RETRY = 900.0
 
 TOLERATED_FAILURES = 2
 """Failures in a row that cause no warning yet."""
-
 
 MAX_ADOPTED_SERIAL = 1 << 40
 """The highest serial of a former master that this master continues. A hostile one must not use up all serials."""

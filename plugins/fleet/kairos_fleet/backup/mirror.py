@@ -19,13 +19,11 @@ logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-mirror"
 
-
 RETRY = 60.0
 """Seconds between two attempts to write a copy."""
 
 TIMEOUT = 1800.0
 """Seconds that one copy may take. A NAS that is gone can block a write forever."""
-
 
 MAX_ERROR = 300
 """Characters of an error in a machine's ledger entry."""

@@ -11,7 +11,6 @@ from kairos_fleet.backup.record import Record
 COPIES = 2
 """Members that hold each backup, besides its master."""
 
-
 RECENT = 24
 """A machine keeps this many of the newest backups."""
 
@@ -21,10 +20,8 @@ DAILY = 7
 WEEKLY = 4
 """It also keeps one backup for each of this many weeks. Only weeks that have a backup count."""
 
-
 DAY = 86400
 WEEK = 7 * DAY
-
 
 AFTER_UPGRADE = 30 * DAY
 """Seconds for which the last backup of an earlier version of Kubernetes is kept at least."""

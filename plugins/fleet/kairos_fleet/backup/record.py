@@ -30,7 +30,6 @@ MAX_HOLDERS = 8
 MAX_OMITTED = 400
 """Characters of the text that names the files that a backup lacks. It must fit into the record."""
 
-
 KEY_CONTEXT = b"kairos backup key 1"
 """The context with which a record's `sealed_key` is sealed."""
 

@@ -29,7 +29,6 @@ MEMORY = 600_000_000
 DISK = 600_000_000
 """Bytes of disk that a test needs for programs and etcd's logs, whatever the size of the data."""
 
-
 COPIES = 4
 """Copies of the data that are on the disk at the same time."""
 

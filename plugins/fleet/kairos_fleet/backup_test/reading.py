@@ -27,7 +27,6 @@ TIMEOUT = 90.0
 POLL = 0.5
 """Seconds between two checks whether the API server is ready."""
 
-
 PAGE = 50
 """Objects per request. The API server holds them in memory, and each may have a megabyte."""
 

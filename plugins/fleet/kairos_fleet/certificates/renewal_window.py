@@ -13,7 +13,6 @@ DAY = 86400
 WINDOW = 80 * DAY
 """How long before their end certificates are due, at most. k3s renews only those that end within 90 days."""
 
-
 AUTHORITY_NOTE = 365 * DAY
 """Seconds before the end of a certificate authority at which the status has a note. Kairos does not renew it."""
 

@@ -21,13 +21,11 @@ from kairos_sdk.text import clean
 TIMEOUTS = Timeouts(silence=30.0, total=math.inf, pauses=())
 """The administrator watches the download, and can interrupt or repeat it."""
 
-
 LARGEST = 4 << 30
 """Bytes of a release file. The limit stops a wrong server from filling the disk."""
 
 LARGEST_CHECKSUMS = 1 << 20
 """Bytes of a file of checksums. The limit stops a wrong server from filling the memory."""
-
 
 _DAMAGED = "is damaged: it is empty, or does not match its checksum. Nothing was changed"
 _ADVICE = "Check the version, or get the files elsewhere: --from DIRECTORY|URL"

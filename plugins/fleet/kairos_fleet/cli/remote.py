@@ -32,7 +32,6 @@ PARALLEL = 8
 
 Findings = list[dict[str, str]]
 
-
 _EXAMPLES = examples(
     {
         "kairos logs node-2 --follow": "Follow the log of a machine's agent.",

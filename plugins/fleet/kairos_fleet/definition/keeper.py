@@ -38,7 +38,6 @@ logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-definition"
 
-
 TRIES = 20
 """How often a new master asks the others for their settings. They may not know yet that it is a master."""
 

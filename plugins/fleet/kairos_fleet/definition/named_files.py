@@ -29,7 +29,6 @@ if sys.platform == "linux":  # an administrator's commands import this module to
 
 logger = logging.getLogger(__name__)
 
-
 MAX_FILES = 500
 """Files that the settings may add to one backup."""
 
@@ -38,7 +37,6 @@ MAX_SIZE = 4_000_000
 
 MAX_TOTAL = 32_000_000
 """Bytes of all these files. They are read into memory together."""
-
 
 SOCKET = "a socket"
 

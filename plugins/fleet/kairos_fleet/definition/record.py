@@ -22,7 +22,6 @@ KUBERNETES = "kubernetes"
 SETTINGS = "settings"
 """The kind of rollout that changes the applied settings in the `targets` of a definition."""
 
-
 MAX_SHARED = 24
 """Shared settings in a definition. This and the next two limits keep it within one ledger entry."""
 
@@ -31,7 +30,6 @@ MAX_NAME = 60
 
 MAX_SHOWN = 100
 """Characters of its value, as the definition shows it."""
-
 
 INVALID = (KeyError, TypeError, ValueError, AttributeError, ProtocolError)
 """The errors with which a value in the wrong format fails to parse."""

@@ -20,7 +20,6 @@ _SETTINGS = 4
 _PING = 6
 _GOAWAY = 7
 
-
 # Their flags. A bit's meaning depends on the frame type.
 _END_STREAM = 1
 _ACK = 1

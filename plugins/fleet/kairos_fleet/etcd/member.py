@@ -22,13 +22,11 @@ CLIENT_PORT = 2379
 K3S_HTTP_PORT = 2382
 """Where k3s' etcd serves its metrics, because its client port speaks only gRPC."""
 
-
 TIMEOUT = 10.0
 """Seconds that etcd may take to answer a question."""
 
 LONG_TIMEOUT = 500.0
 """Seconds that etcd may take to compact or defragment its data, which can be gigabytes."""
-
 
 DEFAULT_QUOTA = 2 << 30
 

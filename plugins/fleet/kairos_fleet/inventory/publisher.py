@@ -26,7 +26,6 @@ from kairos_sdk.text import clean
 
 TOPIC = "fleet-inventory"
 
-
 SPREAD = 0.5
 """Seconds by which each member beyond SMALL_NETWORK may delay the publication of an inventory.
 
@@ -35,7 +34,6 @@ Machines that start together then finish joining first.
 
 SMALL_NETWORK = 5
 """Members up to which an inventory is published without that delay."""
-
 
 LONGEST_START = 30.0
 """Seconds after which a machine publishes its inventory although Kubernetes is not ready on it."""

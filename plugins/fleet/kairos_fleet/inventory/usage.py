@@ -26,13 +26,11 @@ REUSE = 4.0
 KUBERNETES_REUSE = 15.0
 """Seconds for which the Node's conditions and the pod count are reused. Each refresh sends two API requests."""
 
-
 SHORTEST_INTERVAL = 0.5
 """Seconds over which the CPU usage and the traffic rates are averaged, at least. A request waits that long."""
 
 LONGEST_INTERVAL = 30.0
 """Seconds after which the previous sample is too old for that average, and a new one is taken."""
-
 
 KUBERNETES_TIMEOUT = 3.0
 """Seconds to wait for the Kubernetes API. It is below TIMEOUT, so that the rest of the answer arrives in time."""
@@ -40,13 +38,11 @@ KUBERNETES_TIMEOUT = 3.0
 TIMEOUT = 6.0
 """Seconds to wait for another machine's whole answer."""
 
-
 MAX_PEERS = 32
 """Machines that are asked at the same time."""
 
 MAX_CONDITIONS = 16
 """Conditions of a Node that are kept of another machine's answer."""
-
 
 NUMBERS = (
     *("uptime", "cpu", "memory_used", "memory_total", "disk_used", "disk_total"),

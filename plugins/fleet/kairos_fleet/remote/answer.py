@@ -23,7 +23,6 @@ from kairos_fleet.remote.request import REPAIRS, Query, to_sign
 
 logger = logging.getLogger(__name__)
 
-
 PAGE_WAIT = 3.0
 """Seconds that a page waits for its first item."""
 
@@ -32,7 +31,6 @@ PAGE_BYTES = 100_000
 
 READ_AHEAD = 500
 """Items that are read before the command asks for them. Then reading waits, so a slow command costs no more memory."""
-
 
 LONGEST_ANSWER = 3600.0
 """Seconds for which one signature lets a caller follow a log."""

@@ -17,13 +17,11 @@ from kairos_sdk.text import clean
 TIMEOUT = 20.0
 """Seconds that the other machine may take for one reply. It must be below the timeout of the API client."""
 
-
 IDLE = 30.0
 """Seconds after a command's last message at which its session is closed, since the command may have died."""
 
 MAX_SESSIONS = 64
 """Sessions that may be open at the same time."""
-
 
 Ask = Callable[[Message], Awaitable[Message]]
 

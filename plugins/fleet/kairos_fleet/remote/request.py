@@ -21,13 +21,11 @@ MAX_LINES = 10_000
 MAX_LINE = 4000
 """Characters of each line."""
 
-
 MAX_FINDINGS = 500
 """Findings that are read from one machine."""
 
 MAX_BUNDLE = 20_000_000
 """Bytes that are read of one machine's support bundle."""
-
 
 REPAIRS = ("etcd-shrink", "etcd-disarm")
 """Requests that reveal no secret. In a network without an operator key, they need no signature."""

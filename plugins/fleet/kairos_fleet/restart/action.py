@@ -8,17 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import secrets
-import time
-from pathlib import Path
 from typing import Any
 
 from kairos_app.install.this_agent import restart_agent
-from kairos_core import EngineService, KairosError, boot_id
+from kairos_core import EngineService, KairosError
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.fleet import Fleet
+from kairos_fleet.restart.machine import current_boot, reboot_command, start_time
 from kairos_fleet.rollout.health import READY_TIMEOUT, require_accepted_arguments, wait_until_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order, key_of
@@ -28,22 +26,17 @@ from kairos_sdk.service.supervisor import run_program
 NOTICE = 3.0
 """Seconds before the agent stops, in which the other machines learn that its turn has begun."""
 
-
 STOP_TIMEOUT = 600.0
 """Seconds in which a restart must end this agent."""
 
 ERROR_DELAY = 15.0
 """Seconds to wait before an error of the restart counts. The shutdown itself may have caused it."""
 
-
 BOOT_TIMEOUT = 300.0
 """Seconds that Kubernetes may take to become ready after a reboot."""
 
 AGENT_RUN = secrets.token_hex(8)
 """Identifies this run of the agent. Its process ID would not: an agent that is not a service restarts with exec."""
-
-_START_TIME = 19
-"""The index of `starttime` among the fields after the program's name in /proc/PID/stat (proc_pid_stat(5))."""
 
 
 class Restart(Action):
@@ -145,31 +138,3 @@ async def _end_this_agent(what: str) -> None:
             raise
     await asyncio.sleep(STOP_TIMEOUT)
     raise FleetError(f"the {what} has not restarted after {STOP_TIMEOUT / 60:.0f} min")
-
-
-def current_boot() -> str:
-    """Return an ID that changes whenever this machine or container boots.
-
-    A container shares the kernel's boot ID, so the ID also includes the start time of process 1.
-    """
-    return f"{boot_id()}.{_start_ticks('1')}"
-
-
-def start_time(process: str) -> float:
-    """Return the Unix time at which a process ("1" or "self") started."""
-    age = time.clock_gettime(time.CLOCK_BOOTTIME) - _start_ticks(process) / os.sysconf("SC_CLK_TCK")
-    return time.time() - age
-
-
-def reboot_command() -> tuple[str, ...]:
-    """Return the command that asks the init system for an orderly reboot. Raises FleetError if there is none."""
-    if Path("/run/systemd/system").is_dir():
-        return ("systemctl", "reboot")
-    if Path("/run/openrc").is_dir():
-        is_openrc_init = Path("/proc/1/comm").read_text().strip() == "openrc-init"
-        return ("openrc-shutdown", "--reboot", "now") if is_openrc_init else ("reboot",)
-    raise FleetError("the machine runs neither systemd nor OpenRC, so Kairos cannot reboot it")
-
-
-def _start_ticks(process: str) -> int:
-    return int(Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[_START_TIME])

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from dataclasses import asdict, replace
 
-from kairos_core import ClusterInfo, EngineError, EngineState, Job, JobHost, KairosError, Role
+from kairos_core import ClusterInfo, EngineState, Job, JobHost, KairosError
 from kairos_fleet.restore_requests import MAX_MESSAGE, PREFIX, TOPIC, Progress, Request, State, Task
 from kairos_fleet.staging import Staging
 
@@ -15,16 +14,6 @@ logger = logging.getLogger(__name__)
 
 ORDER_TIMEOUT = 30.0
 """Seconds for which a decrypted backup waits for the order to restore it. A running command sends that at once."""
-
-REJOIN_WINDOW = 900.0
-"""Seconds after a restore in which a failed worker restarts. Later, an administrator may have deleted its Node."""
-
-
-REJOIN_CHECK = 1.0
-"""Seconds between two checks in that time."""
-
-REJOIN_PAUSE = 30.0
-"""Seconds that a restarted Kubernetes has to register its Node."""
 
 
 class RestoreJob(Job):
@@ -147,21 +136,6 @@ async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:
 
 
 async def _rejoin(host: JobHost) -> None:
-    """For some time, restart Kubernetes on this worker whenever it has failed, so that its Node registers again.
+    from kairos_fleet.restore.rejoin import rejoin  # noqa: PLC0415 - most nodes never see a restore
 
-    A kubelet registers its Node only when it starts. The backup may be older than the machine, or have the Node of a
-    machine that this one has replaced.
-    """
-    deadline = time.monotonic() + REJOIN_WINDOW
-    while time.monotonic() < deadline:
-        await asyncio.sleep(REJOIN_CHECK)
-        if host.engine is None or host.me.role is not Role.WORKER or host.engine_state is not EngineState.FAILED:
-            continue
-        try:
-            if service := await host.engine.service():
-                logger.info("restarting Kubernetes, because it has failed after the restore")
-                await service.stop()
-                await service.start()
-        except EngineError as error:
-            logger.warning("cannot restart Kubernetes: %s", error)
-        await asyncio.sleep(REJOIN_PAUSE)
+    await rejoin(host)

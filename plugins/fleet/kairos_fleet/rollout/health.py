@@ -12,7 +12,6 @@ from kairos_fleet.errors import FleetError
 READY_TIMEOUT = 120.0
 """Seconds that Kubernetes may take to become ready after a change."""
 
-
 STABLE = 3.0
 """Seconds for which Kubernetes must stay ready."""
 

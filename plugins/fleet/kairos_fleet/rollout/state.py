@@ -15,7 +15,6 @@ from kairos_sdk.text import clean
 
 TOPIC = "fleet-rollout"
 
-
 MAX_REASON = 600
 """Characters of a reason. This and the next two limits keep a state within one ledger entry."""
 
@@ -24,7 +23,6 @@ MAX_KINDS = 16
 
 MAX_BATCH = 100
 """Machines in a turn."""
-
 
 REASON_BYTES = 2400
 """Bytes that all reasons of a state share. The largest turn takes two thirds of a ledger entry."""

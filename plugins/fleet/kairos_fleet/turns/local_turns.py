@@ -34,7 +34,6 @@ ONLY_MASTER_DOWN_TIMEOUT = 5.0
 LONG_WAIT = 900.0
 """Seconds of waiting after which the status shows a warning."""
 
-
 MAX_ERROR = 400
 """Characters of a machine's error in the ledger."""
 

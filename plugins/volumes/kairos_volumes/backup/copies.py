@@ -29,13 +29,11 @@ if TYPE_CHECKING:
 COPIES = 2
 """Machines that hold each backup."""
 
-
 IN_TRANSIT = 4
 """Files that travel to one holder at once."""
 
 BACKLOG = 8
 """Files that may wait on this node's disk before restic has to wait."""
-
 
 SLOWEST_LINK = 25_000
 """Bytes per second that each of those transfers must reach."""

@@ -40,7 +40,6 @@ TRY_IN_FULL = 24
 AUDIT_INTERVAL = 6 * 3600.0
 """Seconds between two checks that the holders really have the files. Each reads up to 16 MB from each holder."""
 
-
 PRUNE_GROWTH = 2
 """A repository is pruned when it has grown by this factor since it was last pruned, plus PRUNE_SLACK."""
 
@@ -49,7 +48,6 @@ PRUNE_SLACK = 32_000_000
 
 MAX_INDEXES = 200
 """Index files above which a repository is pruned, whatever its size."""
-
 
 BACKGROUND = 10
 """The nice value of restic while the pods run, so that they get the CPU first."""

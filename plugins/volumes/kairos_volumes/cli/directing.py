@@ -62,7 +62,8 @@ def carry_out(client: VolumeClient, plan: Plan, wait: float, *, yes: bool) -> No
 def start(client: VolumeClient, plan: Plan) -> None:
     """Send the orders, and say how to follow them. If data is in the way, the master changes nothing."""
     _send(client, plan)
-    say(f"The {'move' if plan.is_move else 'restore'} of {plan.claims} is ordered. To follow it: kairos volume list")
+    what = "move" if plan.is_move else "restore"
+    say(f"The {what} of {plan.claims} is ordered. To follow it: kairos volume list")
 
 
 def _run(client: VolumeClient, plan: Plan, wait: float) -> list[tuple[str, str]]:

@@ -32,13 +32,11 @@ from kairos_volumes.topics import is_online
 
 logger = logging.getLogger(__name__)
 
-
 AT_ONCE = 32
 """Members that are asked for restic at the same time."""
 
 PATIENCE = 5.0
 """Seconds that each may take to answer."""
-
 
 COPY_WAIT = 5.0
 """Seconds that a holder delays its confirmation of a backup for the copy of restic. A slower copy continues later."""

@@ -15,7 +15,6 @@ import sys
 _CLONE_NEWNS = 0x20000
 _PR_SET_PDEATHSIG = 1
 
-
 # From mount(2).
 _MS_RDONLY = 1
 _MS_REMOUNT = 1 << 5

@@ -41,7 +41,6 @@ from kairos_volumes.steps import Steps, require_stopped
 
 SELINUX = Path("/sys/fs/selinux/enforce")
 
-
 # The states of a restore on its target. They are saved on disk.
 STAGING = "staging"
 STAGED = "staged"
