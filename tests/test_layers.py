@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator, Sequence
 from functools import cache
-from graphlib import TopologicalSorter
+from graphlib import CycleError, TopologicalSorter
 from importlib import import_module
 from pathlib import Path
 
@@ -21,6 +22,8 @@ KIT = sorted((ROOT / "testing/kairos_testing").rglob("*.py"))
 PLUGINS = sorted(path for path in ROOT.glob("plugins/*/kairos_*/**/*.py"))
 PACKAGES = [path.parent for path in (*CORE, *KIT, *PLUGINS) if path.match("kairos_*/__init__.py")]
 """The top package of each distribution."""
+PLUGIN_PACKAGES = sorted({path.parent for path in PLUGINS})
+"""Each package of each plugin, at any depth."""
 PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
 LAYERS = {
@@ -40,6 +43,8 @@ RANK = {name: rank for rank, name in enumerate(ORDER)}
 VPN = ROOT / "plugins/net_vpn/kairos_net_vpn"
 VPN_LAYERS = ["host", "records", "wireguard", "peers", "dataplane", "routing", "members", "supervision"]
 """The VPN's packages, lowest first. A package may import those before it; top-level modules may import all."""
+
+FLEET = ROOT / "plugins/fleet/kairos_fleet"
 
 PURE = {
     *(f"kairos_core.{name}" for name in ("errors", "settings", "model", "yaml", "net", "crypto", "ledger", "gossip")),
@@ -129,6 +134,50 @@ def test_a_vpn_package_imports_only_lower_vpn_layers(layer: str) -> None:
             parts = name.split(".")
             if parts[0] == VPN.name:
                 assert parts[1] in allowed, f"{relative(path)}:{line}: {layer} must not import {name}"
+
+
+def import_loop(package: Path, name: str) -> list[str]:
+    """Return a loop among the modules and subpackages directly in the package `name`, or an empty list."""
+    graph: dict[str, set[str]] = {}
+    for path in package.rglob("*.py"):
+        own = path.relative_to(package).with_suffix("").parts[0]
+        inside = (found.removeprefix(f"{name}.") for found, _ in imports(path) if found.startswith(f"{name}."))
+        graph.setdefault(own, set()).update({each.partition(".")[0] for each in inside} - {own})
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        return error.args[1][::-1]
+    return []
+
+
+@pytest.mark.parametrize("package", PLUGIN_PACKAGES, ids=relative)
+def test_the_packages_of_a_plugin_do_not_import_each_other_in_a_loop(package: Path) -> None:
+    loop = import_loop(package, ".".join(package.relative_to(ROOT).parts[2:]))
+    assert not loop, f"{' imports '.join(loop)}: move what they share into the lower one"
+
+
+def test_a_loop_of_packages_is_found_although_no_modules_form_one(tmp_path: Path) -> None:
+    files = {
+        "low/first.py": "def later():\n    from plugin import middle",
+        "low/second.py": "",
+        "middle.py": "import plugin.high.only",
+        "high/only.py": "from plugin.low.second import name",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert set(import_loop(tmp_path, "plugin")) == {"low", "middle", "high"}
+
+
+def test_the_readme_of_the_fleet_plugin_lists_its_packages_from_the_lowest_to_the_highest() -> None:
+    table = (FLEET.parent / "README.md").read_text().partition("| package |")[2].partition("\n\n")[0]
+    order = re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)
+    assert sorted(order) == [package.name for package in PLUGIN_PACKAGES if package.parent == FLEET]
+    for rank, package in enumerate(order):
+        higher = tuple(f"{FLEET.name}.{each}." for each in order[rank + 1 :])
+        for path in (FLEET / package).rglob("*.py"):
+            for name, line in imports(path):
+                assert not f"{name}.".startswith(higher), f"{relative(path)}:{line}: {package} must not import {name}"
 
 
 def test_the_simulator_reaches_the_controller_only_through_the_node_state_machine() -> None:

@@ -1,4 +1,7 @@
-"""Manages a cluster's machines without a central server: inventory, file transfer between peers, and backups."""
+"""Maintains a cluster without a central server: backups, restores, rollouts, certificates, and remote logs.
+
+The plugin's README has a map of its packages.
+"""
 
 from __future__ import annotations
 
