@@ -86,8 +86,11 @@ async def test_applied_settings_can_be_combined_removed_and_undone(lab: Lab) -> 
     await fleet.kairos("rollout", "undo", "--yes")
     assert await applied(worker) == both
 
-    output = await fleet.apply("p2p: {transport: {listen: [192.0.2.1]}}", code=1)
-    assert re.search(r"halted: worker: the restarted agent exited: .*pigeon.* has gone back", output), output
+    output = await fleet.apply("p2p: {plugins: {transport: pigeon}}", code=1)
+    assert "no transport is called 'pigeon'" in output
+    assert "halted" not in output
+    output = await fleet.apply("p2p: {transport: {listen: [192.0.2.1]}}", code=1)  # no machine has this address
+    assert re.search(r"halted: worker: the restarted agent exited: .*192\.0\.2\.1.* has gone back", output), output
     assert await applied(worker) == both
     await advice(master.machine, "rollout", "kairos rollout undo settings")
     await fleet.kairos("rollout", "undo", "settings", "--yes")
@@ -121,7 +124,7 @@ async def assert_only_the_worker_tried(fleet: LabFleet) -> None:
     [
         pytest.param("k3s-agent: {args: [--node-lable=a=b]}\nk3s: {args: [--node-lable=a=b]}", "node-lable", id="flag"),
         pytest.param(CUT_OFF, "it lost its peers", id="cut-off"),
-        pytest.param("p2p: {plugins: {transport: pigeon}}", "the restarted agent exited", id="no-start"),
+        pytest.param("p2p: {transport: {listen: [192.0.2.1]}}", "the restarted agent exited", id="no-start"),
     ],
 )
 async def test_a_bad_setting_is_rolled_back_on_the_first_machine_within_three_minutes(

@@ -54,7 +54,7 @@ async def test_prometheus_scrapes_through_the_vpn_and_raises_an_alert_for_a_dead
     await wait_for_labels(laptop, "ALERTS", "claim", {"default/db"})
 
     if state == "firing":  # only the thorough run has time for a second rollout
-        await fleet.apply("p2p: {plugins: {transport: pigeon}}", "--node", "worker", code=1)
+        await fleet.apply("p2p: {transport: {listen: [192.0.2.1]}}", "--node", "worker", code=1)
         await wait_for_labels(laptop, 'ALERTS{alertname="KairosRolloutHalted"}', "job", {"kairos"})
 
     await worker.machine.power_off()

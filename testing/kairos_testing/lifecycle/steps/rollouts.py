@@ -20,7 +20,7 @@ from kairos_testing.lifecycle.world import World
 _TURN = {"kubernetes": 6.0, "settings": 18.0}
 """The usual seconds for a machine's turn, over which faults are spread."""
 
-_BAD_FOR_AGENTS: tuple[Sections, ...] = ({"p2p": {"no_such_key": 1}}, {"p2p": {"plugins": {"transport": "pigeon"}}})
+_BAD_FOR_AGENTS: tuple[Sections, ...] = ({"p2p": {"no_such_key": 1}}, {"p2p": {"transport": {"listen": ["192.0.2.1"]}}})
 
 
 @dataclass(frozen=True, slots=True)
