@@ -22,8 +22,11 @@ def clean(value: object, limit: int = 80) -> str:
 
 def format_size(size: int) -> str:
     """Format a number of bytes, such as "2.5 MB"."""
-    unit, name = (1e9, "GB") if size >= 1e9 else (1e6, "MB") if size >= 1e6 else (1e3, "kB")
-    return f"{size / unit:.1f} {name}"
+    if size >= 1e9:
+        return f"{size / 1e9:.1f} GB"
+    if size >= 1e6:
+        return f"{size / 1e6:.1f} MB"
+    return f"{size / 1e3:.1f} kB"
 
 
 def format_age(seconds: float) -> str:

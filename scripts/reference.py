@@ -70,7 +70,8 @@ def commands(context: click.Context | None = None) -> Iterator[str]:
     """Yield a section with the usage, help, options and examples of each command."""
     context = context or click.Context(kairos, info_name="kairos")
     command = context.command
-    yield f"{'###' if context.command_path.count(' ') < 2 else '####'} {context.command_path}\n"
+    heading = "###" if context.command_path.count(" ") < 2 else "####"
+    yield f"{heading} {context.command_path}\n"
     yield f"`{' '.join((context.command_path, *command.collect_usage_pieces(context)))}`\n"
     yield from paragraphs(command.help or "")
     for option in command.params:

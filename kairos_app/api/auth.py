@@ -85,7 +85,8 @@ class Authenticator:
 
     def _token_command(self) -> str:
         """Return the shell command that prints the token. The path is not secret: the file mode protects the token."""
-        return f"{'sudo ' if is_root() else ''}cat {shlex.quote(str(self.token_file.absolute()))}"
+        sudo = "sudo " if is_root() else ""
+        return f"{sudo}cat {shlex.quote(str(self.token_file.absolute()))}"
 
 
 class AuthMiddleware:

@@ -55,7 +55,8 @@ def json_tables(rows: Iterable[Row], write: Callable[[Any], str] = format_json) 
     """Yield the JSON text of `{bucket: {key: value}}`. The rows of each bucket must be consecutive."""
     yield "{"
     for number, (bucket, group) in enumerate(groupby(rows, key=lambda row: row[0])):
-        yield f"{',' if number else ''}{format_json(bucket)}:"
+        comma = "," if number else ""
+        yield f"{comma}{format_json(bucket)}:"
         yield from json_table(group, write)
     yield "}"
 
@@ -64,7 +65,8 @@ def json_table(rows: Iterable[Row], write: Callable[[Any], str] = format_json) -
     """Yield the JSON text of `{key: value}`."""
     yield "{"
     for number, (_, key, value) in enumerate(rows):
-        yield f"{',' if number else ''}{format_json(key)}:{write(value)}"
+        comma = "," if number else ""
+        yield f"{comma}{format_json(key)}:{write(value)}"
     yield "}"
 
 

@@ -35,8 +35,9 @@ __all__ = ["joining_options"]
 LEAST_MTU = 1280
 """The minimum MTU for IPv6 (RFC 8200, section 5). Existing scripts often pass EdgeVPN's default, 1200."""
 
+_WHY_NO_TUNNEL = "Without root" if IS_LINUX else "On this system"
 _WITHOUT_ROOT = (
-    f"{'Without root' if IS_LINUX else 'On this system'} this bridge has no tunnel. The dashboard and admin commands "
+    f"{_WHY_NO_TUNNEL} this bridge has no tunnel. The dashboard and admin commands "
     "work; to reach a node's port, run: kairos forward NODE:PORT"
 )
 

@@ -59,4 +59,6 @@ def config(files: tuple[Path, ...], with_defaults: bool, state: Path, as_json: b
 
 def _text(value: object) -> str:
     """Format a value as in a configuration file."""
-    return value if isinstance(value, str) else json.dumps(value) if value is not None else ""
+    if value is None:
+        return ""
+    return value if isinstance(value, str) else json.dumps(value)

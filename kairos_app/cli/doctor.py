@@ -92,8 +92,12 @@ def _report(findings: list[dict[str, Any]], *, as_json: bool, is_local: bool = F
 
 def _summary(findings: list[dict[str, Any]]) -> str:
     problems, notes = (sum(finding["verdict"] == verdict for finding in findings) for verdict in ("wrong", "note"))
-    text = f"Found {problems or 'no'} problem{'' if problems == 1 else 's'}"
-    return f"{text}, and {notes} note{'' if notes == 1 else 's'}." if notes else f"{text}."
+    text = f"Found {_counted(problems, 'problem')}"
+    return f"{text}, and {_counted(notes, 'note')}." if notes else f"{text}."
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"1 {noun}" if count == 1 else f"{count or 'no'} {noun}s"
 
 
 def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as_json: bool) -> None:
@@ -112,7 +116,8 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
         for name, findings in found.items():
             problems = [finding for finding in _without_repeats(findings) if finding["verdict"] != "ok"]
             lines = (f"  {line}" for finding in problems for line in _lines(finding))
-            print_colored("\n".join([f"{printable(name)}:{'' if problems else ' ok'}", *lines]))
+            heading = f"{printable(name)}:" if problems else f"{printable(name)}: ok"
+            print_colored("\n".join([heading, *lines]))
     if any(finding["verdict"] == "wrong" for findings in found.values() for finding in findings):
         raise SystemExit(1)
 

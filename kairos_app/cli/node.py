@@ -244,7 +244,8 @@ def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
     own = plan["successor_node"]
     new = f"{plan['successor_name']} ({plan['successor'][-8:]})"
     yield f"{_label(plan)} ({plan['peer'][-8:]}) is offline. The machine {new} will:"
-    yield f"  - take its name{', and its place as a master' if plan['takes_master_role'] else ''}"
+    and_role = ", and its place as a master" if plan["takes_master_role"] else ""
+    yield f"  - take its name{and_role}"
     if plan["is_in_place"]:
         yield f"  - keep its own Node {own} and its VPN address, because it is the only master"
     else:

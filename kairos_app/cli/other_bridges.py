@@ -50,8 +50,10 @@ class RunningBridge:
         command = f"kill {self.pid}"
         with suppress(OSError):
             if unit := re.search(r"/(kairos[\w.-]*)\.service$", Path(f"/proc/{self.pid}/cgroup").read_text(), re.M):
-                command = f"systemctl {'--user ' if self.uid else ''}stop {unit[1]}"
-        return f"To stop it, run: {'' if self.uid else 'sudo '}{command}"
+                scope = "--user " if self.uid else ""
+                command = f"systemctl {scope}stop {unit[1]}"
+        sudo = "" if self.uid else "sudo "
+        return f"To stop it, run: {sudo}{command}"
 
 
 def find_users_bridge(run_dir: Path) -> RunningBridge | None:

@@ -75,7 +75,9 @@ def format_columns(headers: Sequence[str], rows: Sequence[Sequence[object]]) -> 
 
 
 def _cell(value: object) -> Colored:
-    return value if isinstance(value, Colored) else Colored("-" if value in (None, "") else str(value))
+    if isinstance(value, Colored):
+        return value
+    return Colored("-" if value in (None, "") else str(value))
 
 
 def print_json(value: Any, *, indent: int | None = 2) -> None:

@@ -152,7 +152,8 @@ def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
 
 def _announcement(subject: Subject, plan: RotationPlan | None, past: str) -> Iterator[str]:
     role = "is a master" if subject["is_master"] else past or "is not a master"
-    yield f"{_label(subject)} {role}, and {'answers' if subject['alive'] else 'does not answer'}."
+    answers = "answers" if subject["alive"] else "does not answer"
+    yield f"{_label(subject)} {role}, and {answers}."
     if past:
         yield OF_A_KEY_HOLDER
         yield OF_THE_HTTPS_CA

@@ -95,4 +95,5 @@ def spare(node: str, undo: bool, api: str | None) -> None:
     signer = Signer.require(ApiClient(api), "name a spare")
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(LEAD, peer, {"may": not undo}))
-    click.echo(f"The node {printable(node)} is {'not ' if undo else ''}allowed to replace a lost master.")
+    allowed = "not allowed" if undo else "allowed"
+    click.echo(f"The node {printable(node)} is {allowed} to replace a lost master.")

@@ -119,9 +119,11 @@ def _check_agent(state: Row) -> None:
 
 def _describe(members: Sequence[Row], *, is_first: bool) -> Iterator[str]:
     count = sum(not row["is_bridge"] for row in members)
-    yield f"New secret for {count} machine{'' if count == 1 else 's'}. Any other will need: kairos admit NODE"
+    machines = "machine" if count == 1 else "machines"
+    yield f"New secret for {count} {machines}. Any other will need: kairos admit NODE"
     if new := [row for row in members if row["is_new"]]:
-        yield f"{'Members' if is_first else 'New since the last rotation'}: {labels(new)}."
+        heading = "Members" if is_first else "New since the last rotation"
+        yield f"{heading}: {labels(new)}."
     if off := [row for row in members if not row["is_alive"]]:
         yield f"Offline, and updated on return: {labels(off)}."
     if 2 * len(off) > count:

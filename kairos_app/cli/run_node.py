@@ -89,8 +89,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
             if any(route.path == "/" for route in routes):
                 code = served.sessions.new_code(sudo_or_own_uid()) if kind == "operator" else ""
                 _print_dashboard_link(served.endpoints[-1], listen.token_file, code)
-            logging.getLogger("kairos").info("%s is running with the peer id %s", kind, running.driver.me)
-            notifier.ready(f"the {'agent' if kind == 'node' else 'bridge'} is running; see: kairos status")
+            _report_running(running, kind, notifier)
             await _until_stopped(stop, running, control, served, listening)
             if requests != {"restart"}:
                 notifier.stopping()
@@ -107,6 +106,12 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         run_node(config, plugins, state, kind, listening)
     if node.has_left:
         _wait_for_rejoin(state, notifier)
+
+
+def _report_running(node: Node, kind: str, notifier: Notifier) -> None:
+    logging.getLogger("kairos").info("%s is running with the peer id %s", kind, node.driver.me)
+    program = "agent" if kind == "node" else "bridge"
+    notifier.ready(f"the {program} is running; see: kairos status")
 
 
 async def _until_stopped(

@@ -96,7 +96,8 @@ def _filled(template: str, words: dict[str, str]) -> str:
 
 
 def _words(kind: str, name: str, pattern: Pattern | None) -> dict[str, str]:
-    package = f"kairos_{pattern.prefix if pattern else _WITHOUT_CLASS[kind]}_{name}"
+    prefix = pattern.prefix if pattern else _WITHOUT_CLASS[kind]
+    package = f"kairos_{prefix}_{name}"
     for_tests = ["pytest-asyncio>=1"] if pattern and pattern.is_async else []
     words = {
         "kind": kind.replace("_", " ") if pattern else _WITHOUT_CLASS[kind],

@@ -108,10 +108,14 @@ def machine_names(machines: Iterable[Document]) -> dict[str, str]:
     """Return the name of each machine by peer id. A missing or duplicate name gets the machine's short peer id."""
     names = {machine["peer"]: machine["name"] for machine in machines}
     counts = Counter(names.values())
-    return {
-        peer: peer[-8:] if not name else name if counts[name] == 1 else f"{name} ({peer[-8:]})"
-        for peer, name in names.items()
-    }
+    return {peer: _distinct_name(peer, name, counts[name]) for peer, name in names.items()}
+
+
+def _distinct_name(peer: str, name: str, machines_with_name: int) -> str:
+    """Return a machine's name, with the end of its peer ID if the name is missing or shared."""
+    if not name:
+        return peer[-8:]
+    return name if machines_with_name == 1 else f"{name} ({peer[-8:]})"
 
 
 def _names(status: Document) -> dict[str, str]:

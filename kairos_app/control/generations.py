@@ -61,9 +61,10 @@ async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> Non
         )
     if rival is not None:
         node = view.nodes.get(rival.init)
+        first_master = node.name if node else rival.init.short
         raise ControlError(
             f"cluster {cluster_id} is blocked, because the cluster {rival.cluster_id} takes precedence in this "
             f"network. To keep {cluster_id} anyway, run this command first on the other cluster's first master, "
-            f"{node.name if node else rival.init.short}"
+            f"{first_master}"
         )
     await reconciler.adopt(known[cluster_id])

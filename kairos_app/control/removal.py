@@ -41,9 +41,10 @@ def check_removal(view: View, decision: Decision | None, machine: NodeEntry, *, 
         raise ControlError(f"no master is ready to remove {name} from Kubernetes. See: kairos status")
     if machine.node and machine.peer not in view.alive and not node_removal.offline_removers(view, decision):
         node = leave_requests.deletable_name(view, machine).lower()
+        argument = node if is_safe_name(node) else "NAME"
         raise ControlError(
             f"{name} is offline, and the masters run a Kairos that cannot remove offline machines. Upgrade a master, "
-            f"or run: kubectl delete node {node if is_safe_name(node) else 'NAME'}"
+            f"or run: kubectl delete node {argument}"
         )
 
 
@@ -85,6 +86,7 @@ def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, 
     pending = _pending_step(view, decision, machine) if is_requested else ""
     # Older versions ignore a signed request to leave the network, and most of them obey an unsigned one.
     is_old = peer in view.nodes and peer in view.alive and leave_requests.FEATURE not in machine.reads
+    state = "removing" if pending else "removed"
     return {
         "peer": str(peer),
         "name": machine.name,
@@ -95,7 +97,7 @@ def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, 
         "is_etcd_member": is_master and has_etcd,
         "stays_in_network": is_old and (view.mandate is not None or (is_requested and not pending)),
         "refusal": refusal,
-        "state": "present" if not is_requested else "removing" if pending else "removed",
+        "state": state if is_requested else "present",
         "message": pending,
     }
 

@@ -101,6 +101,7 @@ def describe_replacement(
     is_master = dead.peer in it.masters or (decision is not None and dead.serves == decision.cluster_id)
     request = {"successor": str(heir.peer), "name": dead.name, "node": dead.node, "address": address}
     pending = _pending_step(it, dead, heir) if is_requested else ""
+    state = "replacing" if pending else "replaced"
     return {
         "peer": str(dead.peer),
         "name": dead.name,
@@ -110,7 +111,7 @@ def describe_replacement(
         "is_in_place": is_in_place,
         "takes_master_role": dead.peer in it.masters,
         "request": {**leave_requests.LEAVE_REQUEST, **request, "master": is_master},
-        "state": "present" if not is_requested else "replacing" if pending else "replaced",
+        "state": state if is_requested else "present",
         "message": pending,
     }
 

@@ -42,7 +42,8 @@ def examine_forwarding(
     for offered in vpn.offered if vpn else ():
         assert vpn is not None
         target = _host(offered if offered.prefixlen else _INTERNET[offered.version])
-        name = f"the VPN's traffic to {offered if offered.prefixlen else 'the internet'}"
+        destination = offered if offered.prefixlen else "the internet"
+        name = f"the VPN's traffic to {destination}"
         route = netlink.route_to(ip_address(target))
         if route is None or route.interface == vpn.interface:
             remedy = "connect this machine to that network, or stop offering it in p2p.vpn"

@@ -94,5 +94,7 @@ def _output(command: Sequence[str]) -> str | None:
 def _add(archive: tarfile.TarFile, name: str, text: str) -> None:
     content = text.encode(errors="replace")
     member = tarfile.TarInfo(f"kairos-bundle/{name}")
-    member.size, member.mode, member.mtime = len(content), 0o600, int(time.time())
+    member.size = len(content)
+    member.mode = 0o600
+    member.mtime = int(time.time())
     archive.addfile(member, io.BytesIO(content))

@@ -101,9 +101,8 @@ def _quorum(it: ClusterFacts) -> Finding | None:
     needed = read_quorum(it.spec.rules.quorum, len(known))
     if here == len(known) < (least := max(needed, largest_needed_to_start(it.view, it.spec.rules))):
         required = "1 machine is" if least == 1 else f"{least} machines are"
-        message = (
-            f"{required} needed to elect the first master, and {here or 'none'} {'is' if here == 1 else 'are'} online"
-        )
+        online = "1 is" if here == 1 else f"{here or 'none'} are"
+        message = f"{required} needed to elect the first master, and {online} online"
         return Finding("quorum", Severity.NOTE, message, "on the other machines, with this token: kairos start")
     message = f"no master is elected yet; {here} of the {len(known)} voting nodes are online, {needed} are needed"
     if here >= needed:

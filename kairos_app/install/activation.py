@@ -43,7 +43,8 @@ def activate(versions: Versions, source: Path, *, test: bool, restart: bool) -> 
                 for service in ours:
                     service.require_restart()
                 versions.switch(tree)
-            yield f"Kairos {tree.name} is {'now' if is_new else 'already'} the current version in {versions.home}"
+            when = "now" if is_new else "already"
+            yield f"Kairos {tree.name} is {when} the current version in {versions.home}"
             yield from _restart(versions, ours) if restart else ()
         finally:
             versions.prune()

@@ -104,7 +104,9 @@ class Installation:
         was_running = self._init.is_running()
         self._init.start(afresh=is_pending)
         self._mark.unlink(missing_ok=True)
-        return "restarted" if is_pending else "" if was_running else "started"
+        if is_pending:
+            return "restarted"
+        return "" if was_running else "started"
 
     def _mark_restart(self) -> None:
         """Record on disk that the service needs a restart, so that an aborted installation does not forget it."""

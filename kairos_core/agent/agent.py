@@ -201,7 +201,8 @@ class Node:
             engine=self.parts.engine,
             jobs=self.parts.jobs,
         )
-        host.introduce, host.secrets = self._introduce, cache(self._secrets)
+        host.introduce = self._introduce
+        host.secrets = cache(self._secrets)
         host.wants_firewall = wants_firewall(self.config)
         host.preview_ports = self._closed_ports
         host.network_ports = network_ports(self.config)

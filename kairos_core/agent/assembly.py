@@ -157,7 +157,8 @@ def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None
     """
     wanted = config.p2p.plugins.engine if config is not None and config.p2p is not None else None
     offer = plugins.choose(Kind.ENGINE, wanted, DEFAULT_OFFERS[Kind.ENGINE])
-    engine: Engine | None = offer.create(config.settings if config is not None else None) if offer else None
+    settings = config.settings if config is not None else None
+    engine: Engine | None = offer.create(settings) if offer else None
     return engine
 
 

@@ -221,6 +221,7 @@ def _encode(durable: DurableState) -> dict[str, Any]:
     ballots = durable.ballots
     recovery = ballots.recovery
     tokens = durable.tokens
+    barrier = recovery.barrier.encode().hex() if recovery and recovery.barrier else ""
     return {
         "incarnation": durable.incarnation,
         "intent": durable.intent,
@@ -238,7 +239,7 @@ def _encode(durable: DurableState) -> dict[str, Any]:
         "max_round": ballots.max_round,
         "register": pack(ballots.register.encode()).hex() if ballots.register else None,
         "decided": pack(ballots.decided.encode()).hex() if ballots.decided else None,
-        "recovery": [recovery.barrier.encode().hex() if recovery.barrier else "", recovery.step] if recovery else None,
+        "recovery": [barrier, recovery.step] if recovery else None,
     }
 
 

@@ -85,6 +85,8 @@ def elect(view: View, rules: Rules, ballots: Ballots, candidacy: Candidacy, mome
     if rules.votes:
         ballots = _take_part(view, rules, ballots)
     registers = dict(view.registers)
+    # This node's own register may be newer than its copy in the ledger. During a recovery it cannot be
+    # trusted.
     if ballots.register is not None and ballots.recovery is None:
         registers[view.me] = ballots.register
     if (
@@ -96,6 +98,7 @@ def elect(view: View, rules: Rules, ballots: Ballots, candidacy: Candidacy, mome
     if ballots.decided is not None or not rules.votes:
         return Election(ballots, candidacy, own)
     candidates = view.candidates()
+    # Each node that comes or goes restarts the time for which the network must settle.
     if candidates != candidacy.seen:
         candidacy = replace(candidacy, seen=candidates, since=moment.now)
     election = Election(ballots, candidacy, own)
@@ -177,6 +180,7 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     eligible = roles.initialisers(view, view.generation)
     if not eligible:
         return replace(election, message="no node may initialise the cluster: p2p.role gives all of them another role")
+    # Nodes with the same view agree on who is first, so usually only one of them opens rounds.
     if eligible[0] != view.me:
         return replace(election, message=f"{here} nodes are here; {eligible[0].short} leads the decision")
     settle = SETTLE_ALL_HERE if rules.expected is not None and here >= rules.expected else SETTLE
@@ -205,6 +209,7 @@ def _open_round(view: View, rules: Rules, election: Election, moment: Moment) ->
         return replace(election, message="all rounds of this election are used up: kairos cluster new-generation")
     last = election.candidacy.round
     timeout = min(MAX_ROUND_TIMEOUT, 2 * last.patience) if last else ROUND_TIMEOUT
+    # The random share keeps two leaders from timing out together, and superseding each other again.
     round = Round(ballot, moment.now, timeout * (1 + moment.draw()))
     # Our own promise belongs to the same save.
     ballots = paxos.vote(replace(election.ballots, max_round=ballot.round), [ballot], [])
@@ -221,10 +226,11 @@ def _open_round(view: View, rules: Rules, election: Election, moment: Moment) ->
 
 def _propose(view: View, rules: Rules, election: Election, round: Round, moment: Moment) -> Election:
     election = replace(election, wake_at=_ends_at(view, round), message="waiting for promises and votes")
-    if round.proposed:
+    if round.proposed:  # Paxos allows only one value for a ballot
         return election
     enough = _read_quorum(view, rules)
     wanted = _wanted(view, rules, round, moment)
+    # If a promise reports an earlier vote, Paxos proposes that value instead of `wanted`.
     value = paxos.propose(round, view.registers, enough, wanted)
     if value is None:
         return replace(election, message=f"waiting for the promises of {enough} nodes; are all of them running?")

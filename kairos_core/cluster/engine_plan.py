@@ -50,7 +50,9 @@ def _cluster_token(local: LocalState, spec: Spec, decision: Decision) -> SecretS
 def _worker_token(local: LocalState, decision: Decision, *, joins: bool) -> SecretStr | None:
     """Return the worker join token for this master. All masters must use the same one."""
     tokens = _tokens_of(local, decision)
-    return local.worker_token if joins else tokens.workers if tokens else None
+    if joins:
+        return local.worker_token
+    return tokens.workers if tokens else None
 
 
 def _tokens_of(local: LocalState, decision: Decision) -> ClusterTokens | None:

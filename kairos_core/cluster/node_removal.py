@@ -113,7 +113,7 @@ def leave_status_message(view: View, decision: Decision | None, durable: Durable
         )
     failures = [status.message for status in statuses_of(view, decision, view.me) if status.message]
     step = "waiting for a master's confirmation" if stopped else "a master is removing this node from the cluster"
-    return f"leaving: {failures[0] if failures else step}"
+    return f"leaving: {failures[0]}" if failures else f"leaving: {step}"
 
 
 def statuses_of(view: View, decision: Decision, node: PeerId) -> list[RemovalStatus]:

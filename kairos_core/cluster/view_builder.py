@@ -88,7 +88,9 @@ class ViewBuilder:
         self._changed: set[Place] = set()
         self._rows: dict[str, dict[str, Row]] = {bucket: {} for bucket in (*_READERS, buckets.GENERATIONS)}
         self._tables: dict[str, dict[Any, Any]] = {bucket: {} for bucket in self._rows}
-        self._from, self._until = EVER, -EVER  # the span in which no entry appears or expires
+        # The span in which no entry appears or expires.
+        self._from = EVER
+        self._until = -EVER
         self._view: View | None = None
         self._alive: frozenset[PeerId] | None = None  # the live peers of that view
 

@@ -64,4 +64,5 @@ def _advice_if_unused(name: str) -> str:
     meant = nearest(name.upper().removeprefix("EDGEVPN"), [each.removeprefix("EDGEVPN") for each in _USED])
     if meant is None or abs(len(meant) - len(name.upper().removeprefix("EDGEVPN"))) > 1:
         return ". Remove it."
-    return f"; did you mean {meant if meant in _USED else _DHT}?"
+    suggestion = meant if meant in _USED else _DHT
+    return f"; did you mean {suggestion}?"

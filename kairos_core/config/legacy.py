@@ -95,7 +95,8 @@ class _Block:
         if node is not None:
             enable = ("p2p", "auto", "enable")
             self._tree.put(enable, _bool(node, not node.value), (self._name, "skip_auto"))
-            self._warn(node, "skip_auto", f"{dotted(enable)}: {'false' if node.value else 'true'}")
+            opposite = "false" if node.value else "true"
+            self._warn(node, "skip_auto", f"{dotted(enable)}: {opposite}")
 
     def _hybrid(self) -> None:
         """Migrate the old setting `hybrid`. It meant kube-vip without the VPN, unless `hybrid_vpn` was also set."""

@@ -72,7 +72,9 @@ def nest_unindented_keys(tree: Migration, blocks: Mapping[str, Sequence[str]], f
             file = node.mark.order
             continue
         below = blocks[above] if above and node.mark.order == file and key not in foreign else ()
-        block = "p2p" if key == "network_token" else above if key in below else ""
+        block = above if key in below else ""
+        if key == "network_token":
+            block = "p2p"
         if block:
             tree.move((key,), (block, key))
             where = f"{key} is not indented, and is read as {block}.{key}"

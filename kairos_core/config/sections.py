@@ -171,7 +171,9 @@ class P2P(Settings):
     def forwarded_ports(self) -> PortRanges:
         """The ports of this node that peers may reach with `kairos forward`."""
         ports = self.incoming_forwards
-        return ALL_PORTS if ports == "all" else PortRanges.parse(() if ports == "none" else ports)
+        if ports == "all":
+            return ALL_PORTS
+        return PortRanges.parse(() if ports == "none" else ports)
 
     @property
     def vpn_subnet(self) -> IPv4Network | None:

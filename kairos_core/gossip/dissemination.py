@@ -153,6 +153,7 @@ class Disseminator:
         """Send a peer the ledger entries it lacks, within its rate limit. Raises ProtocolError (greedy)."""
         large: list[bytes] = []
         for push in in_datagrams(self._small(entries, large)):
+            # The budget may be overdrawn by one datagram; the peer then waits until it is back at zero.
             if not self.budget.has(member.peer, 0.0, now):
                 raise ProtocolError(Drop.GREEDY)
             self.budget.spend(member.peer, sum(map(len, push.entries)), now)
@@ -213,6 +214,7 @@ class Disseminator:
         others = [(m.peer, address) for m in drawn if (address := m.address)]
         push = []
         announce = []
+        # The push to the next peer in the ring is what makes an entry reach every node.
         if after is not None and after.peer in picked and after.address:
             push.append((after.peer, after.address))
         if before is not None and before is not after and before.peer in picked and before.address:

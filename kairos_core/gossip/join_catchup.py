@@ -50,7 +50,9 @@ class JoinCatchup:
         """Yield each recently joined peer's address and the entry IDs for it, if announcements are due."""
         if now < self.due:
             return
-        queued, self._ids, self.due = self._ids, {}, float("inf")
+        queued = self._ids
+        self._ids = {}
+        self.due = float("inf")
         for peer, ids in queued.items():
             newcomer = self._newcomers.get(peer)
             if ids and newcomer is not None and newcomer[0].address is not None:

@@ -53,6 +53,8 @@ class UpdateQueue:
         """If a push is due, yield the membership updates added since the last push, in as few messages as possible."""
         if now < self.due:
             return
-        items, self._fresh, self.due = list(self._fresh.values()), {}, float("inf")
+        items = list(self._fresh.values())
+        self._fresh = {}
+        self.due = float("inf")
         for at in range(0, len(items), MAX_UPDATES):
             yield tuple(items[at : at + MAX_UPDATES])

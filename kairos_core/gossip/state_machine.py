@@ -181,6 +181,7 @@ class Gossip:
         if nonce in recent or nonce in old:
             raise ProtocolError(Drop.REPLAYED)
         if len(recent) >= REPLAY_MEMORY:
+            # Two sets bound the memory, and still hold at least the last REPLAY_MEMORY nonces.
             recent, old = set(), recent
         recent.add(nonce)
         self._nonces = (recent, old)

@@ -67,7 +67,8 @@ class History:
             (now, lost, Severity.WRONG, "does not answer", "do not answer"),
         ):
             if peers:
-                yield verdict, f"{situation.names_of(peers)} {of_one if len(peers) == 1 else of_many}"
+                event = of_one if len(peers) == 1 else of_many
+                yield verdict, f"{situation.names_of(peers)} {event}"
 
 
 def _decision(before: Situation, now: Situation) -> Iterator[_Change]:

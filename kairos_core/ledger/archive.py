@@ -34,7 +34,9 @@ class Archive:
         """Create an empty archive. The archive calls `tell(new, previous)` whenever it stores an entry."""
         self._on_archived = tell
         self._entries: dict[Place, Entry] = {}
-        self._count, self._bytes = 0, 0  # expired originals, without deletions; `trim` recounts them
+        # The expired originals, without deletions; `trim` recounts them.
+        self._count = 0
+        self._bytes = 0
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -109,7 +111,8 @@ class Archive:
                 size = size - len(entry.raw)
                 evicted.append(entry)
         staying = [len(entry.raw) for entry in expired[len(evicted) :] if not entry.is_deleted]
-        self._count, self._bytes = len(staying), sum(staying)
+        self._count = len(staying)
+        self._bytes = sum(staying)
         return evicted
 
 

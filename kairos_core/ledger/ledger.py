@@ -142,6 +142,7 @@ class Ledger:
         if self.knows(entry.short_id):
             return None
         if entry.expires_at <= unix_now:
+            # A persistent value from the disk outlives its lease, in the archive.
             if is_ours and self.archive.keeps(entry):
                 self._archive_entry(entry, unix_now, is_ours=True)
                 return None
@@ -162,6 +163,7 @@ class Ledger:
             self._rate_limiter.spend(entry.author, 1.0, unix_now)
         self.clock.observe(entry.hlc, unix_now)
         if obstacle:
+            # Its ID is remembered, so that the digests still match and peers do not offer the entry again.
             self._decline(entry)
             raise ProtocolError(Drop.LEDGER_FULL, obstacle)
         return self._place(entry, unix_now)
@@ -212,6 +214,8 @@ class Ledger:
                 "write it"
             )
         original = self.archive.get(entry.bucket, entry.key)
+        # The new timestamp must be later than those of the versions that it replaces, even if their clock was
+        # ahead.
         for known in (current, original):
             if known is not None:
                 self.clock.observe(known.hlc, unix_now)
@@ -237,6 +241,7 @@ class Ledger:
         """
         demand = Demand.of(entry)
         replaced = Demand.of(current) if current else None
+        # Publishing an archived value again adds no new value, so the lower limits do not apply.
         is_again = original is not None and not original.is_deleted and original.value == entry.value
         if not is_again and (use := self.quota.refusal(demand, replaced)):
             return str(use)
@@ -315,6 +320,7 @@ class Ledger:
     def _competitor(self, entry: Entry, unix_now: float) -> Entry | None:
         """Return the stored entry that a new entry for the same key competes with."""
         current = self._entries.get((entry.bucket, entry.key))
+        # An entry that is dated too far ahead would otherwise win against every write until its time comes.
         return None if current is None or _is_ahead(current, unix_now) else current
 
     def _exceeded_limit(self, entry: Entry, current: Entry | None, unix_now: float, *, is_ours: bool) -> str:
@@ -325,7 +331,10 @@ class Ledger:
         """
         if self._declined.is_older(entry):
             raise ProtocolError(Drop.STALE)
-        obstacle = "" if is_ours else self.quota.obstacle(Demand.of(entry), Demand.of(current) if current else None)
+        if is_ours:
+            return ""
+        replaced = Demand.of(current) if current else None
+        obstacle = self.quota.obstacle(Demand.of(entry), replaced)
         if obstacle and self.is_exempt(entry, unix_now):
             return ""
         if obstacle and not self._declined.has_room():
@@ -385,6 +394,7 @@ class Ledger:
 
     def _toggle(self, short_id: bytes, sign: int) -> None:
         self.sketch.toggle(short_id)
+        # A sum does not depend on the order in which entries arrive, and one entry can be subtracted again.
         self._digest = (self._digest + sign * int.from_bytes(short_id)) & _DIGEST_MASK
 
 

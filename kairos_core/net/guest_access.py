@@ -41,7 +41,8 @@ class AccessRule:
         text = str(target if isinstance(target, str) or target.num_addresses > 1 else target.network_address)
         if self.ports is None:
             return text
-        return f"{f'[{text}]' if ':' in text else text}:{self.ports}/{self.protocol}".removesuffix("/")
+        host = f"[{text}]" if ":" in text else text
+        return f"{host}:{self.ports}/{self.protocol}".removesuffix("/")
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,4 +41,6 @@ class RateLimiter:
         self._buckets[key] = (left, now)
         if len(self._buckets) > MAX_BUCKETS:
             del self._buckets[next(iter(self._buckets))]
-        return 0.0 if left >= 0 else -left / self._rate if self._rate else float("inf")
+        if left >= 0:
+            return 0.0
+        return -left / self._rate if self._rate else float("inf")

@@ -144,7 +144,8 @@ class Enrollment:
         return -inf if self._join_by < inf and self._replica.is_introduced else self._join_by
 
     def _update_members(self) -> None:
-        self._update_members_at, self._away = self._next_members_update(), self.roll.update()
+        self._update_members_at = self._next_members_update()
+        self._away = self.roll.update()
         if (memory := self.roll.memory) == self._saved_members:
             self.roll_saved()
         else:

@@ -144,6 +144,7 @@ class Reconciler:
     def may_step(self) -> bool:
         """True if the controller may run. It must wait while state is being saved, and until this node is approved."""
         durable = self.actions.local.durable
+        # A node that knows the decision, or is leaving, does not wait for approval.
         is_enrolled = self._replica.is_admitted or durable.ballots.decided or durable.leaving.value
         return self._deferred is None and bool(is_enrolled)
 
@@ -168,7 +169,7 @@ class Reconciler:
             restored=seen.restored,
         )
         actions = reconcile(self.view, self.spec, local, Moment(self._replica.now, self._sources.random.random))
-        if actions.local.durable == before.durable:
+        if actions.local.durable == before.durable:  # nothing to save, so nothing to wait for
             self._act(actions, tokens, seen)
         else:
             self._after_save(actions.local.durable, lambda: self._act(actions, tokens, seen))
@@ -318,6 +319,7 @@ class Reconciler:
         if current is not None and current.content == content:
             return inf
         peers = len(self._replica.gossip.membership.members)
+        # In a small network the pause is negative, so the report is due at once.
         due = self._reported_at + min(MAX_REPORT_PAUSE, REPORT_PAUSE * (peers - SMALL_NETWORK))
         if self._replica.now < due and current is not None and _essentials(current.content) == _essentials(content):
             return due

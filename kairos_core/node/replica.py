@@ -102,7 +102,8 @@ class Replica:
             self._unnamed.add(peer)
         else:
             self._unnamed.discard(peer)
-            self.log(Level.INFO, f"{self.names.describe(peer)} {'is online' if is_alive else 'no longer answers'}")
+            event = "is online" if is_alive else "no longer answers"
+            self.log(Level.INFO, f"{self.names.describe(peer)} {event}")
 
     def _note(self, entry: Entry) -> None:
         self.output.entries[entry.bucket, entry.key] = entry.raw

@@ -228,7 +228,8 @@ class EngineRunner:
             await prepare(request.plan)
         plan = await self._datastore().restore(*self._snapshots[request.origin], request.plan)
         if self._restore is not None and self._restore.origin == request.origin:
-            self.restored, self.status = Restore(request.origin, plan), EngineStatus(EngineState.STARTING)
+            self.restored = Restore(request.origin, plan)
+            self.status = EngineStatus(EngineState.STARTING)
             self._changed()
 
     def _datastore(self) -> Datastore:
@@ -256,14 +257,16 @@ class EngineRunner:
             await self.restarts.forget()
         if is_removed and self._is_dismissing:
             self.is_dismissed = True
-            self.status, self.pods = EngineStatus(EngineState.ABSENT), PodNetworks()
+            self.status = EngineStatus(EngineState.ABSENT)
+            self.pods = PodNetworks()
             self._changed()
         return is_removed
 
     async def _halt(self) -> bool:
         logger.info("stopping Kubernetes")
         if await self._attempt(self._stopped()) and self._is_stopping:
-            self.is_stopped, self.status = True, EngineStatus(EngineState.STOPPED)
+            self.is_stopped = True
+            self.status = EngineStatus(EngineState.STOPPED)
             self._changed()
         return self.is_stopped or not self._is_stopping
 

@@ -84,7 +84,9 @@ class Leases:
         """Return all nodes' lease requests (claims) for VPN addresses from the ledger."""
         entries = list(self._driver.entries(LEASES))
         if entries != self._entries:  # readers ask after every change of the ledger, and few changes are leases
-            self._entries, self._claims, self._undisputed = entries, leases.read_claims(entries), {}
+            self._claims = leases.read_claims(entries)
+            self._entries = entries
+            self._undisputed = {}
         return list(self._claims)
 
     def holders(self, pool: IPv4Network = _EVERYWHERE) -> dict[IPv4Address, PeerId]:

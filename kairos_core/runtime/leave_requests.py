@@ -35,9 +35,10 @@ def _check_can_leave(reconciler: ReconcilerDriver) -> None:
     if decision is None or durable.served != decision.cluster_id or set(ready_masters(view, decision)) - {view.me}:
         return
     others = len(view.candidates()) - 1
+    for_others = f", for {others} more nodes too" if others else ""
     raise ControlError(
         f"this is the only master of cluster {decision.cluster_id} that is ready: if it leaves, the cluster ends"
-        f"{f', for {others} more nodes too' if others else ''}. Start another master first, or end the cluster with: "
+        f"{for_others}. Start another master first, or end the cluster with: "
         "kairos leave --force"
     )
 

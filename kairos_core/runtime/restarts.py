@@ -92,7 +92,8 @@ class SafeRestarts:
                 await self._engine.apply(plan)
                 return
             logger.info("the new configuration needs a restart of Kubernetes, which waits for this master's turn")
-            self._is_waiting, self._turn = True, asyncio.create_task(self._take_turn())
+            self._is_waiting = True
+            self._turn = asyncio.create_task(self._take_turn())
         await self._apply_with(plan, self._previous)
 
     async def observe(self, status: EngineStatus) -> None:
@@ -156,7 +157,8 @@ class SafeRestarts:
         arguments = self._configured if arguments is None else arguments
         if arguments != self._in_use:
             self._engine.use_arguments(arguments)
-            self._in_use, self._startup = arguments, Startup()
+            self._in_use = arguments
+            self._startup = Startup()
         await self._engine.apply(plan)
 
     async def _take_turn(self) -> None:

@@ -64,7 +64,9 @@ def lock(descriptor: int, *, shared: bool, wait: bool) -> None:
 @cache
 def _only_this_user(inheritance: str) -> ctypes.c_void_p:
     """Return a security descriptor that gives the current user full access, and inherits nothing."""
-    user, size, text = (ctypes.c_void_p * 32)(), wintypes.DWORD(), wintypes.LPWSTR()  # TOKEN_USER, then its SID
+    user = (ctypes.c_void_p * 32)()  # TOKEN_USER, then its SID
+    size = wintypes.DWORD()
+    text = wintypes.LPWSTR()
     _check(_security.GetTokenInformation(_CURRENT_PROCESS_TOKEN, _TOKEN_USER, user, ctypes.sizeof(user), byref(size)))
     _check(_security.ConvertSidToStringSidW(ctypes.c_void_p(user[0]), byref(text)))
     descriptor = ctypes.c_void_p()

@@ -138,12 +138,14 @@ class EnrollmentProtocol:
         self._use_key()
 
     def _use_key(self) -> None:
-        self._key, self._seal = enrollment_key(self._keyring), DatagramSeal()
+        self._key = enrollment_key(self._keyring)
+        self._seal = DatagramSeal()
         self._seal.use((self._key,))
 
     def offer(self, bundle: bytes) -> None:
         """Set the encoded signed orders that other machines can download from this node."""
-        self._bundle, self._digest = bundle, _digest(bundle)
+        self._bundle = bundle
+        self._digest = _digest(bundle)
 
     def receive(self, data: bytes, source: Address, now: float, unix_now: float) -> bool:
         """Inspect a datagram before the gossip layer does; return True if it is an enrollment message. Never raises."""

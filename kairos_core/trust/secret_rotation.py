@@ -52,7 +52,8 @@ class SecretRotation:
         """Read the signed orders again; return True if the keyring has switched to another network secret."""
         before = self.keyring.switches
         secrets = self._secrets()
-        self.eras, self.is_inherited = tuple(sorted(secrets)), has_inherited_secret(self.book)
+        self.eras = tuple(sorted(secrets))
+        self.is_inherited = has_inherited_secret(self.book)
         self.is_waiting = None in secrets.values() or (self.needs_approval and not secrets)
         if self.is_waiting:
             self.keyring.switch(self._identities[0].secret("waiting", self.book.network))

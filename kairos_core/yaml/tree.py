@@ -146,4 +146,6 @@ def show_key(key: str) -> str:
 
 def printable(text: str) -> str:
     """Return a text that is safe to print, with terminal control characters escaped."""
-    return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

@@ -228,7 +228,8 @@ class Blobs:
         turn = SOURCE_TURN
         only_sender = None
         while queue:
-            peer, before = queue.popleft(), self.store.received(blob)
+            peer = queue.popleft()
+            before = self.store.received(blob)
             only_sender = peer if before == 0 or only_sender == peer else None
             try:
                 if await self._fetch_from(download, peer, time.monotonic() + turn if queue else math.inf):

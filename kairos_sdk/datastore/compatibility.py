@@ -18,7 +18,8 @@ def version_numbers(version: str, *, with_build: bool = False) -> tuple[int, ...
     `with_build` adds the number after `+k3s` or `+k0s.`, or 0.
     """
     match = _VERSION.match(version)
-    return tuple(map(int, match.groups("0")[: 4 if with_build else 3])) if match else None
+    length = 4 if with_build else 3
+    return tuple(map(int, match.groups("0")[:length])) if match else None
 
 
 def check_restorable(snapshot: Snapshot, engine: str, installed: str | None) -> None:

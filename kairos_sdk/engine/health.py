@@ -52,7 +52,9 @@ async def readiness(credentials: Credentials) -> str:
         return "ok"
     failed = [line[3:].split(" ")[0] for line in text.splitlines() if line.startswith("[-]")]
     others = [name for name in failed if not name.startswith("poststarthook/")]  # those are startup steps
-    return f"waiting for {', '.join(others)}" if others else "it is starting" if failed else f"status {status}"
+    if others:
+        return f"waiting for {', '.join(others)}"
+    return "it is starting" if failed else f"status {status}"
 
 
 async def ask_kubelet(port: int) -> bool:

@@ -85,7 +85,8 @@ class OwnNode:
 
     def forget(self) -> None:
         """Clear the cache. Call this after the kubelet has exited or was replaced."""
-        self._health, self._until = NodeHealth(), float("-inf")
+        self._health = NodeHealth()
+        self._until = float("-inf")
         self._ready_at = float("-inf")
         self._is_known = False
         self._services = ServiceCheck(self._clock)
@@ -200,7 +201,8 @@ def _not_ready_reason(name: str, status: int, text: str) -> str:
     """Return why a node is not ready, according to the API server's response. Return "" if the node is ready."""
     try:
         ready = _ready_condition(text) if status == 200 else {}
-        is_ready, why = ready.get("status") == "True", str(ready.get("message") or "")
+        is_ready = ready.get("status") == "True"
+        why = str(ready.get("message") or "")
     except (ValueError, KeyError, TypeError):
         is_ready = False
         why = ""

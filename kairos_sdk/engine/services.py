@@ -85,7 +85,9 @@ class ServiceCheck:
             query = {"watch": 1, "timeoutSeconds": 1, "resourceVersion": before.version, "labelSelector": _PROXIED}
             _, text = await ask_server(credentials, f"/api/v1/services?{urlencode(query)}", "application/json")
             for event in map(json.loads, filter(None, text.split("\n"))):
-                uid, spec = event["object"]["metadata"]["uid"], event["object"]["spec"]  # an error has neither
+                # The event of an error has neither field.
+                uid = event["object"]["metadata"]["uid"]
+                spec = event["object"]["spec"]
                 if event["type"] == "DELETED" or not ("ports" in spec and _has_address(spec)):
                     self._pending.pop(uid, None)
                 elif event["type"] == "ADDED":

@@ -145,7 +145,8 @@ def _has_legacy_tables(family: str) -> bool:
 
 def _save(program: str, *, is_legacy: bool) -> tuple[str, str] | None:
     """Return the command name of one iptables variant and its iptables-save output; None if it has no rules."""
-    for name in (program, f"{program}-{'legacy' if is_legacy else 'nft'}"):
+    variant = "legacy" if is_legacy else "nft"
+    for name in (program, f"{program}-{variant}"):
         path = shutil.which(f"{name}-save") or shutil.which(f"{name}-save", path="/usr/sbin:/sbin")
         try:
             done = path and subprocess.run(

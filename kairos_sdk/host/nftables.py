@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from enum import Enum
@@ -114,10 +114,13 @@ def passages(ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> Iterator[t
             if _CONTINUE in verdicts:
                 policy = _ACCEPTED if chain.get("policy", "accept") == "accept" else _REFUSED
                 verdicts = verdicts - {_CONTINUE} | {policy}
-            yield (
-                chain,
-                Passage.UNKNOWN if len(verdicts) > 1 else Passage.SHUT if _REFUSED in verdicts else Passage.OPEN,
-            )
+            yield chain, _passage(verdicts)
+
+
+def _passage(verdicts: Collection[str]) -> Passage:
+    if len(verdicts) > 1:  # the result depends on a rule that cannot be evaluated here
+        return Passage.UNKNOWN
+    return Passage.SHUT if _REFUSED in verdicts else Passage.OPEN
 
 
 def _key(entry: Mapping[str, Any], name: str) -> Chain:
@@ -189,7 +192,8 @@ class _Walk:
                 if body.get("inv"):  # `limit rate over` matches only a flood
                     return
             elif kind not in ("counter", "comment", "log"):
-                applies, is_hidden = None, is_hidden or kind == "xt"  # a match or target of iptables, without details
+                applies = None
+                is_hidden = is_hidden or kind == "xt"  # a match or target of iptables, without details
         if is_hidden:
             yield None, "xt", ""
 
@@ -236,10 +240,7 @@ class _Walk:
             return _ABSENT
         is_multicast = bool(it.destination) and ip_address(it.destination).is_multicast
         if kind == "fib":
-            if body.get("result") == "oif":  # a reverse path filter: there is a route back
-                return True
-            is_type = body.get("result") == "type" and "daddr" in body.get("flags", ())
-            return ("multicast" if is_multicast else "unicast" if it.out else "local") if is_type else None
+            return self._route_lookup(body, is_multicast=is_multicast)
         known: dict[str, dict[str, Any]] = {
             "meta": {
                 **dict.fromkeys(("iif", "iifname"), it.interface or None),
@@ -253,6 +254,16 @@ class _Walk:
             "ct": {"state": it.state, "status": "", "direction": "original" if it.state == "new" else "reply"},
         }
         return known[kind].get(body.get("key")) if kind in known else None
+
+    def _route_lookup(self, fib: Mapping[str, Any], *, is_multicast: bool) -> bool | str | None:
+        """Return the value of a `fib` expression for the packet, or None if it is unknown."""
+        if fib.get("result") == "oif":  # a reverse path filter: there is a route back
+            return True
+        if fib.get("result") != "type" or "daddr" not in fib.get("flags", ()):
+            return None
+        if is_multicast:
+            return "multicast"
+        return "unicast" if self._packet.out else "local"
 
     def _payload(self, protocol: str | None, field: str) -> Any:
         it = self._packet
@@ -273,8 +284,7 @@ def _contains(right: Any, value: int | str) -> bool | None:
     body: Any
     kind, body = ("set", right) if isinstance(right, list) else next(iter(right.items()))
     if kind in ("set", "elem"):
-        answers = [_contains(each, value) for each in (body if kind == "set" else [body.get("val")])]
-        return True if True in answers else None if None in answers else False
+        return _any_contains(body if kind == "set" else [body.get("val")], value)
     with suppress(ValueError, TypeError):
         if kind == "range":
             low, middle, high = (
@@ -284,3 +294,11 @@ def _contains(right: Any, value: int | str) -> bool | None:
         if kind == "prefix":
             return ip_address(value) in ip_network(f"{body.get('addr')}/{body.get('len')}", strict=False)
     return None
+
+
+def _any_contains(elements: Sequence[Any], value: int | str) -> bool | None:
+    """Return whether an element of a set contains a value. None if none is known to, but one might."""
+    answers = [_contains(each, value) for each in elements]
+    if True in answers:
+        return True
+    return None if None in answers else False

@@ -94,7 +94,8 @@ def check_routes(settings: VpnSettings, routes: Iterable[netlink.Route]) -> Iter
     route = max(overlapping, key=lambda each: each.destination.prefixlen, default=None)
     if route is None or not settings.create:
         return
-    other = f"{route.destination} {f'via {route.gateway}' if route.gateway else f'on {route.interface}'}"
+    next_hop = f"via {route.gateway}" if route.gateway else f"on {route.interface}"
+    other = f"{route.destination} {next_hop}"
     if is_within(route.destination, settings.pool):
         message = f"the VPN's addresses {settings.pool} overlap the routed network {other}: only one is reachable"
         yield Finding("VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes")

@@ -94,5 +94,7 @@ def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _time(tag: int, text: str) -> float:
-    century = ("19" if text >= "50" else "20") if tag == _UTC_TIME else ""
+    century = ""
+    if tag == _UTC_TIME:  # its year has two digits (RFC 5280, section 4.1.2.5.1)
+        century = "19" if text >= "50" else "20"
     return datetime.strptime(century + text, "%Y%m%d%H%M%SZ").replace(tzinfo=UTC).timestamp()

@@ -322,7 +322,8 @@ class FakeDatastore(Datastore):
         files = await SnapshotFiles.verified(directory, snapshot)
         cluster = self._cluster
         content = json.loads(read_database(directory / "sqlite.db"))
-        cluster.uid, cluster.token = snapshot.cluster_uid, files.read("token").decode()
+        cluster.uid = snapshot.cluster_uid
+        cluster.token = files.read("token").decode()
         cluster.nodes = {name: Role(role) for name, role in content["nodes"].items()}
         cluster.objects = content["objects"]
         return replace(plan, cluster_token=SecretStr(cluster.token), worker_token=None)

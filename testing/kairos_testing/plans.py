@@ -56,7 +56,8 @@ def plans(networks: Mapping[str, Attachment], join: Join, datastore: SecretStr) 
         joined = join if role in (Role.HA, Role.WORKER) else None
         for network, place in networks.items():
             for database in (None, datastore):
-                name = f"{role} {network}{' external_db' if database else ''}"
+                suffix = " external_db" if database else ""
+                name = f"{role} {network}{suffix}"
                 yield name, plan_of(role, place, joined, database)
 
 

@@ -108,7 +108,8 @@ def served(certificate: Path | None = None) -> Iterator[Releases]:
         server.socket = context.wrap_socket(server.socket, server_side=True)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
     thread.start()
-    releases.url = f"http{'s' if certificate else ''}://127.0.0.1:{server.server_address[1]}"
+    scheme = "https" if certificate else "http"
+    releases.url = f"{scheme}://127.0.0.1:{server.server_address[1]}"
     try:
         yield releases
     finally:

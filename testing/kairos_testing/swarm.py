@@ -57,7 +57,8 @@ class SwarmNode:
         """Start the node, or restart it with an empty ledger and the same identity."""
         self.ledger = Ledger(self.swarm.keyring.network, self.swarm.verifier)
         self.gossip = Gossip(self.identity, self.swarm.keyring, self.ledger, Random(self.swarm.random.random()))
-        self.is_up, self._poll_at = True, float("inf")
+        self.is_up = True
+        self._poll_at = float("inf")
         self.write(PEERS, str(self.peer), {"addresses": [str(self.address)]})
 
     def unix_now(self) -> float:

@@ -27,7 +27,9 @@ class ForwardSettings(Settings):
 
 def _allowed_ports(settings: ForwardSettings) -> PortRanges:
     ports = settings.incoming_forwards
-    return PortRanges.parse(("1-65535",) if ports == "all" else () if ports == "none" else ports)
+    if ports == "all":
+        return PortRanges.parse(("1-65535",))
+    return PortRanges.parse(() if ports == "none" else ports)
 
 
 class ForwardService(PeerService):

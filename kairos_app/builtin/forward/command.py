@@ -36,8 +36,10 @@ def _remote(context: click.Context, _parameter: click.Parameter, text: str) -> A
 
 
 def _local(_context: click.Context, _parameter: click.Parameter, text: str | None) -> Address | None:
+    if text is None:
+        return None
     try:
-        return None if text is None else Address.parse(text if ":" in text else f"127.0.0.1:{text}")
+        return Address.parse(text if ":" in text else f"127.0.0.1:{text}")
     except ValueError:
         raise click.BadParameter(f"{text!r} is not a valid [HOST:]PORT (examples: 5432, 0.0.0.0:5432)") from None
 

@@ -70,7 +70,8 @@ def format_table(ports: Sequence[ReservedPort], own: Iterable[str], vpn: Iterabl
 
 def _jump(reserved: ReservedPort) -> str:
     numbers, _, protocol = reserved.port.partition("/")
-    return f"{protocol} dport {numbers} jump {'to_vpn' if reserved.is_only_in_vpn else 'to_node'}"
+    chain = "to_vpn" if reserved.is_only_in_vpn else "to_node"
+    return f"{protocol} dport {numbers} jump {chain}"
 
 
 def _untranslated(destinations: Iterable[str]) -> Iterator[str]:

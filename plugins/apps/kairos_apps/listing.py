@@ -43,7 +43,8 @@ class Application:
     @property
     def url(self) -> str:
         """The address for a browser."""
-        return f"{'https' if self.has_certificate else 'http'}://{self.host}"
+        scheme = "https" if self.has_certificate else "http"
+        return f"{scheme}://{self.host}"
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields and the URL."""

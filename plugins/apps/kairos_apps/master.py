@@ -117,6 +117,7 @@ class IngressPublisher:
         objects = self._sources.objects
         certificates = self._certificates()
         roots = objects(sources.ROOTS)
+        why_no_issuer = _NO_KEY if certificates else _NOT_ENABLED
         return Snapshot(
             ingresses=list(objects(sources.INGRESSES).values()),
             routes=list(objects(sources.ROUTES).values()),
@@ -134,7 +135,7 @@ class IngressPublisher:
             roots={name: roots.get(f"{name}/{ROOT_NAME}", "") for name in objects(sources.NAMESPACES)},
             root=certificates.get("root", ""),
             key=issuer.public_key if issuer else None,
-            signer=issuer.signer if issuer else Signer(problem=_NO_KEY if certificates else _NOT_ENABLED),
+            signer=issuer.signer if issuer else Signer(problem=why_no_issuer),
             problems=[*self._problems_of_the_ca(issuer), *self._problems_of_tables()],
             failures=self._writer.failures,
             now=datetime.now(UTC),

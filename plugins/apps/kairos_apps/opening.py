@@ -99,7 +99,8 @@ async def _is_reachable_by_name(client: ApiClient, wanted: Wanted, progress: Pro
         if patience.is_over or progress.is_over or is_wildcard or not (is_inside and await _has_names(connector)):
             return False
         is_name_missing = application.addresses and not address
-        progress.report(f"Waiting for {'the name' if is_name_missing else 'an ingress controller for'} {wanted.host}")
+        missing = "the name" if is_name_missing else "an ingress controller for"
+        progress.report(f"Waiting for {missing} {wanted.host}")
         await asyncio.to_thread(progress.pause)
 
 

@@ -66,7 +66,8 @@ def _translated(cluster: PortFilter) -> Iterator[str]:
     yield "type filter hook prerouting priority dstnat + 10; policy accept;"
     yield "ct status & dnat == 0 accept"
     for network in (*cluster.inbound.networks, *cluster.vpn_networks):
-        yield f"{'ip6' if ':' in network else 'ip'} daddr {network} jump restrict"
+        family = "ip6" if ":" in network else "ip"
+        yield f"{family} daddr {network} jump restrict"
     for name in (cluster.interface, *POD_INTERFACES):  # a CNI plugin may have its own pod range
         yield f'fib daddr oifname "{name}" jump restrict'
 

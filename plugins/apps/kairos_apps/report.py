@@ -85,7 +85,8 @@ class Report:
         """The address for a browser, or "" if the host is ignored: it may lead to someone else's application."""
         if self.state is State.IGNORED:
             return ""
-        return f"{'https' if self.has_certificate else 'http'}://{self.host}"
+        scheme = "https" if self.has_certificate else "http"
+        return f"{scheme}://{self.host}"
 
     @property
     def lacks_authority(self) -> bool:

@@ -199,7 +199,8 @@ class Deployment:
         differs = machine.facts.files.get(CONFIG) != config.text
         if self._options.update:
             return differs or machine.facts.get("build") != self._archives[machine.facts.arch].build
-        machine.say(f"already installed{'; its file differs, and --update replaces it' if differs else ''}")
+        hint = "; its file differs, and --update replaces it" if differs else ""
+        machine.say(f"already installed{hint}")
         return False
 
     async def _stage(self, machines: Sequence[Machine], config: ConfigFile, *, has_cluster: bool) -> None:

@@ -125,7 +125,8 @@ def find_problems(facts: Facts, engine: str, config: ConfigFile | None, *, is_pi
 def disk_problems(facts: Facts, extra_mb: int = 0) -> Iterator[str]:
     """Yield a problem for each read-only or too full file system. `extra_mb` is additional space needed in /opt."""
     for path in dict.fromkeys(facts.all("read-only")):
-        yield f"{path} is read-only. {_WRITABLE_BINARIES if path == '/usr/local/bin' else 'Make it writable.'}"
+        remedy = _WRITABLE_BINARIES if path == "/usr/local/bin" else "Make it writable."
+        yield f"{path} is read-only. {remedy}"
     needed: Counter[str] = Counter()
     free = {}
     for directory, size in NEEDED_MB.items():

@@ -155,7 +155,8 @@ def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str]) 
     yield "  # Masters in addition to the first. With 2, the cluster survives the loss of one."
     masters = choices.masters or 1
     lines = ("auto:", "  ha:", f"    master_nodes: {masters - 1 or 2}")
-    yield from (f"  {'' if masters > 1 else '# '}{line}" for line in lines)
+    comment = "" if masters > 1 else "# "
+    yield from (f"  {comment}{line}" for line in lines)
     yield "  plugins:"
     yield f"    engine: {json.dumps(choices.engine or 'k3s')}"
 

@@ -134,7 +134,8 @@ class Connection:
         """Check that commands can run as root, and keep the password for them. Raises DeployError."""
         if password is not None:
             # With -k, sudo reads the password every time, so the command never receives it as input.
-            self._sudo, self._password = "sudo -S -k -p '' ", f"{password}\n".encode()
+            self._password = f"{password}\n".encode()
+            self._sudo = "sudo -S -k -p '' "
         output = await self._as_root("true", b"", LOGIN_TIMEOUT)
         if output.code == 0:
             return
@@ -208,7 +209,8 @@ class Connection:
         async with self._turn:
             if self._shell is None:
                 await self.open()
-            shell, self._shell = self._shell, None  # after an unfinished command, the next one logs in again
+            shell = self._shell
+            self._shell = None  # after an unfinished command, the next one logs in again
             assert shell is not None
             try:
                 output = await asyncio.wait_for(run_in_shell(shell, command, stdin, size), timeout)

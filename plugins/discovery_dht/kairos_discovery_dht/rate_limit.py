@@ -31,7 +31,8 @@ class DatagramLimiter:
     def spend(self, address: Address, now: float) -> bool:
         """Count an outgoing datagram against the rate limit. Return False if the datagram must not be sent."""
         if now >= self._until:
-            self._hosts, self._total = RateLimiter(0, self._each), RateLimiter(0, self._whole)
+            self._hosts = RateLimiter(0, self._each)
+            self._total = RateLimiter(0, self._whole)
             self._until = now + WINDOW
         return (
             self._hosts.has(address.host, 1, now)

@@ -218,7 +218,9 @@ class Rendezvous:
 
     def receive(self, data: bytes, source: Address, now: float, unix_now: float) -> None:
         """Handle a KRPC datagram. Raises ProtocolError, with a `DhtDrop` reason."""
-        self._now, message, family = now, decode_message(data), self._families[source.is_ipv6]
+        message = decode_message(data)
+        family = self._families[source.is_ipv6]
+        self._now = now
         if isinstance(message, Query):
             if self._policy.is_public:
                 raise ProtocolError(DhtDrop.READ_ONLY)
@@ -233,7 +235,8 @@ class Rendezvous:
             message = replace(message, nodes=nodes)
         before = family.outside
         family.questions.receive(message, source, now)
-        family.unanswered, outside = 0, family.outside
+        family.unanswered = 0
+        outside = family.outside
         if isinstance(message, Reply) and source not in self._entries(family):
             self.contacts.heard(Contact(message.id, source))
         if self._policy.is_public and outside is not None and (before is None or before.host != outside.host):
@@ -326,7 +329,13 @@ class Rendezvous:
             del family.readings[name]
         if is_searching:
             poller.tell()
-        slower = 1 if others or name in self._announced else self._policy.apart if is_searching else EMPTY_LIST_FACTOR
+        slower: float
+        if others or name in self._announced:
+            slower = 1
+        elif is_searching:
+            slower = self._policy.apart
+        else:
+            slower = EMPTY_LIST_FACTOR
         poller.due = now + self._pause(family, poller, others) * slower
 
     def _update_record(self, family: Family, page: AddressList, unix_now: float, *, is_wanted: bool) -> None:

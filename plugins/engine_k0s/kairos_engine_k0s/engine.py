@@ -134,7 +134,8 @@ class K0sEngine(Engine):
             data_directory=launch.data_directory,
             health_port=launch.health_port if launch.runs_pods else 0,
         )
-        self._applied, self._tokens = (plan, launch), await asyncio.to_thread(saved_tokens, self._disk, launch)
+        self._tokens = await asyncio.to_thread(saved_tokens, self._disk, launch)
+        self._applied = (plan, launch)
         await converge_service(self._supervisor, self._disk, wanted)
 
     async def status(self) -> EngineStatus:

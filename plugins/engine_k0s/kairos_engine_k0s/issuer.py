@@ -94,7 +94,8 @@ async def invalidate_tokens_of(program: str, data: str, node_name: str) -> None:
 def _label_of(node_name: str) -> str:
     """Return the `KEY=VALUE` label for a node's join tokens. A name that is not a valid label value is hashed."""
     name = node_name.lower()
-    return f"{LABEL}={name if _LABEL_VALUE.fullmatch(name) else hashlib.sha256(name.encode()).hexdigest()[:32]}"
+    value = name if _LABEL_VALUE.fullmatch(name) else hashlib.sha256(name.encode()).hexdigest()[:32]
+    return f"{LABEL}={value}"
 
 
 async def _kubectl(program: str, data: str, *arguments: str) -> None:

@@ -230,9 +230,10 @@ def _check_join(plan: NodePlan, *, joins: bool) -> None:
     """Raise EngineError if this node must join a cluster but has no token, from a master or in the user's arguments."""
     # If the plan has a join, the token is missing only with replace_args, which is deliberate.
     if plan.role in (Role.WORKER, Role.HA) and plan.join is None and not joins:
+        block = "k0s-worker" if plan.role is Role.WORKER else "k0s"
         raise EngineError(
             f"a node with the role {plan.role} needs a join token; none was received or configured. Wait for a "
-            f"master, or set --token-file in the args of {'k0s-worker' if plan.role is Role.WORKER else 'k0s'}."
+            f"master, or set --token-file in the args of {block}."
         )
 
 

@@ -179,7 +179,8 @@ class K3sEngine(Engine):
             if state.data_directory:
                 await tear_down(self._root, state.data_directory)
             await asyncio.to_thread(self._remove_files, state)
-            self._launch, self._tokens = None, TokenState()
+            self._launch = None
+            self._tokens = TokenState()
 
     async def expel(self, node_name: str) -> None:
         """Drain and delete the node, which also removes its etcd member.

@@ -410,7 +410,9 @@ def with_token(plan: NodePlan, token: str) -> NodePlan:
 def _join_environment(plan: NodePlan) -> dict[str, str]:
     token = token_of(plan)
     joins = plan.join is not None or plan.rejoin is not None
-    environment = {"K3S_TOKEN": token if joins else password(token)} if token else {}
+    environment = {}
+    if token:
+        environment["K3S_TOKEN"] = token if joins else password(token)
     if plan.role is Role.WORKER and plan.join:
         environment["K3S_URL"] = plan.join.server
     if plan.role.is_master and plan.worker_token:

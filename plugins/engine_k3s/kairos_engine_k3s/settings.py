@@ -10,7 +10,9 @@ from kairos_engine_k3s.release import checked_channel, checked_mirror_url, check
 
 
 def _empty_is_unset(value: Any) -> Any:
-    return "" if value is None else value.strip() if isinstance(value, str) else value
+    if value is None:
+        return ""
+    return value.strip() if isinstance(value, str) else value
 
 
 _Text = Annotated[str, Before(_empty_is_unset)]

@@ -103,7 +103,8 @@ class KubeadmEngine(Engine):
             self._bootstrap.next_action(plan, secrets)  # a refused plan changes nothing
             await work.converge_kubelet()
         if work is not self._work:
-            self._work, self._task = work, asyncio.create_task(work.run())
+            self._work = work
+            self._task = asyncio.create_task(work.run())
         work.wake()
 
     def use_servers(self, servers: Sequence[Address]) -> None:

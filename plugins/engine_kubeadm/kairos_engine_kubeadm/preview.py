@@ -47,5 +47,6 @@ def steps(
 
 def _kubeadm(plan: NodePlan) -> str:
     if plan.join is not None:
-        return f"for `kubeadm join` as a {'master' if plan.role.is_master else 'worker'}, at {plan.join.server}"
+        role = "master" if plan.role.is_master else "worker"
+        return f"for `kubeadm join` as a {role}, at {plan.join.server}"
     return f"for `kubeadm init`; the API servers' certificates are also valid for {', '.join(certificate_names(plan))}"

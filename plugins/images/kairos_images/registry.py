@@ -76,7 +76,8 @@ class Registry:
             code = "BLOB_UNKNOWN" if kind == "blobs" else "MANIFEST_UNKNOWN"
             return _error(404, code, "this image was not pushed. See: kairos image list")
         blob, is_index = found
-        media = "application/octet-stream" if kind == "blobs" else INDEX if is_index else MANIFEST
+        manifest_type = INDEX if is_index else MANIFEST
+        media = "application/octet-stream" if kind == "blobs" else manifest_type
         headers = {"Docker-Content-Digest": f"sha256:{blob.digest}", "Content-Length": str(blob.size)}
         if request.method == "HEAD":
             return Response(headers=headers, media_type=media)

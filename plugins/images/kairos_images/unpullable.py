@@ -76,7 +76,8 @@ class Served:
             remedy = _change(problem, f"{REGISTRY}/{meant.name}")
         elif reference and name.partition(":")[0] == reference.repository:
             reason = "it was not pushed, or was removed"
-            remedy = f"kairos image push {reference.name if reference.tag else reference.repository}"
+            image = reference.name if reference.tag else reference.repository
+            remedy = f"kairos image push {image}"
         else:
             reason = "the name of a pushed image has no second registry, and no upper case"
             remedy = _change(problem, f"{REGISTRY}/{name or 'NAME:TAG'}")

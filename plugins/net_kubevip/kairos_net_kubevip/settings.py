@@ -17,7 +17,9 @@ Ip = IPv4Address | IPv6Address
 
 
 def _empty_is_unset(value: object) -> object:
-    return "" if value is None else value.strip() if isinstance(value, str) else value
+    if value is None:
+        return ""
+    return value.strip() if isinstance(value, str) else value
 
 
 def _are_addresses(value: str) -> str:

@@ -149,7 +149,8 @@ class AttachedNode:
                 self._settings.interface,
             )
             self._host.renew()
-        self._state, self._lan = state, read_lan(self._settings.interface)
+        self._lan = read_lan(self._settings.interface)
+        self._state = state
         self._interface.configure(state.index)
         self._pods.refresh(self._lan.networks)
         self._gateways = await self._in_thread(self._interface.gateways) if self._pods.pods.own else {}

@@ -69,12 +69,13 @@ def _describe(key: bytes, wanted: WantedPeer, condition: Condition, unix_now: fl
     peer = condition.state.peers.get(key, KernelPeer(key))
     age = max(0.0, unix_now - peer.handshake) if peer.handshake else None
     is_up = age is not None and age < SILENT_AFTER  # an idle peer's session is renewed only at this age
+    without_session = "waiting" if wanted.keepalive else "idle"
     return {
         "name": condition.guests.get(key) or condition.names.get(key, ""),
         "kind": "guest" if key in condition.guests else "node",
         "key": base64.b64encode(key).decode(),
         "addresses": sorted(str(prefix[0]) for prefix in wanted.allowed if prefix.prefixlen == prefix.max_prefixlen),
-        "state": "up" if is_up else "waiting" if wanted.keepalive else "idle",
+        "state": "up" if is_up else without_session,
         "endpoint": str(peer.endpoint) if peer.endpoint else None,
         "handshake": None if age is None else round(age, 1),
         "sent": peer.sent,

@@ -69,7 +69,14 @@ def _blocks(config: str) -> dict[str, Mapping[str, Any]]:
     if not isinstance(document, dict):
         raise ConfigError("the cloud-config from kairos-agent is not a YAML mapping. Check it: kairos validate /oem")
     found = {name: document.get(name) for name in ("p2p", "kairos", "c3os", *_ENGINE_BLOCKS)}
-    return {name: block if isinstance(block, dict) else {"": block} if block else {} for name, block in found.items()}
+    return {name: _as_mapping(block) for name, block in found.items()}
+
+
+def _as_mapping(block: object) -> dict[str, Any]:
+    """Return a block as a mapping, which is empty only if the block is."""
+    if isinstance(block, dict):
+        return block
+    return {"": block} if block else {}
 
 
 def _is_enabled(block: Mapping[str, Any]) -> bool:

@@ -50,7 +50,8 @@ class ShareSync:
         inputs = (() if obstacles else labelled, shares)
         last = self._last
         if last is None or last.has_failed or inputs != self._inputs or time.monotonic() >= self._due:
-            self._last, last = None, Convergence(cluster)
+            last = Convergence(cluster)
+            self._last = None  # if the run is interrupted, the next call starts another
             await last.run(*inputs)
             self._last = last
             self._inputs = inputs

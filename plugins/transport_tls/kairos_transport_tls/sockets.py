@@ -131,7 +131,12 @@ def to_kernel(ip: IPv4Address | IPv6Address, port: int) -> tuple[str, int] | tup
     if isinstance(ip, IPv4Address):
         return str(ip), port
     scope = ip.scope_id
-    index = 0 if scope is None else int(scope) if scope.isdecimal() else socket.if_nametoindex(scope)
+    if scope is None:
+        index = 0
+    elif scope.isdecimal():
+        index = int(scope)
+    else:
+        index = socket.if_nametoindex(scope)
     return str(ip).partition("%")[0], port, 0, index
 
 

@@ -144,9 +144,8 @@ def _choose(name: str, masters: int, workers: int) -> DemoEngine:
     if reasons:
         click.echo(f"Using a fake Kubernetes, because a real one cannot run on this machine: {reasons[0]}", err=True)
     else:
-        click.echo(
-            f"Starting {masters + workers} node{'s' if masters + workers > 1 else ''} with {engine.title}", err=True
-        )
+        noun = "nodes" if masters + workers > 1 else "node"
+        click.echo(f"Starting {masters + workers} {noun} with {engine.title}", err=True)
     return engine
 
 
@@ -163,7 +162,8 @@ class _DownloadBar:
         if self._line is None:
             click.echo("Downloading Kubernetes into the cache (first run only)", err=True)
         bar = "#" * (self.WIDTH * done // total) if total else ""
-        line = f"[{bar:.<{self.WIDTH}}] {done >> 20} of {total >> 20 if total else '?'} MiB"
+        size = total >> 20 if total else "?"
+        line = f"[{bar:.<{self.WIDTH}}] {done >> 20} of {size} MiB"
         if self._is_live and line != self._line:
             click.echo(f"\r\x1b[K{line}", nl=False, err=True)
         self._line = line

@@ -25,11 +25,12 @@ def install_fake_k0s(directory: Path, root: Path = Path("/"), *, version: str = 
     """
     directory.mkdir(parents=True, exist_ok=True)
     program = directory / "k0s"
+    set_version = f"export KAIROS_FAKE_VERSION={shlex.quote(version)}" if version else ""
     program.write_text(
         "#!/bin/sh\n"
         "# A fake k0s, written by kairos_testing: it runs no containers.\n"
         f"{settings(root)}"
-        f"{f'export KAIROS_FAKE_VERSION={shlex.quote(version)}' if version else ''}\n"
+        f"{set_version}\n"
         f'exec {shlex.quote(sys.executable)} -m kairos_testing.k0s "$@"\n'
     )
     program.chmod(0o755)

@@ -30,7 +30,8 @@ def etcd(options: K0sOptions) -> int:
         print(json.dumps({"members": members}))
     elif options.words == ["leave"]:
         address = options.value("peer-address") or storage.get("etcd", {}).get("peerAddress", "")
-        url = f"https://{f'[{address}]' if ':' in address else address}:2380"
+        host = f"[{address}]" if ":" in address else address
+        url = f"https://{host}:2380"
         leaving = [name for name, peer in members.items() if peer == url]
         if not leaving:
             raise Refused(f"peer not found: {url}")

@@ -104,4 +104,5 @@ def invalidate_tokens(options: K0sOptions) -> int:
 def api_url(spec: dict[str, dict[str, object]]) -> str:
     api = spec.get("api", {})
     host = str(api.get("externalAddress") or api.get("address") or "127.0.0.1")
-    return f"https://{f'[{host}]' if ':' in host else host}:{api.get('port', 6443)}"
+    url_host = f"[{host}]" if ":" in host else host
+    return f"https://{url_host}:{api.get('port', 6443)}"

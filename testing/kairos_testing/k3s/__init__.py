@@ -29,12 +29,14 @@ def install_fake_k3s(directory: Path, root: Path = Path("/"), *, flannel: bool =
     """
     directory.mkdir(parents=True, exist_ok=True)
     program = directory / "k3s"
+    set_version = f"export KAIROS_FAKE_VERSION={shlex.quote(version)}" if version else ""
+    set_flannel = "export KAIROS_STAND_IN_FLANNEL=1" if flannel else ""
     program.write_text(
         "#!/bin/sh\n"
         "# A fake k3s, written by kairos_testing: it runs no containers.\n"
         f"{settings(root)}"
-        f"{f'export KAIROS_FAKE_VERSION={shlex.quote(version)}' if version else ''}\n"
-        f"{'export KAIROS_STAND_IN_FLANNEL=1' if flannel else ''}\n"
+        f"{set_version}\n"
+        f"{set_flannel}\n"
         'export KAIROS_STAND_IN_NAME="${0##*/}"\n'
         f'[ "$1" = --version ] && exec echo "${{0##*/}} version ${{KAIROS_FAKE_VERSION-{_DEFAULT_VERSION}}}"\n'
         f'exec {shlex.quote(sys.executable)} -m kairos_testing.k3s "$@"\n'

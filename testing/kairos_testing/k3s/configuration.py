@@ -30,7 +30,8 @@ def configured_arguments(command: str, argv: Sequence[str], environment: Mapping
             log("warning", f"Unknown flag --{name} found in config.yaml, skipping\n")
             continue
         values = value if isinstance(value, list) else [value]
-        arguments += [f"{'-' if len(name) == 1 else '--'}{name}={_text(each)}" for each in values]
+        dashes = "-" if len(name) == 1 else "--"
+        arguments += [f"{dashes}{name}={_text(each)}" for each in values]
     return arguments
 
 
@@ -62,4 +63,6 @@ def _listed(value: Any) -> list[Any]:
 
 
 def _text(value: Any) -> str:
-    return "" if value is None else str(value).lower() if isinstance(value, bool) else str(value)
+    if value is None:
+        return ""
+    return str(value).lower() if isinstance(value, bool) else str(value)

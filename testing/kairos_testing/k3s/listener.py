@@ -50,7 +50,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
                 self._watch()
                 return
         except ErrorAnswer as answer:
-            status, text = answer.status, answer.text or _status(answer.status)
+            status = answer.status
+            text = answer.text or _status(answer.status)
         data = text.encode()
         self.send_response(status)
         self.send_header("Content-Type", "application/json" if text[:1] in "{[" else "text/plain")

@@ -21,7 +21,9 @@ _ETCD_STEPS = {"3.6.0": (1, 33, 7, 3), "3.7.0": (1, 36, 2, 1)}
 def etcd_of(version: str) -> str:
     """Return the data format of the etcd in a k3s version."""
     minor = _numbers(version)[:2] or (1, 34)
-    return "3.5.0" if minor < (1, 34) else "3.6.0" if minor < (1, 37) else "3.7.0"
+    if minor < (1, 34):
+        return "3.5.0"
+    return "3.6.0" if minor < (1, 37) else "3.7.0"
 
 
 def check_etcd_step(before: str, *, is_restore: bool) -> None:

@@ -57,7 +57,12 @@ class Lab:
         self.rootless = os.geteuid() != 0 if rootless is None else rootless
         self._needs_cgroups = containers or systemd
         has_k3s = not self.rootless and shutil.which("k3s") is not None
-        self._kind = Kind.SYSTEMD if systemd else Kind.CONTAINERS if containers or has_k3s else Kind.PLAIN
+        if systemd:
+            self._kind = Kind.SYSTEMD
+        elif containers or has_k3s:
+            self._kind = Kind.CONTAINERS
+        else:
+            self._kind = Kind.PLAIN
         self._hub: Namespaces | None = None
         self._lock = -1
 

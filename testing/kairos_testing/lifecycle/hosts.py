@@ -75,7 +75,8 @@ class Host:
     async def power_on(self) -> None:
         """Boot the machine, and start the agent."""
         await self.machine.power_on()
-        self.is_on, self._service = True, asyncio.create_task(self._serve())
+        self.is_on = True
+        self._service = asyncio.create_task(self._serve())
 
     async def power_off(self) -> None:
         self.is_on = False

@@ -60,7 +60,8 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
     sections = engine.own_settings(with_shared=is_first and world.model.has_shared_settings and not world.model.uid)
     role = {"role": "master"} if is_first else {}
     shared = " and shared settings" if sections != engine.own_settings(with_shared=False) else ""
-    world.terminal.note(f"  {host.name} is installed with {version}{', the role master' if role else ''}{shared}")
+    as_master = ", the role master" if role else ""
+    world.terminal.note(f"  {host.name} is installed with {version}{as_master}{shared}")
     await host.boot_blank()
     await engine.install(host.machine, version)
     volumes = {"volumes": {"restic": world.restic}} if world.restic else {}
@@ -93,7 +94,8 @@ async def ensure_workers(world: World, count: int) -> list[Host]:
 async def switch_off(world: World, *hosts: Host, loses_disk: bool = False) -> None:
     """Cut the power of machines, and wait until the status shows that."""
     names = [host.name for host in hosts]
-    world.terminal.note(f"  {', '.join(names)}: {'the disk is lost' if loses_disk else 'switched off'}")
+    event = "the disk is lost" if loses_disk else "switched off"
+    world.terminal.note(f"  {', '.join(names)}: {event}")
     for host in hosts:
         await (host.destroy() if loses_disk else host.power_off())
 

@@ -65,7 +65,8 @@ async def play(  # noqa: PLR0913 - keyword options
     has_services = seed % SERVICES_EVERY == 0
     async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
         world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)
-        world.random, world.model.build = Random(seed), build_name(0) if has_services else ""
+        world.random = Random(seed)
+        world.model.build = build_name(0) if has_services else ""
         if any(move.name.startswith("volume-") for move in moves):
             world.restic = str(await asyncio.to_thread(fetch_restic))
         try:

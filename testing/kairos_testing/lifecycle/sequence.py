@@ -26,7 +26,8 @@ class Move:
     fault: str = ""
 
     def __str__(self) -> str:
-        return f"{self.name}:{self.variant}{'+' if self.fault else ''}{self.fault}"
+        fault = f"+{self.fault}" if self.fault else ""
+        return f"{self.name}:{self.variant}{fault}"
 
     @classmethod
     def parse(cls, text: str) -> Move:

@@ -44,7 +44,8 @@ class ExpectedValues:
             place = (VPN_PEERS, str(node.peer))
         value = None if world.random.random() < 0.4 else {"peers": {}, "drawn": world.random.randrange(1 << 30)}
         if node.publish(*place, value):
-            world.note(node, f"{'deletes' if value is None else 'sets'} {place[0]}/{place[1][-8:]}")
+            action = "deletes" if value is None else "sets"
+            world.note(node, f"{action} {place[0]}/{place[1][-8:]}")
             self.content[place] = value
         world.run(until=world.now + world.random.uniform(1.1, 2.0))  # writes within one second have no order
         self._wait_for_replica(node, place)

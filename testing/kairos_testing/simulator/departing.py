@@ -101,7 +101,8 @@ def _check_masters(world: World, decision: Decision, lost: SimulatedNode, *, is_
         names = [node.name for node in world.nodes if node.peer in world.etcd.voters(decision.cluster_id)]
         raise Violation(f"{lost.name} was lost, {len(serving)} masters serve instead of three, and etcd has {names}")
     if (lost.peer in serving) is not is_master:
-        raise Violation(f"{lost.name} was lost, and must {'' if is_master else 'not '}be a master again")
+        must = "must" if is_master else "must not"
+        raise Violation(f"{lost.name} was lost, and {must} be a master again")
 
 
 def _decision(node: SimulatedNode) -> Decision:

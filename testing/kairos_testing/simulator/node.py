@@ -127,7 +127,9 @@ class SimulatedNode:
         self.vault = self.reconciler.vault
         timed = (self.replica, self.pure.signed_orders, self.pure.gate)
         self._alarms = [Alarm(self, part) for part in timed if part is not None]
-        self._will_look, self._wake_at, self._watched = False, NEVER, self.actions
+        self._will_look = False
+        self._wake_at = NEVER
+        self._watched = self.actions
         self.kubernetes = SimulatedKubernetes(self)
         self.replica.restore(list(self.disk.entries.values()))
         self.flush()

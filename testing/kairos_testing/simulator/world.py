@@ -170,7 +170,8 @@ class World:
 
     def note(self, node: SimulatedNode | None, what: str) -> None:
         """Add an event to the trace."""
-        line = f"{self.now:9.3f} {node.name if node else '-':8} {what}"
+        name = node.name if node else "-"
+        line = f"{self.now:9.3f} {name:8} {what}"
         self.trace.append(line)
         self._digest.update(line.encode())
 

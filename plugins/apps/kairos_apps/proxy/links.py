@@ -89,7 +89,8 @@ async def create_link(call: Call) -> Any:
         or call.is_remote
         or await look_up(host, is_expected=node.me.is_in_vpn) in reports[0].addresses
     ):
-        return json_response({"url": f"{'https' if reports[0].has_certificate else 'http'}://{host}{path}"})
+        scheme = "https" if reports[0].has_certificate else "http"
+        return json_response({"url": f"{scheme}://{host}{path}"})
     if node not in _running or _running[node].is_over:
         _running[node] = BridgeProxies(ApiClient(f"unix://{node.api_socket}", {}), call.stopping)
     return json_response({"url": await _running[node].url(host) + path})

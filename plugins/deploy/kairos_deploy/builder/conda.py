@@ -120,5 +120,6 @@ def stripped(program: bytes) -> bytes:
     result = bytearray(max(start + length for start, length in segments))
     for start, length in segments:
         result[start : start + length] = program[start : start + length]
-    result[40:48], result[60:64] = bytes(8), bytes(4)  # the offset and the number of the section headers
+    result[40:48] = bytes(8)  # the offset of the section headers
+    result[60:64] = bytes(4)  # their number
     return bytes(result)

@@ -134,7 +134,8 @@ class RelayLink:
                     self._handle(frame)
         finally:
             watch.cancel()
-            self._transport, self.round_trip = None, float("inf")
+            self._transport = None
+            self.round_trip = float("inf")
             self.members.clear()
             self.heard_from.clear()
             writer.transport.abort()

@@ -35,7 +35,8 @@ def upload_image(api: ApiClient, archive: Archive, variants: Sequence[Variant]) 
 
 
 def _upload(api: ApiClient, path: Path, blob: Blob) -> None:
-    offset, data = 0, b""  # the first answer says where to continue
+    offset = 0
+    data = b""  # the first answer says where to continue
     with path.open("rb") as file:
         while offset < blob.size:
             offset = file.seek(api.upload(data, "image-files", blob.digest, str(blob.size), str(offset))["offset"])

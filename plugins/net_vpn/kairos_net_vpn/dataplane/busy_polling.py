@@ -94,7 +94,9 @@ class BusyPoll:
         events = self._poll_reply(timeout) if self._was_single() else None
         if not events:
             events = self._poll(timeout * 1000)
-        self._woke_before, self.woke, self._events = self.woke, self._clock(), events
+        self._woke_before = self.woke
+        self.woke = self._clock()
+        self._events = events
         return events
 
     def _poll_stream(self) -> Events:

@@ -226,7 +226,8 @@ class ControlChannel:
             claimant.close()
             return
         self._disconnect_claimant()
-        self._claimant, self._claimant_lines = claimant, LineBuffer(MAX_CLAIM)
+        self._claimant = claimant
+        self._claimant_lines = LineBuffer(MAX_CLAIM)
         self._register(claimant)
 
     def _receive_claim(self) -> None:

@@ -144,8 +144,9 @@ class DataPlane:
             self._udp.getsockname()[1],
         )
 
-    def _serve(self) -> None:
+    def _serve(self) -> None:  # noqa: PLR0912 - a helper would add a call for each packet
         """Handle packets, messages and timers until shutdown. Raises OSError if the TUN device was deleted."""
+        # The loop runs for every packet, and a local name is faster than an attribute.
         tunnel = self._tunnel
         control = self._control
         polling = self._polling
@@ -165,7 +166,12 @@ class DataPlane:
                 if control.ends_at <= now:
                     return
                 self._handle_timers(now)
-            events = wait_inbound() if inbound.is_streaming else wait_outbound() if outbound.is_streaming else None
+            if inbound.is_streaming:
+                events = wait_inbound()
+            elif outbound.is_streaming:
+                events = wait_outbound()
+            else:
+                events = None
             if not events:
                 wake = min(tunnel.wake, feedback.wake, control.ends_at)
                 events = wait(-1.0 if wake == NEVER else max(0.0, wake - polling.woke))

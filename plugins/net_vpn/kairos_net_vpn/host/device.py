@@ -218,8 +218,9 @@ def open_udp(port: int, last_port: int = 0) -> socket.socket:
                 return _bind(family, number)
             except OSError as error:
                 last = error
+    reason = last.strerror if last else "no address family"
     raise NetworkError(
-        f"cannot listen on UDP port {port}: {last.strerror if last else 'no address family'}. "
+        f"cannot listen on UDP port {port}: {reason}. "
         "Free the port, or choose another with p2p.vpn.port (0 picks a free port)."
     ) from last
 

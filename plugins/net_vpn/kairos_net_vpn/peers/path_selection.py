@@ -210,6 +210,7 @@ class PathSelection:
             raise Refused(VpnDrop.LOOPED)
         seen = self._facts.describe(source) if is_direct else ""
         self._send(session, control_frames.encode_pong(token, seen), source)
+        # A PING that came directly shows an endpoint that may replace the relay. Only a PONG proves it.
         if is_direct and source != peer.path.ping_source:
             peer.path.ping_source = source
             if self._is_relayed(peer.endpoint):
@@ -238,6 +239,7 @@ class PathSelection:
         current = peer.endpoint
         if endpoint != current:
             if self._is_relayed(endpoint):
+                # A relay is the last resort: the path in use must have missed a whole round of PINGs.
                 is_better = current is None or path.rounds > 1
             else:
                 was_measured = path.rtt is not None and now < path.proven_at + PROOF_LIFETIME
@@ -277,9 +279,10 @@ class PathSelection:
         """Set the size of a peer's datagrams from its path MTU, or from the interface's MTU while that is unknown."""
         endpoint = peer.endpoint
         if endpoint is None or type(endpoint) is Via:
-            size = peer.mtu + OVERHEAD - 48
+            size = peer.mtu + OVERHEAD - 48  # the larger headers: IPv6 and UDP
         else:
             size = (peer.path.mtu.found or peer.mtu + OVERHEAD) - self._facts.headers(endpoint)
+        # The format of records needs datagrams whose size is a multiple of WORD.
         peer.datagram_size = size // WORD * WORD
 
     # -- time

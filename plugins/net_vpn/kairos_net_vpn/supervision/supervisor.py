@@ -188,7 +188,8 @@ class DataPlaneSupervisor:
         if not isinstance(answer, Stats):
             return None
         self._count(Counter(answer.drops))
-        self.last_stats, self.last_stats_at = answer, asyncio.get_running_loop().time()
+        self.last_stats = answer
+        self.last_stats_at = asyncio.get_running_loop().time()
         return answer
 
     def _count(self, drops: Counter[str]) -> None:

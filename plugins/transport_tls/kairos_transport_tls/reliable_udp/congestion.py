@@ -40,7 +40,8 @@ class Congestion:
         self._threshold = math.inf
         self._recovering_since = -math.inf
         self._ignorable_losses = 1.0
-        self._losses, self._before = 0, (self.window, self._threshold)  # losses in this recovery; the state before it
+        self._losses = 0  # in this recovery
+        self._before = (self.window, self._threshold)  # the state before this recovery
 
     def acknowledged(self, sent_at: float, *, has_queue: bool) -> None:
         """Grow the congestion window by one segment per ACK, or per round trip once loss or queueing has appeared."""
@@ -80,7 +81,8 @@ class Pacer:
     """Spreads the segments of a congestion window over one round trip, in bursts of at most `BURST` segments."""
 
     def __init__(self) -> None:
-        self._interval, self._whole_at = 0.0, -math.inf  # the second: when a full burst may be sent again
+        self._interval = 0.0
+        self._whole_at = -math.inf  # when a full burst may be sent again
 
     def sent(self, now: float, window: float, round_trip: float) -> None:
         """Record that a segment was sent."""

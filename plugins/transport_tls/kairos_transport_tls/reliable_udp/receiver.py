@@ -73,5 +73,6 @@ class Receiver:
         """Return the acknowledgement that is due, if any. Acknowledgements are never delayed."""
         if not self._must_acknowledge:
             return None
-        self._must_acknowledge, self._limit = False, max(self._limit, self._window_end())
+        self._limit = max(self._limit, self._window_end())
+        self._must_acknowledge = False
         return Acknowledgement(self._latest, self._expected, self._limit, self._arrived)

@@ -46,8 +46,12 @@ class Sender:
         self._number = 0
         self._serial = 0
         self._limit = INITIAL_RECEIVE_WINDOW
-        self._expected, self._arrived, self._latest = 0, 0, 0  # from the latest acknowledgements
-        self._probes, self._is_probing = 0, False  # unanswered probes; whether one is due
+        # From the latest acknowledgements.
+        self._expected = 0
+        self._arrived = 0
+        self._latest = 0
+        self._probes = 0  # that are unanswered
+        self._is_probing = False  # whether a probe is due
         self._sent_at = -math.inf
         self._lost_at = math.inf
 

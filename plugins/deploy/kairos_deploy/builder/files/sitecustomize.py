@@ -9,7 +9,9 @@ def _add_plugins() -> None:
     # The same rule as kairos_app.install.versions.home_of: a tree that was only unpacked does not trust its parent.
     home, name = os.path.split(sys.prefix)
     with open(f"{sys.prefix}/BUILD", encoding="ascii") as file:
-        library = f"{home if name == file.read().strip() else '/opt/kairos'}/plugins/lib"
+        if name != file.read().strip():
+            home = "/opt/kairos"
+    library = f"{home}/plugins/lib"
     try:
         pythons = os.listdir(library)
     except OSError:
