@@ -6,7 +6,7 @@ import json
 import socket
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,7 +19,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.ignored_flags import GoFlags, pass_over
 from kairos_app.cli.local_agent import BRIDGE_RUN, LocalAgent, with_free_vpn_port, without_tunnel
 from kairos_app.cli.options import cluster_option, config_option
-from kairos_app.cli.other_bridges import choose_listening, find_users_bridge
+from kairos_app.cli.other_bridges import RunningBridge, choose_listening, find_users_bridge
 from kairos_app.cli.rootless import make_run_directory, needs_root, unprivileged
 from kairos_app.cli.run_node import Listening, run_node
 from kairos_app.cli.start import DEFAULT_RUN, Documents, read_config
@@ -113,32 +113,56 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
     Without --token and --config, the bridge reads ~/.config/kairos/kairos.yaml, or the file of --cluster.
     Commands and kubectl start a bridge without a tunnel by themselves.
     """
-    from kairos_core.config import plain_hostname
     from kairos_core.registry.registry import load_plugins
 
-    ignored = pass_over(given["others"])
-    if ignored:
-        click.echo(f"Warning: ignoring these EdgeVPN flags: {', '.join(dict.fromkeys(ignored))}", err=True)
+    _warn_of_ignored_flags(given["others"])
     if not (given["token"] or given["paths"]) and (cluster := selected_cluster()):
         click.echo(f"Using {cluster.file}", err=True)
         given["paths"] = (cluster.file,)
     plugins = load_plugins()
     agent = LocalAgent.find()
-    p2p = dict(_p2p(given))
-    if given["on_demand"] and "p2p.transport" in plugins.sections():
-        p2p["transport"] = {"port": 0}  # an agent, or another cluster's bridge, may need the port of the file
-    flags = agent.bridge_flags(p2p, plugins.sections()) if agent else {"p2p": p2p}
-    config = read_operator_config("bridge", given, flags, plugins)
+    config = read_operator_config("bridge", given, _flag_settings(given, plugins, agent), plugins)
     plugins = plugins.without_disabled(config)
     run_dir = make_run_directory(run_dir or (BRIDGE_RUN if agent and agent.status else None))
     if not given["on_demand"]:
         _take_over(config)
         config = with_free_vpn_port(config)
     other = find_users_bridge(run_dir)
-    if given["on_demand"] and api is None:
-        listening = Listening.on_free_port(run_dir)
-    else:
-        listening = choose_listening(run_dir, api, other)
+    listening = _listening(run_dir, api, other, is_on_demand=given["on_demand"])
+    config = _beside_others(config, run_dir, other, agent)
+    config = _choose_tunnel(config, plugins, agent, is_on_demand=given["on_demand"])
+    if given["on_demand"]:
+        from kairos_app.cli.idle_bridge import idle_limit  # not earlier: `read_config` imports the API while it waits
+
+        listening.idle_limit = idle_limit()
+    if not (given["token"] or given["network_id"]):  # otherwise the files may describe another cluster
+        config = replace(config, paths=tuple(str(path.absolute()) for path in given["paths"]))
+    _run(config, plugins, listening, lease_dir)
+
+
+def _warn_of_ignored_flags(words: tuple[str, ...]) -> None:
+    if ignored := pass_over(words):
+        click.echo(f"Warning: ignoring these EdgeVPN flags: {', '.join(dict.fromkeys(ignored))}", err=True)
+
+
+def _flag_settings(given: dict[str, Any], plugins: PluginRegistry, agent: LocalAgent | None) -> dict[str, Any]:
+    """Return the settings that override the configuration files: the flags, and ports that a local agent leaves."""
+    p2p = dict(_p2p(given))
+    if given["on_demand"] and "p2p.transport" in plugins.sections():
+        p2p["transport"] = {"port": 0}  # an agent, or another cluster's bridge, may need the port of the file
+    return agent.bridge_flags(p2p, plugins.sections()) if agent else {"p2p": p2p}
+
+
+def _listening(run_dir: Path, api: str | None, other: RunningBridge | None, *, is_on_demand: bool) -> Listening:
+    if is_on_demand and api is None:
+        return Listening.on_free_port(run_dir)
+    return choose_listening(run_dir, api, other)
+
+
+def _beside_others(config: Config, run_dir: Path, other: RunningBridge | None, agent: LocalAgent | None) -> Config:
+    """Say how commands reach this bridge if an agent or another bridge runs. Root's second bridge gets its own name."""
+    from kairos_core.config import plain_hostname
+
     if other and run_dir == DEFAULT_RUN:
         click.echo(f"{_SECOND_BRIDGE} {other.stop_advice}", err=True)
         config = replace(config, hostname=plain_hostname(f"{socket.gethostname().partition('.')[0]}-root"))
@@ -148,31 +172,34 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
             f"unix://{run_dir}/api.sock",
             err=True,
         )
-    if given["on_demand"]:  # also for root: several clusters may use the same VPN addresses
-        from kairos_app.cli.idle_bridge import idle_limit  # not earlier: `read_config` imports the API while it waits
+    return config
 
-        config = unprivileged(config, plugins.offers("job").values())
-        listening.idle_limit = idle_limit()
-    elif agent and agent.is_in_network_of(config):  # the kernel can route the VPN's addresses into only one tunnel
+
+def _choose_tunnel(config: Config, plugins: PluginRegistry, agent: LocalAgent | None, *, is_on_demand: bool) -> Config:
+    """Turn the VPN tunnel off where this bridge cannot have one, or must not."""
+    if is_on_demand:  # also for root: several clusters may use the same VPN addresses
+        return unprivileged(config, plugins.offers("job").values())
+    if agent and agent.is_in_network_of(config):  # the kernel can route the VPN's addresses into only one tunnel
         click.echo(
             "This machine reaches the nodes through the VPN tunnel of the agent that is already running.", err=True
         )
-        config = without_tunnel(config)
-    elif needs_root(config):
+        return without_tunnel(config)
+    if needs_root(config):
         click.echo(_WITHOUT_ROOT, err=True)
-        config = unprivileged(config, plugins.offers("job").values())
-    if not (given["token"] or given["network_id"]):  # otherwise the files may describe another cluster
-        config = replace(config, paths=tuple(str(path.absolute()) for path in given["paths"]))
-    with ExitStack() as stack:
-        # By default each run gets a new identity, so that two laptops never share one. It is kept in memory (/run), so
-        # that not even a power cut leaves a key on the disk.
-        state = (
-            lease_dir / "bridge"
-            if lease_dir
-            else Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bridge-", dir=run_dir)))
-        )
-        listening.files_directory = None if lease_dir else stack.enter_context(files_directory())
-        run_node(config, plugins, state, "operator", listening)
+        return unprivileged(config, plugins.offers("job").values())
+    return config
+
+
+def _run(config: Config, plugins: PluginRegistry, listening: Listening, lease_dir: Path | None) -> None:
+    """Run the bridge until it is stopped. Its state is temporary, unless there is a `lease_dir`."""
+    if lease_dir:
+        run_node(config, plugins, lease_dir / "bridge", "operator", listening)
+        return
+    # Each run gets a new identity, so that two laptops never share one. It is kept in memory (/run), so that not even a
+    # power cut leaves a key on the disk.
+    with tempfile.TemporaryDirectory(prefix="bridge-", dir=listening.run_dir) as state, files_directory() as files:
+        listening.files_directory = files
+        run_node(config, plugins, Path(state), "operator", listening)
 
 
 def _take_over(config: Config) -> None:

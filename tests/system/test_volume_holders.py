@@ -75,63 +75,44 @@ async def test_backups_outlast_a_restore_onto_their_holder_and_the_removal_of_al
     assert re.search("LOST.*default/lost", await cluster.kairos("node", "remove", last.name, "--dry-run"))
 
 
-@pytest.mark.thorough
-async def test_backups_and_exports_of_the_last_release_restore_and_its_holder_works_beside_a_new_one(
-    lab: Lab, tmp_path: Path, libraries: Path
-) -> None:
-    wheels = await asyncio.to_thread(build_released_wheels, RELEASE, tmp_path / "release")
-    released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
+async def start_agent(cluster, number, program):
+    agent = Agent(cluster.nodes[number].machine, program)
+    cluster.nodes[number] = agent
+    await agent.start()
+    return agent
+
+
+async def form_released_cluster(lab, released):
+    """Return a cluster of three nodes that run the released program."""
     cluster = await Cluster.create(lab)
     cluster.settings = {"restic": str(await asyncio.to_thread(fetch_restic))}
-
-    async def start(number, program):
-        agent = cluster.nodes[number] = Agent(cluster.nodes[number].machine, program)
-        await agent.start()
-        return agent
-
-    async def upgrade(number):
-        await cluster.nodes[number].stop(signal.SIGTERM)
-        agent = await start(number, "kairos")
-        await cluster.until_ready()
-        return agent
-
-    async def old_command(*words):
-        done = await cluster.laptop.machine.run(
-            released, *words, env={"KAIROS_OPERATOR_KEY": KEY_FILE}, timeout=TIMEOUT
-        )
-        return done.stdout
-
-    async def old_backup(text):
-        (directory_of(cluster.nodes[1], "db") / "file").write_text(text)
-        return re.search(r"Backup (\w+)", await old_command("volume", "backup", "db"))[1]
-
     for number in range(3):
         await cluster.add(f"node-{number + 1}", volumes=cluster.settings)
-        await start(number, released)
+        await start_agent(cluster, number, released)
     await cluster.until_ready()
-    old_holder = cluster.nodes[2]
-    await cluster.add_volume("db", cluster.nodes[1])
-    first = await old_backup("all are old")
-    await old_command("volume", "export", "/run/tmp/export")
+    return cluster
 
-    master = await upgrade(0)
-    second = await eventually(lambda: old_backup("the node is old"), TIMEOUT)
-    await until_held(cluster, "db", [first, second], [master, old_holder])
 
-    owner = await upgrade(1)
-    file = directory_of(owner, "db") / "file"
-    file.write_text("one holder is old")
-    third = await eventually(lambda: cluster.back_up("db"), TIMEOUT)
-    assert third["holders"] == [master.name, old_holder.name]
-    assert third["id"] in await old_command("volume", "list", "db")
+async def upgrade(cluster, number):
+    await cluster.nodes[number].stop(signal.SIGTERM)
+    agent = await start_agent(cluster, number, "kairos")
+    await cluster.until_ready()
+    return agent
 
-    await cluster.roll_back("db", second)
-    assert file.read_text() == "the node is old"
-    for path in held_files(master):  # now only the old holder can send the files
-        path.unlink()
-    await cluster.roll_back("db", first)
-    assert file.read_text() == "all are old"
 
+async def old_command(cluster, released, *words):
+    done = await cluster.laptop.machine.run(released, *words, env={"KAIROS_OPERATOR_KEY": KEY_FILE}, timeout=TIMEOUT)
+    return done.stdout
+
+
+async def old_backup(cluster, released, text):
+    """Write a text into the volume, back it up with the released command, and return the backup's ID."""
+    (directory_of(cluster.nodes[1], "db") / "file").write_text(text)
+    return re.search(r"Backup (\w+)", await old_command(cluster, released, "volume", "backup", "db"))[1]
+
+
+async def replace_holder(cluster, old_holder):
+    """Add a node, remove a holder, and return the new node."""
     new_holder = await cluster.join("node-4")
     await cluster.until_ready()
     removal = await cluster.laptop.machine.run(
@@ -141,6 +122,40 @@ async def test_backups_and_exports_of_the_last_release_restore_and_its_holder_wo
     )
     assert json.loads(removal.stdout)["state"] == "removed"
     cluster.nodes.remove(old_holder)
+    return new_holder
+
+
+@pytest.mark.thorough
+async def test_backups_and_exports_of_the_last_release_restore_and_its_holder_works_beside_a_new_one(
+    lab: Lab, tmp_path: Path, libraries: Path
+) -> None:
+    wheels = await asyncio.to_thread(build_released_wheels, RELEASE, tmp_path / "release")
+    released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
+    cluster = await form_released_cluster(lab, released)
+    old_holder = cluster.nodes[2]
+    await cluster.add_volume("db", cluster.nodes[1])
+    first = await old_backup(cluster, released, "all are old")
+    await old_command(cluster, released, "volume", "export", "/run/tmp/export")
+
+    master = await upgrade(cluster, 0)
+    second = await eventually(lambda: old_backup(cluster, released, "the node is old"), TIMEOUT)
+    await until_held(cluster, "db", [first, second], [master, old_holder])
+
+    owner = await upgrade(cluster, 1)
+    file = directory_of(owner, "db") / "file"
+    file.write_text("one holder is old")
+    third = await eventually(lambda: cluster.back_up("db"), TIMEOUT)
+    assert third["holders"] == [master.name, old_holder.name]
+    assert third["id"] in await old_command(cluster, released, "volume", "list", "db")
+
+    await cluster.roll_back("db", second)
+    assert file.read_text() == "the node is old"
+    for path in held_files(master):  # now only the old holder can send the files
+        path.unlink()
+    await cluster.roll_back("db", first)
+    assert file.read_text() == "all are old"
+
+    new_holder = await replace_holder(cluster, old_holder)
     await until_held(cluster, "db", [first, second, third["id"]], [new_holder])
     await cluster.roll_back("db", third["id"])
     assert file.read_text() == "one holder is old"
