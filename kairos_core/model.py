@@ -303,6 +303,13 @@ class Remedy(str):
         remedy.commands = tuple(each for part in parts if isinstance(part, Remedy) for each in part.commands)
         return remedy
 
+    @staticmethod
+    def of(finding: Finding) -> Remedy:
+        """Return the remedy of a finding with its commands, to use it in another finding."""
+        remedy = Remedy(finding.remedy)
+        remedy.commands = finding.commands
+        return remedy
+
 
 class Command(Remedy):
     """A shell command that is a remedy, or a part of one. Quote every value in it that someone else has chosen."""

@@ -27,9 +27,10 @@ PLUGIN_PACKAGES = sorted({path.parent for path in PLUGINS})
 PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
 LAYERS = {
-    "kairos_core": "errors version deprecation settings model yaml net crypto ledger gossip trust config interfaces "
-    "hookspecs cluster health node system host kubernetes registry runtime agent",
-    "kairos_sdk": "errors text system host peers kernel firewall overlay service blobs datastore engine kubernetes",
+    "kairos_core": "errors version deprecation settings model older_agents yaml net crypto ledger gossip trust "
+    "config interfaces hookspecs cluster health node system host kubernetes registry runtime agent",
+    "kairos_sdk": "errors text findings system host peers kernel firewall overlay service blobs datastore "
+    "engine kubernetes",
     "kairos_app": "health kubeconfig load_balancer doctor install control api cli builtin",
 }
 """From the lowest to the highest. A package may import those before it."""
@@ -48,7 +49,7 @@ FLEET = ROOT / "plugins/fleet/kairos_fleet"
 
 PURE = {
     *(f"kairos_core.{name}" for name in ("errors", "settings", "model", "yaml", "net", "crypto", "ledger", "gossip")),
-    *(f"kairos_core.{name}" for name in ("trust", "config", "cluster", "health", "node")),
+    *(f"kairos_core.{name}" for name in ("older_agents", "trust", "config", "cluster", "health", "node")),
     *("kairos_app.health", "kairos_app.kubeconfig"),
 }
 PURE_OVERLAY = ("entries", "guests", "pods", "subnets", "topology", "ula")

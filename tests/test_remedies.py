@@ -79,7 +79,7 @@ WORKAROUNDS = {"kairos backup download": _BACKUPS, "kairos forward": _SHARES, "k
 ONLY_SHOW = {
     *("kairos doctor", "kairos status", "kairos engine logs", "kairos plugins list", "kairos vpn peers", "journalctl"),
     *("kairos ledger get", "kairos create-config", "kairos generate-token", "kairos backup list", "ip address"),
-    *("kubectl get", "kubectl version", "kairos volume list", "kairos logs"),
+    *("kubectl get", "kubectl version", "kairos volume list", "kairos logs", "kairos open"),
 }
 """Commands that print something and change nothing, so they cannot clear a finding."""
 

@@ -89,6 +89,7 @@ class StatusShape:
     network_hash: str = field(default="", kw_only=True)
     facts: dict[str, str] = field(default_factory=dict, kw_only=True)
     needed: int = field(default=0, kw_only=True)
+    findings: list[FindingShape] = field(default_factory=list, kw_only=True)
 
 
 @shape(title="Entry")
@@ -170,6 +171,7 @@ def status_document(status: NodeStatus) -> dict[str, Any]:
         "milestones": dict(status.milestones),
         "networks": {name: dict(figures) for name, figures in status.networks.items()},
         "verdict": finding_document(status.verdict),
+        "findings": [finding_document(finding) for finding in status.findings],
     }
 
 

@@ -27,7 +27,7 @@ from kairos_app.api.schema import (
     status_document,
 )
 from kairos_app.api.sse import EventStream, ledger_events
-from kairos_app.control.interface import MachineStatus
+from kairos_app.control.interface import MachineStatus, NotGrantedError
 from kairos_app.load_balancer.failover import PortReadiness
 from kairos_core.cluster.machine_names import unknown_name_message
 from kairos_core.errors import ControlError
@@ -105,7 +105,8 @@ async def _kubeconfig(call: Call) -> Response:
     try:
         text = call.control.direct_kubeconfig() if direct == "true" else call.control.kubeconfig()
     except ControlError as error:
-        raise Refusal(404, "no_kubeconfig", str(error)) from None
+        command = "kairos get-kubeconfig --merge" if isinstance(error, NotGrantedError) else None
+        raise Refusal(404, "no_kubeconfig", str(error), command=command) from None
     return Response(text, media_type="application/yaml")
 
 

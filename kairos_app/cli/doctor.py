@@ -14,8 +14,9 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import PLACES, api_option, complete_nodes, config_option, json_option
 from kairos_app.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
 from kairos_app.cli.sudo import runnable, sudo_command
+from kairos_core import older_agents
 from kairos_core.errors import ConfigError, ControlError, KairosError
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Command, Finding, Severity
 from kairos_core.system import IS_LINUX, require_linux
 
 _MARKS = {"ok": "ok", "note": "note", "wrong": "WRONG"}
@@ -72,7 +73,8 @@ def doctor(  # noqa: PLR0913 - the options of the command
     guest_port = _guest_port(api) if may_be_node and has_agent and not machine_only else 0
     machine = _machine(paths, has_agent=has_agent, guest_port=guest_port) if may_be_node else []
     # The agent repeats these findings for a network that it could not start.
-    findings = [*machine, *(finding for finding in agent if finding not in machine)]
+    own = set(map(_text_of, machine))
+    findings = [*machine, *(finding for finding in agent if _text_of(finding) not in own)]
     if bundle is not None:
         _write(bundle, paths, findings, api)
     _report(findings, as_json=as_json, is_local=True)
@@ -143,7 +145,17 @@ def _machine(paths: tuple[Path, ...], *, has_agent: bool, guest_port: int = 0) -
     try:
         documents = with_applied(read_documents(paths))
     except ConfigError as error:
-        return [_document(Finding("configuration", Severity.WRONG, str(error), sudo_command(error) or ""))]
+        return [
+            _document(
+                Finding(
+                    "configuration",
+                    Severity.WRONG,
+                    str(error),
+                    Command(sudo_command(error) or ""),
+                    code="configuration-invalid",
+                )
+            )
+        ]
     if not documents:
         return []
     from kairos_app.doctor.host_checks import examine_host
@@ -181,17 +193,28 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
 def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
     """Return the agent's findings, or a finding that the agent is not reachable."""
     try:
-        return list(ApiClient(api).get("doctor"))
+        return [_with_details(finding) for finding in ApiClient(api).get("doctor")]
     except ControlError as error:
         if api:
             raise
         verdict = Severity.NOTE if isinstance(error, LeftError) else Severity.WRONG
-        remedy = sudo_command(error) or (error.remedy if isinstance(error, AgentError) else "kairos start")
-        return Finding("agent", verdict, str(error), remedy)
+        command = sudo_command(error) or (error.remedy if isinstance(error, AgentError) else "kairos start")
+        return Finding("agent", verdict, str(error), Command(command), code="agent-unavailable")
 
 
 def _document(finding: Finding) -> dict[str, Any]:
     return {**asdict(finding), "verdict": finding.verdict.value, "commands": list(finding.commands)}
+
+
+def _with_details(finding: dict[str, Any]) -> dict[str, Any]:
+    """Give the finding of an older agent the keys that it lacks."""
+    if "commands" in finding:
+        return finding
+    return {**finding, "code": "", "subject": "", "commands": list(older_agents.commands_in(finding["remedy"]))}
+
+
+def _text_of(finding: dict[str, Any]) -> tuple[str, ...]:
+    return finding["check"], finding["verdict"], finding["message"], finding["remedy"]
 
 
 def _without_repeats(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:

@@ -15,6 +15,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, checked_network, json_option, network_option
 from kairos_app.cli.output import print_json
 from kairos_app.cli.progress import Progress, duration_option, timeout_option
+from kairos_app.kubeconfig.errors import UnusableFileError, error_code
 from kairos_core.errors import ConfigError, ControlError
 
 __all__ = ["fetch_kubeconfig"]
@@ -95,14 +96,26 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
         context = context or checked_network(client, None)
         if is_local:
             kubeconfig = with_exec_entry(kubeconfig, client.get("status"))
-        target = merge_into(file or default_file(), kubeconfig, context, replace=replace)
-        click.echo(f"the kubeconfig was merged into {target}; kubectl uses the context {context!r} now", err=True)
+        _merge(file or default_file(), kubeconfig, context, replace=replace, as_json=as_json)
     elif as_json:
         from kairos_core.yaml.parsers import load_yaml
 
         print_json(load_yaml(kubeconfig))
     else:
         click.echo(kubeconfig, nl=False)
+
+
+def _merge(file: Path, kubeconfig: str, context: str, *, replace: bool, as_json: bool) -> None:
+    """Merge the kubeconfig, and say where. With `as_json`, also print the result or the error for programs."""
+    try:
+        target = merge_into(file, kubeconfig, context, replace=replace)
+    except ConfigError as error:
+        if as_json:
+            print_json({"error": {"code": error_code(error), "message": str(error)}})
+        raise
+    click.echo(f"the kubeconfig was merged into {target}; kubectl uses the context {context!r} now", err=True)
+    if as_json:
+        print_json({"file": str(target), "context": context})
 
 
 def _issue_for_user(**options: Any) -> None:
@@ -174,7 +187,7 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
         try:
             return read_text_file(path, _MAX_FILE) if path.exists() else ""
         except ConfigError as error:
-            raise ConfigError(f"{error} It was not changed.") from error
+            raise UnusableFileError(f"{error} It was not changed.") from error
 
     target = file.expanduser().resolve()
     try:
@@ -184,7 +197,7 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
             for other in set(listed) - {target}:
                 require_free_name(read(other), kubeconfig, name)
         if target.exists() and not target.is_file():
-            raise ConfigError(f"{target} is not a regular file, and was not changed. Name another with --file.")
+            raise UnusableFileError(f"{target} is not a regular file, and was not changed. Name another with --file.")
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _locked(target):
             existing = read(target)
@@ -197,7 +210,7 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
             if status is None or merged != existing or status.st_mode & 0o077:
                 write_whole(target, merged.encode(), owner=status)
     except OSError as error:
-        raise ConfigError(
+        raise UnusableFileError(
             f"cannot merge the kubeconfig into {target}: {error.strerror}. The file was not changed."
         ) from None
     return target

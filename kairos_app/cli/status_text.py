@@ -12,6 +12,7 @@ from typing import Any
 
 from kairos_app.cli.output import VERDICT_COLORS, Colored, format_columns, format_table, printable
 from kairos_app.health.words import machine_words
+from kairos_core import older_agents
 
 Document = dict[str, Any]
 
@@ -22,12 +23,11 @@ ACTIVITIES = ("rollout", "restart", "reboot")
 """The labels of `Job.facts` that describe work in progress, or due. The short status shows these facts."""
 
 DOWN = "down"
-"""The label of `Job.facts` that names what does not work although the machines do. The short status shows it too."""
+"""The label of `Job.facts` that names the applications that are down. The short status shows it too."""
 
 MAX_MESSAGES = 8
 """The maximum number of machine messages below the short table."""
 
-_FIX = ". To fix it: "
 _GOOD_STATES = ("ready", "online")
 _STATE_COLORS = {
     **dict.fromkeys(_GOOD_STATES, "green"),
@@ -40,7 +40,9 @@ def format_status(status: Document) -> str:
     """Return the health summary and the table of machines. Problems and work in progress add their own lines."""
     facts = status.get("facts", {})
     activities = (printable(f"{label.capitalize()}: {facts[label]}") for label in ACTIVITIES if label in facts)
-    down = [Colored(f"Down: {facts[DOWN]}", "red").render()] if DOWN in facts else []
+    down = (
+        [Colored(f"Down: {facts[DOWN]} (for the reasons, run: kairos open)", "red").render()] if DOWN in facts else []
+    )
     messages = list(_machine_messages(status))
     table = format_machines(status)
     return "\n".join([*_findings(status), *down, *activities, table, *([""] if messages else []), *messages])
@@ -50,16 +52,29 @@ def _findings(status: Document) -> Iterator[str]:
     """Yield the health summary and the other warnings, each followed by its fix."""
     summary = status.get("verdict", {})
     found = [(summary.get("verdict", ""), summary.get("message") or _phase(status), summary.get("remedy", ""))]
-    for warning in status["warnings"]:
-        message, _, remedy = warning.partition(_FIX)
-        if not found[0][1].startswith(message):
-            found.append(("note", f"Warning: {message}", remedy))
+    found += [("note", f"Warning: {message}", remedy) for message, remedy in _warnings(status)]
     for verdict, message, remedy in found:
         yield Colored(message, VERDICT_COLORS.get(verdict)).render()
         if remedy:
             yield f"  -> {printable(remedy)}"
     if len(found) > 1 or found[0][2]:
         yield ""
+
+
+def _warnings(status: Document) -> Iterator[tuple[str, str]]:
+    """Yield the message and the remedy of each warning that the health summary does not repeat."""
+    summary = status.get("verdict", {})
+    findings = status.get("findings")
+    if not findings:
+        parts = map(older_agents.split_warning, status["warnings"])
+        findings = [{"message": message, "remedy": remedy} for message, remedy in parts]
+    for each in findings:
+        if each.get("code"):
+            is_repeated = (each["code"], each["subject"]) == (summary.get("code"), summary.get("subject"))
+        else:
+            is_repeated = older_agents.repeats(summary.get("message", ""), each["message"])
+        if not is_repeated:
+            yield each["message"], each["remedy"]
 
 
 def _machine_messages(status: Document) -> Iterator[str]:

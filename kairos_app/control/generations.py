@@ -7,6 +7,7 @@ from kairos_core.cluster import roles
 from kairos_core.cluster.fencing import CONFIRM, stronger
 from kairos_core.cluster.lost_cluster import check_is_lost
 from kairos_core.cluster.roles import ready_masters
+from kairos_core.cluster.view import Phase
 from kairos_core.errors import ControlError, StoreError
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
@@ -51,7 +52,7 @@ async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> Non
         raise ControlError(f"no cluster of this network is called {cluster_id!r}; known: {names}. See: kairos doctor")
     if reconciler.spec.kind != "node":
         raise ControlError("`kairos bridge` cannot join a cluster. Run the command on the node that should join")
-    if cluster_id == (ours.cluster_id if ours else "") and reconciler.actions.phase != "waiting":
+    if cluster_id == (ours.cluster_id if ours else "") and reconciler.actions.phase != Phase.WAITING:
         raise ControlError(f"this node is already in cluster {cluster_id}. See: kairos status")
     rival = stronger(view, known[cluster_id], has_begun=False)
     if rival is not None and view.confirmed:

@@ -69,14 +69,14 @@ class NodeStatus:
 
     me: MachineStatus
     network_id: str
-    phase: str  # discovering, deciding, attaching, starting, ready, waiting, failed, fenced, leaving, left
+    phase: str  # a value of `kairos_core.cluster.view.Phase`
     cluster_id: str | None
     guarantee: str  # one sentence: how far this configuration prevents two clusters from forming
     machines: tuple[MachineStatus, ...]  # including this one, sorted by name
     entries: int
     drops: Mapping[str, int]
     plugins: tuple[Mapping[str, str], ...]
-    warnings: tuple[str, ...]
+    warnings: tuple[str, ...]  # each of `findings` as one sentence, with its fix
     milestones: Mapping[str, float]  # unix time at which: started, discovered, role, attached, engine
     generation: int = 1  # increases when an administrator replaces a lost cluster
     digest: str = ""  # of the ledger, in hexadecimal: nodes with the same digest have the same entries
@@ -88,6 +88,11 @@ class NodeStatus:
     network_hash: str = field(default="", kw_only=True)  # public, in hexadecimal: equal on all members of one network
     facts: Mapping[str, str] = field(default_factory=dict, kw_only=True)  # the lines of `Job.facts`, by label
     needed: int = field(default=0, kw_only=True)  # machines that must be online before the election starts
+    findings: tuple[Finding, ...] = field(default=(), kw_only=True)  # the problems that the status shows
+
+
+class NotGrantedError(ControlError):
+    """A bridge has no kubeconfig, because `kairos get-kubeconfig` has not asked the masters to share it yet."""
 
 
 class Control(ABC):

@@ -1,5 +1,6 @@
 """Decrypts the admin kubeconfig that the masters share, and points it at an API server that this machine reaches."""
 
+from kairos_app.control.interface import NotGrantedError
 from kairos_app.control.refusals import NEEDS_ORDER
 from kairos_app.kubeconfig.api_servers import ranked_servers
 from kairos_app.kubeconfig.rewrite import rewrite_kubeconfig, server_address
@@ -24,6 +25,8 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
     masters = roles.masters(view, decision)
     order = sorted(masters, key=lambda peer: (peer not in view.alive, peer != decision.init, peer))
     text = node.reconciler.vault.open(decision.cluster_id, "kubeconfig", order)
+    if text is None and _needs_grant(node, view):
+        raise NotGrantedError(f"the kubeconfig of a bridge {NEEDS_ORDER} kairos get-kubeconfig")
     if text is None:
         raise ControlError(_why_no_kubeconfig(node, view))
     servers = ranked_servers(view, decision)
@@ -37,6 +40,10 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
         raise ControlError(str(error)) from error
 
 
+def _needs_grant(node: Node, view: View) -> bool:
+    return view.mandate is not None and node.kind == "operator" and view.me not in view.mandate.operators
+
+
 def _why_no_kubeconfig(node: Node, view: View) -> str:
     role = node.reconciler.actions.role
     if role is Role.WORKER:
@@ -44,8 +51,6 @@ def _why_no_kubeconfig(node: Node, view: View) -> str:
             "this node is a worker, and only masters and bridges can decrypt the kubeconfig. Run the command on a "
             "master, or on a machine that runs: kairos bridge"
         )
-    if view.mandate is not None and node.kind == "operator" and view.me not in view.mandate.operators:
-        return f"the kubeconfig of a bridge {NEEDS_ORDER} kairos get-kubeconfig"
     ready = [report for report in view.reports.values() if report.engine == "ready"]
     if not ready:
         return "no master is ready yet, so there is no kubeconfig. Watch: kairos status"

@@ -11,7 +11,7 @@ from kairos_app.control.interface import NodeStatus
 from kairos_app.control.machine_table import MachineTable
 from kairos_app.control.peer_paths import find_paths
 from kairos_app.doctor.network_conflicts import examine_host_networks
-from kairos_app.health.cluster_checks import ClusterFacts, examine
+from kairos_app.health.cluster_checks import ClusterFacts, configuration_advice, examine
 from kairos_app.health.duplicate_nodes import examine_addresses, examine_copies, examine_namesakes
 from kairos_app.health.etcd_latency import examine_distance, examine_etcd_size
 from kairos_app.health.ledger_usage import quota_warning
@@ -54,19 +54,21 @@ class NodeReport:
         facts = self.cluster_facts()
         states = {name: self.state(name) for name in self.networks}
         of_machines = self._of_machines()
+        findings = tuple(map(self._named, self._warnings(facts.situation, of_machines)))
         details = list(self._ask_jobs(lambda job: job.machine_details()))
         table = MachineTable(self._node, facts.situation, find_paths(self._node, states.values()), details)
         return NodeStatus(
             me=table.row(view.me),
             network_id=self._reconciler.spec.rules.network_id,
-            phase=actions.phase,
+            phase=str(actions.phase),
             cluster_id=decision.cluster_id if decision else None,
             guarantee=guarantee(view, self._reconciler.spec.rules, is_decided=decision is not None),
             machines=table.rows(),
             entries=len(self._driver.ledger),
             drops=dict(sorted(self._driver.gossip.drops.items())),
             plugins=tuple(self._plugin_rows()),
-            warnings=tuple(map(self._driver.replica.names.insert, self._warnings(facts.situation, of_machines))),
+            warnings=tuple(map(as_warning, findings)),
+            findings=findings,
             milestones=dict(self._reconciler.milestones),
             generation=view.generation,
             digest=self._driver.ledger.digest.hex(),
@@ -94,7 +96,13 @@ class NodeReport:
 
     def _named(self, finding: Finding) -> Finding:
         insert = self._driver.replica.names.insert
-        return replace(finding, message=insert(finding.message), remedy=insert(finding.remedy))
+        return replace(
+            finding,
+            message=insert(finding.message),
+            remedy=insert(finding.remedy),
+            subject=insert(finding.subject),
+            commands=tuple(map(insert, finding.commands)),
+        )
 
     def metrics(self) -> Sequence[Metric]:
         return [metric for each in self._ask_jobs(lambda job: job.metrics()) for metric in each]
@@ -121,10 +129,12 @@ class NodeReport:
             for record in self._node.plugins.records
         ]
 
-    def _warnings(self, situation: Situation, of_machines: Sequence[Finding]) -> list[str]:
-        clock = self._driver.clock.warning
-        found = map(as_warning, (*of_machines, *left_out(situation, _findings_of(self._node.parts.jobs))))
-        return [*self._node.parts.warnings, *([clock] if clock else []), *found, *self._errors()]
+    def _warnings(self, situation: Situation, of_machines: Sequence[Finding]) -> list[Finding]:
+        """Return the findings that the status shows below its summary."""
+        found = list(map(configuration_advice, self._node.parts.warnings))
+        if clock := self._driver.clock.warning:
+            found.append(Finding("clock", Severity.WRONG, clock, code="clock-skew"))
+        return [*found, *of_machines, *left_out(situation, _findings_of(self._node.parts.jobs)), *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
         """Check for cloned machines, distant masters, network conflicts, a full ledger and a full VPN address pool."""
@@ -150,20 +160,21 @@ class NodeReport:
             self._driver.ledger, self._driver.me, lambda peer: nodes[peer].name if peer in nodes else peer.short
         )
 
-    def _errors(self) -> list[str]:
-        driver = self._driver
-        reconciler = self._reconciler
-        errors = (
-            reconciler.attachments.error,
-            reconciler.save_error,
-            reconciler.refusal,
-            driver.store_error,
-            self._node.trust.save_error if self._node.trust else None,
-            driver.store_damage,
-            self._failover.error,
-            *self._node.jobs.errors.values(),
-        )
-        return [sentence for sentence in (*errors, *self._node.discovery_errors.values()) if sentence]
+    def _errors(self) -> list[Finding]:
+        """Return the failures of the agent's own parts. Each message includes its fix."""
+        node = self._node
+        found = [
+            _error(self._reconciler.attachments.error, code="network-failed"),
+            _error(self._reconciler.save_error, code="state-not-saved"),
+            _error(self._reconciler.refusal, code="entry-not-published"),
+            _error(self._driver.store_error, code="ledger-not-saved"),
+            _error(node.trust.save_error if node.trust else None, code="orders-not-saved"),
+            _error(self._driver.store_damage, code="ledger-damaged"),
+            _error(self._failover.error, code="api-balancer-failed"),
+            *(_error(error, code="job-failed", subject=name) for name, error in node.jobs.errors.items()),
+            *(_error(error, code="discovery-failed", subject=name) for name, error in node.discovery_errors.items()),
+        ]
+        return [each for each in found if each.message]
 
     def doctor(self) -> tuple[Finding, ...]:
         if waiting := self._pending_approval:
@@ -216,6 +227,10 @@ class NodeReport:
         return self._node.enrollment.waiting if self._node.enrollment else None
 
 
+def _error(message: str | None, *, code: str, subject: str = "") -> Finding:
+    return Finding("warnings", Severity.WRONG, message or "", code=code, subject=subject)
+
+
 def _findings_of(providers: Mapping[str, Network | Discovery | Job]) -> Iterator[Finding]:
     for name, provider in providers.items():
         try:
@@ -223,7 +238,9 @@ def _findings_of(providers: Mapping[str, Network | Discovery | Job]) -> Iterator
         except Exception as error:  # a bug in a plugin must not hide the other findings
             logger.exception("the health checks of the plugin %s failed", name)
             message = f"the plugin's health check failed with {error!r}"
-            findings = [Finding(name, Severity.WRONG, message, "see the agent's log")]
+            findings = [
+                Finding(name, Severity.WRONG, message, "see the agent's log", code="check-failed", subject=name)
+            ]
         yield from findings
 
 

@@ -8,7 +8,7 @@ from kairos_core.cluster import leave_requests, node_removal, roles
 from kairos_core.cluster.machine_names import is_safe_name, safe_name
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.roles import ready_masters
-from kairos_core.cluster.view import NodeEntry, Report, View
+from kairos_core.cluster.view import NodeEntry, Phase, Report, View
 from kairos_core.errors import ControlError
 from kairos_core.health.situation import Situation
 from kairos_core.model import PeerId, Role
@@ -107,9 +107,9 @@ def _pending_step(view: View, decision: Decision | None, machine: NodeEntry) -> 
     peer = machine.peer
     if peer in view.nodes and peer in view.alive:
         report = view.reports.get(peer, Report())
-        if leave_requests.FEATURE not in machine.reads and (report.role, report.phase) == (Role.NONE, "ready"):
+        if leave_requests.FEATURE not in machine.reads and (report.role, report.phase) == (Role.NONE, Phase.READY):
             return ""
-        return (report.phase == "leaving" and report.message) or "waiting for the machine to leave"
+        return (report.phase == Phase.LEAVING and report.message) or "waiting for the machine to leave"
     name = leave_requests.deletable_name(view, machine)
     if decision is None or not name:
         return ""

@@ -9,7 +9,7 @@ from kairos_app.control.removal import check_removal
 from kairos_core.cluster import leave_requests, node_removal, succession
 from kairos_core.cluster.machine_names import safe_name, unknown_name_message
 from kairos_core.cluster.node_name import kubernetes_name
-from kairos_core.cluster.view import NodeEntry, Report
+from kairos_core.cluster.view import NodeEntry, Phase, Report
 from kairos_core.errors import ControlError
 from kairos_core.health.situation import Situation
 from kairos_core.model import EngineState, PeerId, Role
@@ -121,7 +121,9 @@ def _pending_step(it: Situation, dead: NodeEntry, heir: NodeEntry) -> str:
     if heir.peer not in it.view.alive:
         return "the new machine does not answer"
     if heir.replaces == str(dead.peer):
-        return "" if report.engine == EngineState.READY and report.phase == "ready" else report.message or "starting"
+        return (
+            "" if report.engine == EngineState.READY and report.phase == Phase.READY else report.message or "starting"
+        )
     failures = node_removal.statuses_of(it.view, it.decision, dead.peer) if it.decision else ()
-    step = "a master is deleting the old Node" if report.phase == "ready" else report.message
+    step = "a master is deleting the old Node" if report.phase == Phase.READY else report.message
     return next((each.message for each in failures if each.message), step or "waiting for the new machine")

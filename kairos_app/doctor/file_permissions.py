@@ -15,7 +15,7 @@ from typing import Any
 
 from kairos_core.config import Config
 from kairos_core.host.redaction import MIN_SECRET_LENGTH, redacted
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Command, Finding, Severity
 from kairos_core.registry.builtin_names import core_blocks
 from kairos_core.settings import SecretStr
 
@@ -39,7 +39,9 @@ def secrecy(public: Iterable[Document], config: Config) -> Finding:
     if not exposed:
         return Finding("secrecy", Severity.OK, "no other user can read the secrets in the configuration files")
     message = "; ".join(f"{name} holds {_listed(held[name])}, and every user can read it" for name in exposed)
-    return Finding("secrecy", Severity.WRONG, message, f"chmod 600 {shlex.join(exposed)}")
+    return Finding(
+        "secrecy", Severity.WRONG, message, Command(f"chmod 600 {shlex.join(exposed)}"), code="secrets-readable"
+    )
 
 
 def secret_settings(config: Config) -> dict[str, str]:

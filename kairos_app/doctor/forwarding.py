@@ -8,7 +8,7 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 from kairos_core.host import netlink
-from kairos_core.model import Finding, NodePlan, Preview, Severity
+from kairos_core.model import Command, Finding, NodePlan, Preview, Remedy, Severity
 from kairos_core.net.prefixes import Prefix, is_within
 from kairos_core.net.vpn_settings import VpnSettings
 from kairos_sdk.firewall.commands import Allowance
@@ -47,7 +47,14 @@ def examine_forwarding(
         route = netlink.route_to(ip_address(target))
         if route is None or route.interface == vpn.interface:
             remedy = "connect this machine to that network, or stop offering it in p2p.vpn"
-            yield Finding(_CHECK, Severity.WRONG, f"this machine has no route for {name}", remedy)
+            yield Finding(
+                _CHECK,
+                Severity.WRONG,
+                f"this machine has no route for {name}",
+                remedy,
+                code="offered-route-missing",
+                subject=str(offered),
+            )
         elif route.interface != "lo":
             flows.append(_Flow(name, _packet(vpn.interface, _member(vpn, offered), route.interface, target)))
     if vpn and (not (vpn.forward or vpn.exit_node) or netlink.find_interface(vpn.interface)):  # else not yet turned on
@@ -64,7 +71,14 @@ def _sysctls(versions: set[int]) -> Iterator[Finding]:
     for name in (_SYSCTLS[version] for version in sorted(versions)):
         if Path("/proc/sys", *name.split(".")).read_text().strip() == "0":
             message = f"this node offers routes, but the kernel does not forward: {name} is 0"
-            yield Finding(_CHECK, Severity.WRONG, message, f"sysctl -w {name}=1  # to keep it: p2p.vpn.forward: true")
+            yield Finding(
+                _CHECK,
+                Severity.WRONG,
+                message,
+                Remedy(Command(f"sysctl -w {name}=1"), "  # to keep it: p2p.vpn.forward: true"),
+                code="forwarding-off",
+                subject=name,
+            )
 
 
 def _pod_flows(ranges: Sequence[str]) -> Iterator[_Flow]:

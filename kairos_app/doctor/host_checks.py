@@ -18,6 +18,7 @@ from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.doctor.plugin_settings import as_the_agent, plugin_problems
 from kairos_app.doctor.reserved_ports import configured_ports, examine_reserved
 from kairos_app.doctor.route_conflicts import examine_routes
+from kairos_app.health.cluster_checks import configuration_advice
 from kairos_core.agent.assembly import make_engine
 from kairos_core.agent.plan_preview import plans_of, possible_roles, preview_roles
 from kairos_core.agent.state_directory import DEFAULT_STATE
@@ -26,7 +27,7 @@ from kairos_core.errors import ConfigError, KairosError
 from kairos_core.host.lan_addresses import LanAddress, attachment_of, is_linked, lan_addresses
 from kairos_core.host.netlink import interface_addresses
 from kairos_core.interfaces import Engine
-from kairos_core.model import EngineState, Finding, NodePlan, Preview, Role, Severity
+from kairos_core.model import Command, EngineState, Finding, NodePlan, Preview, Remedy, Role, Severity
 from kairos_core.registry.builtin_names import (
     USUAL_PORT,
     lan_metrics_port,
@@ -85,18 +86,27 @@ def examine_host(documents: Sequence[Document], *, has_agent: bool, guest_port: 
     try:
         parsed = parse_config(documents, installed.sections())
     except ConfigError as error:
-        yield from (Finding("configuration", Severity.WRONG, line) for line in str(error).splitlines())
+        yield from (
+            Finding("configuration", Severity.WRONG, line, code="configuration-invalid")
+            for line in str(error).splitlines()
+        )
         return
     config, plugins = as_the_agent(parsed, installed)
     if config.p2p is None:
-        remedy = "copy the p2p block from another node. For a new network: kairos create-config"
-        yield Finding("configuration", Severity.WRONG, "the configuration has no p2p block", remedy)
+        remedy = Remedy("copy the p2p block from another node. For a new network: ", Command("kairos create-config"))
+        yield Finding(
+            "configuration", Severity.WRONG, "the configuration has no p2p block", remedy, code="configuration-invalid"
+        )
         return
     problems = plugin_problems(documents, parsed, installed)
     if refusals := [*problems.errors, *problems.missing]:
-        yield from (Finding("configuration", Severity.WRONG, each, "kairos plugins list") for each in refusals)
+        listing = Command("kairos plugins list")
+        yield from (
+            Finding("configuration", Severity.WRONG, each, listing, code="configuration-invalid") for each in refusals
+        )
         return
-    warnings = [Finding("configuration", Severity.NOTE, each) for each in (*config.warnings, *plugins.warnings)]
+    advice = map(configuration_advice, (*config.warnings, *plugins.warnings))
+    warnings = [replace(each, check="configuration") for each in advice]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
     yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]
     previews = possible_previews(config, plugins)
@@ -156,7 +166,7 @@ def examine_guests(machine: MachineFacts, config: Config, port: int) -> Iterator
     found = examine_guest_port(port, machine.ruleset, machine.ufw, machine.lan)
     if found.verdict is Severity.WRONG and not overlay_port(config):
         # The guests' files have this port, so another one would need new files.
-        remedy = f"{found.remedy}  # to keep this port, set p2p.vpn.port: {port} on this machine"
+        remedy = Remedy(Remedy.of(found), f"  # to keep this port, set p2p.vpn.port: {port} on this machine")
         found = replace(found, message=f"{found.message}, which is random without p2p.vpn.port", remedy=remedy)
     yield found
 
@@ -217,14 +227,21 @@ def examine_plugins(config: Config, plugins: PluginRegistry) -> Iterator[Finding
         try:
             offers = plugins.select(kind, selected_names(kind, config, config.p2p, plugins))
         except KairosError as error:
-            yield Finding(kind.noun, Severity.WRONG, str(error), "kairos plugins list")
+            yield Finding(
+                kind.noun,
+                Severity.WRONG,
+                str(error),
+                Command("kairos plugins list"),
+                code="plugin-missing",
+                subject=kind.noun,
+            )
             continue
         for offer in offers:
             try:
                 provider = offer.create(config.settings)
                 yield from provider.examine(_plans(config, plugins)) if kind is Kind.ENGINE else provider.examine()
             except KairosError as error:
-                yield Finding(offer.name, Severity.WRONG, str(error))
+                yield Finding(offer.name, Severity.WRONG, str(error), code="plugin-failed", subject=offer.name)
 
 
 def _discoveries(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
@@ -232,7 +249,14 @@ def _discoveries(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
     try:
         offers = plugins.select(Kind.DISCOVERY, selected_names(Kind.DISCOVERY, config, config.p2p, plugins))
     except KairosError as error:
-        yield Finding(Kind.DISCOVERY.noun, Severity.WRONG, str(error), "kairos plugins list")
+        yield Finding(
+            Kind.DISCOVERY.noun,
+            Severity.WRONG,
+            str(error),
+            Command("kairos plugins list"),
+            code="plugin-missing",
+            subject=Kind.DISCOVERY.noun,
+        )
         return
     for offer in offers:
         with suppress(ConfigError):  # the agent skips a discovery that lacks a setting, and logs that
@@ -266,7 +290,7 @@ def examine_health(config: Config, plugins: PluginRegistry) -> Iterator[Finding]
         try:
             finding = asyncio.run(_health(engine))
         except KairosError as error:
-            finding = Finding("Kubernetes", Severity.WRONG, str(error), "run as root")
+            finding = Finding("Kubernetes", Severity.WRONG, str(error), "run as root", code="kubernetes-unreadable")
         yield from [finding] if finding else []
 
 
@@ -277,15 +301,18 @@ async def _health(engine: Engine) -> Finding | None:
         return None
     if status.state is EngineState.READY:
         return Finding("Kubernetes", Severity.OK, status.message)
+    start = Command("kairos engine start")
+    restart = Command("kairos engine restart")
+    logs = Command("kairos engine logs")
     if status.state is EngineState.STOPPED:
-        return Finding("Kubernetes", Severity.NOTE, status.message, "kairos engine start")
+        return Finding("Kubernetes", Severity.NOTE, status.message, start, code="kubernetes-stopped")
     if not await service.is_running():
-        remedy = "kairos engine start; to see why it stopped: kairos engine logs"
+        remedy = Remedy(start, "; to see why it stopped: ", logs)
     elif status.state is EngineState.FAILED:
-        remedy = "fix the cause, then run: kairos engine restart"
+        remedy = Remedy("fix the cause, then run: ", restart)
     else:
-        remedy = "wait a minute or two; if nothing changes: kairos engine logs, and kairos engine restart"
-    return Finding("Kubernetes", Severity.WRONG, status.message, remedy)
+        remedy = Remedy("wait a minute or two; if nothing changes: ", logs, ", and ", restart)
+    return Finding("Kubernetes", Severity.WRONG, status.message, remedy, code="kubernetes-failed")
 
 
 def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
@@ -299,9 +326,11 @@ def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
 def _lan(machine: MachineFacts) -> Finding:
     if not machine.lan:
         message = "no LAN interface has an address"
-        return Finding("LAN", Severity.WRONG, message, "plug in a cable, or start DHCP")
+        return Finding("LAN", Severity.WRONG, message, "plug in a cable, or start DHCP", code="no-lan")
     if not machine.has_carrier:
-        return Finding("LAN", Severity.WRONG, "no LAN interface has a link", "plug in a cable, or connect to Wi-Fi")
+        return Finding(
+            "LAN", Severity.WRONG, "no LAN interface has a link", "plug in a cable, or connect to Wi-Fi", code="no-lan"
+        )
     shown = ", ".join(f"{each.host} on {each.interface}" for each in machine.lan[:4])
     return Finding("LAN", Severity.OK, shown)
 
@@ -312,14 +341,14 @@ def _node_ip(machine: MachineFacts, config: Config, previews: Sequence[tuple[Nod
     if machine.lost_node_ip and machine.lan and previews and not (vpn and vpn.use):
         message = f"Kubernetes uses the address {machine.lost_node_ip}, which this machine no longer has"
         remedy = f"reserve that address in the DHCP server; or restart the agent to move to {machine.lan[0].host}"
-        yield Finding("node IP", Severity.WRONG, message, remedy)
+        yield Finding("node IP", Severity.WRONG, message, remedy, code="node-ip-lost")
 
 
 def _clock(machine: MachineFacts) -> Finding:
     if machine.unix_now < BORN:
         day = time.strftime("%Y-%m-%d", time.gmtime(machine.unix_now))
         message = f"this machine's clock says {day}, so it was never set; certificates are not valid yet"
-        return Finding("date", Severity.WRONG, message, "timedatectl set-ntp true")
+        return Finding("date", Severity.WRONG, message, Command("timedatectl set-ntp true"), code="clock-not-set")
     return Finding("date", Severity.OK, time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(machine.unix_now)))
 
 
@@ -357,5 +386,11 @@ def _of_others(machine: MachineFacts) -> Sequence[Mapping[str, Any]] | None:
 def _disk_space(machine: MachineFacts) -> Finding:
     text = f"{machine.free / (1 << 30):.1f} GiB are free"
     if machine.free < MIN_FREE_BYTES:
-        return Finding("disk", Severity.WRONG, f"{text}; pods will be evicted soon", "free up disk space in /var/lib")
+        return Finding(
+            "disk",
+            Severity.WRONG,
+            f"{text}; pods will be evicted soon",
+            "free up disk space in /var/lib",
+            code="disk-full",
+        )
     return Finding("disk", Severity.OK, text)

@@ -17,7 +17,7 @@ import shlex
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Command, Finding, Severity
 
 _SIGNS = ("etc/kairos-release", "system/oem")
 """Paths that exist only in upstream Kairos images; the first since v3.3."""
@@ -45,12 +45,18 @@ def examine_image(files: Iterable[Path], root: Path = Path("/")) -> Iterator[Fin
     lost = [str(file) for file in files if os.path.isfile(root / _IN_MEMORY / _below(file, root / "etc"))]
     if lost:
         message = f"{', '.join(lost)}: will be lost at the next boot, because this image keeps /etc/kairos in memory"
-        yield Finding("image", Severity.WRONG, message, f"mv {shlex.join(lost)} {root / 'oem'}/")
+        yield Finding(
+            "image",
+            Severity.WRONG,
+            message,
+            Command(f"mv {shlex.join(lost)} {root / 'oem'}/"),
+            code="configuration-in-memory",
+        )
     provider = next((file for place in _PROVIDERS for file in sorted((root / place).glob("agent-provider-*"))), None)
     is_read = any(file.is_relative_to(root / place) for file in files for place in _READ_BY_PROVIDER)
     if provider is not None and is_read and not _is_provider_disabled(root):
         message = f"this image's own provider, {provider}, starts a second VPN and Kubernetes from the p2p block"
-        yield Finding("provider", Severity.WRONG, message, _remedy(root))
+        yield Finding("provider", Severity.WRONG, message, _remedy(root), code="second-provider")
 
 
 def _below(file: Path, directory: Path) -> Path:
@@ -75,4 +81,4 @@ def _remedy(root: Path) -> str:
     written = f"mkdir -p {directory} && printf '[Unit]\\n{_CONDITION}\\n' >{directory}/kairos.conf"
     # One of the provider's two units is missing, and a single systemctl call would then skip the other.
     ended = "for unit in kairos-agent edgevpn edgevpn@kairos; do systemctl disable --now $unit; done"
-    return f"{written}; systemctl daemon-reload; {ended}" if root == Path("/") else written
+    return Command(f"{written}; systemctl daemon-reload; {ended}" if root == Path("/") else written)

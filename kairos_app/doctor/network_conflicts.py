@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 
+from kairos_app.health.cluster_checks import configuration_advice
 from kairos_core.agent.plan_preview import possible_roles
 from kairos_core.config import Config
 from kairos_core.config.cidr_overlap import KubernetesRange, kubernetes_ranges, overlap_warnings
 from kairos_core.errors import KairosError
 from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.host.netlink import InterfaceAddress, interface_addresses
-from kairos_core.model import Finding, Role, Severity
+from kairos_core.model import Command, Finding, Remedy, Role, Severity
 from kairos_core.registry.builtin_names import has_ranges_in_plugin, neighbour_elastic_ips
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.node_ip import wanted_addresses
@@ -52,7 +53,8 @@ def examine_host_networks(
     around = around or read_host_networks()
     taken = kubernetes_ranges(config)
     if has_ranges_in_plugin(config):  # otherwise `Config.warnings` reports it
-        yield from (Finding("addresses", Severity.WRONG, sentence, "") for sentence in overlap_warnings(config))
+        for sentence in overlap_warnings(config):
+            yield replace(configuration_advice(sentence), check="addresses", verdict=Severity.WRONG)
     yield from _lan(around, taken)
     yield from _elastic_ip(config, around, roles, taken)
     yield from _node_ip(config, around)
@@ -71,7 +73,14 @@ def _lan(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Fin
                 kind = "LAN" if address in lan else "network"
                 message = f"the {kind} {network} of {address.interface} {clash}, so traffic will be misrouted"
                 remedy = f"before the cluster starts, change that range on all masters with {other.way_out}"
-                yield Finding("addresses", Severity.WRONG, message, remedy)
+                yield Finding(
+                    "addresses",
+                    Severity.WRONG,
+                    message,
+                    remedy,
+                    code="network-overlap",
+                    subject=f"{network} {address.interface} {other.who}",
+                )
 
 
 def _elastic_ip(
@@ -87,7 +96,7 @@ def _elastic_ip(
             shown = ", ".join(f"{each.own.network} of {each.interface}" for each in networks[:_SHOWN]) or "none"
             message = f"the elastic IP {eip} is outside this machine's subnets ({shown}), so ARP cannot reach it"
             remedy = "set kubevip.eip to a free address of the LAN, or announce it by BGP"
-            yield Finding("elastic IP", Severity.WRONG, message, remedy)
+            yield Finding("elastic IP", Severity.WRONG, message, remedy, code="elastic-ip-outside", subject=str(eip))
 
 
 def _node_ip(config: Config, around: HostNetworks) -> Iterator[Finding]:
@@ -101,6 +110,8 @@ def _node_ip(config: Config, around: HostNetworks) -> Iterator[Finding]:
                 Severity.WRONG,
                 message,
                 "set --node-ip to an address that `ip address` shows, or remove the flag",
+                code="node-ip-missing",
+                subject=host,
             )
 
 
@@ -114,8 +125,12 @@ def _services(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterato
                 f"there is no default route, so this machine cannot reach the cluster's Services ({network}): "
                 "webhooks and API extensions will fail"
             )
-            remedy = f"ip route add {network} dev {lan}  # to keep it, add it to the network configuration"
-            yield Finding("default route", Severity.NOTE, message, remedy)
+            remedy = Remedy(
+                Command(f"ip route add {network} dev {lan}"), "  # to keep it, add it to the network configuration"
+            )
+            yield Finding(
+                "default route", Severity.NOTE, message, remedy, code="no-service-route", subject=str(network)
+            )
 
 
 def _is_routed(host: str) -> bool:

@@ -48,7 +48,7 @@ def read_partial_config(file: Path, *, engine: str = "") -> tuple[dict[tuple[str
         else:
             foreign.add(path[0])
     ignored = [f"Kairos does not read these blocks, so they are ignored: {', '.join(sorted(foreign))}"] * bool(foreign)
-    return found, [*(each.replace("this node runs", "the cluster runs") for each in warnings), *ignored]
+    return found, [*warnings, *ignored]
 
 
 def check_partial_plugins(file: Path, *, engine: str = "") -> PluginProblems:

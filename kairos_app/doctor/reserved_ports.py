@@ -11,6 +11,7 @@ from typing import NamedTuple
 from kairos_core import ConfigError, Finding, Inbound, KairosError, Severity
 from kairos_core.config import Config
 from kairos_core.interfaces.job import ReservedPort
+from kairos_core.model import Command, Remedy
 from kairos_core.registry.builtin_names import network_ports
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
@@ -62,8 +63,10 @@ def examine_reserved(
             failed.setdefault((target.number, target.purpose, problem), []).append(target.address)
     for (number, purpose, problem), addresses in failed.items():
         message = f"TCP port {number} of {', '.join(addresses)}, which this node needs for {purpose}, {problem}"
-        remedy = f"change the Service or the host port that has port {number}. See: {_FIND}"
-        yield Finding(CHECK, Severity.WRONG, message, remedy if has_nft else f"{INSTALL_NFT}, or {remedy}")
+        remedy = Remedy(f"change the Service or the host port that has port {number}. See: ", Command(_FIND))
+        if not has_nft:
+            remedy = Remedy(INSTALL_NFT, ", or ", remedy)
+        yield Finding(CHECK, Severity.WRONG, message, remedy, code="reserved-port-taken", subject=str(number))
     if not failed:
         yield Finding(CHECK, Severity.OK, "no Service or pod has taken a TCP port that this node needs")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from kairos_core.host import netlink
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Command, Finding, Severity
 from kairos_core.net.vpn_settings import VpnSettings
 from kairos_sdk.overlay.attachment import check_routes
 
@@ -24,7 +24,13 @@ def examine_routes(vpn: VpnSettings) -> Iterator[Finding]:
         if route is None or route.table != netlink.MAIN_TABLE:
             where = f"sends it to {route.interface} (table {route.table})" if route else "rejects it"
             message = f"traffic for {vpn.pool} does not reach {vpn.interface}: a routing rule {where}"
-            yield Finding(_CHECK, Severity.WRONG, message, f"ip rule add to {vpn.pool} lookup main")
+            yield Finding(
+                _CHECK,
+                Severity.WRONG,
+                message,
+                Command(f"ip rule add to {vpn.pool} lookup main"),
+                code="vpn-traffic-diverted",
+            )
             return
     if not diverted and not overlaps:
         yield Finding(

@@ -6,20 +6,28 @@ two include a command or a step that fixes the problem.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 
-from kairos_app.health.summary import REVOCATION
+from kairos_app.health.summary import REVOCATION, WATCH
 from kairos_core.cluster import master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.election import JOIN_ONLY, guarantee, is_stranded, largest_needed_to_start
 from kairos_core.cluster.fencing import CONFIRM, is_disputed
 from kairos_core.cluster.paxos import read_quorum
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import Phase, View
 from kairos_core.health.situation import Situation
-from kairos_core.model import EngineState, Finding, PeerId, Role, Severity
+from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Role, Severity
 
-RESTORE = "kairos restore"
+RESTORE = Command("kairos restore")
+
+MAX_MACHINES = 3
+"""Machines with the same kind of problem that get a finding each. With more, the cause is probably shared."""
+
+_START = Command("kairos start")
+_NEW_GENERATION = Command("kairos cluster new-generation")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +39,7 @@ class ClusterFacts:
     actions: Actions
     clock: str | None = None  # what is wrong with this machine's clock
     plugins: Sequence[Mapping[str, str]] = ()
-    warnings: Sequence[str] = ()  # about features that do not work
+    warnings: Sequence[Finding] = ()  # about features that do not work
     advice: Sequence[str] = ()  # about the configuration and missing plugins
     arriving: frozenset[PeerId] = frozenset()
     is_linked: bool = True
@@ -53,27 +61,29 @@ def examine(facts: ClusterFacts) -> tuple[Finding, ...]:
     A disconnected machine reports nothing about other machines: see `health.summary`.
     """
     checks = [check for check in CHECKS if check not in OF_OTHERS or not facts.situation.is_cut_off]
-    findings = (check(facts) for check in checks)
-    return tuple(finding for finding in findings if finding is not None)
+    findings: list[Finding] = []
+    for check in checks:
+        found = check(facts)
+        findings += [found] if isinstance(found, Finding) else found or ()
+    return tuple(findings)
 
 
-def _revocations(it: ClusterFacts) -> Finding | None:
+def _revocations(it: ClusterFacts) -> Iterator[Finding]:
     """Report revoked nodes that a master has failed to remove from the cluster."""
-    failed = list(node_removal.failed_removals(it.view, it.actions.decision)) if it.actions.decision else []
-    if not failed:
-        return None
-    message = "; ".join(f"the revoked node {name} is not removed yet: {reason}" for name, reason in failed[:3])
+    failed = dict(node_removal.failed_removals(it.view, it.actions.decision)) if it.actions.decision else {}
     remedy = "fix the cause; a master keeps trying. Until then that machine may still read its pods' Secrets"
-    return Finding(REVOCATION, Severity.WRONG, message, remedy)
+    for name, reason in islice(failed.items(), MAX_MACHINES):
+        message = f"the revoked node {name} is not removed yet: {reason}"
+        yield Finding(REVOCATION, Severity.WRONG, message, remedy, code="revoked-not-removed", subject=name)
 
 
-def _removals(it: ClusterFacts) -> Finding | None:
+def _removals(it: ClusterFacts) -> Iterator[Finding]:
     """Report removed offline machines whose Kubernetes node a master has failed to delete."""
-    failed = list(node_removal.failed_offline_removals(it.view, it.actions.decision)) if it.actions.decision else []
-    if not failed:
-        return None
-    message = "; ".join(f"the removed machine {name} is still in Kubernetes: {reason}" for name, reason in failed[:3])
-    return Finding("removal", Severity.WRONG, message, "fix the cause; a master keeps trying")
+    failed = dict(node_removal.failed_offline_removals(it.view, it.actions.decision)) if it.actions.decision else {}
+    remedy = "fix the cause; a master keeps trying"
+    for name, reason in islice(failed.items(), MAX_MACHINES):
+        message = f"the removed machine {name} is still in Kubernetes: {reason}"
+        yield Finding("removal", Severity.WRONG, message, remedy, code="removal-failed", subject=name)
 
 
 def _guarantee(it: ClusterFacts) -> Finding | None:
@@ -86,7 +96,9 @@ def _guarantee(it: ClusterFacts) -> Finding | None:
     message = f"{guarantee(it.view, rules, is_decided=is_decided)} (generation {it.view.generation}{expected})"
     if is_decided or count <= 2 * rules.quorum - 1:  # a new token would create a different network
         return Finding("guarantee", Severity.OK, message)
-    return Finding("guarantee", Severity.NOTE, message, f"kairos generate-token --nodes {count}")
+    return Finding(
+        "guarantee", Severity.NOTE, message, Command(f"kairos generate-token --nodes {count}"), code="token-too-small"
+    )
 
 
 def _quorum(it: ClusterFacts) -> Finding | None:
@@ -95,7 +107,13 @@ def _quorum(it: ClusterFacts) -> Finding | None:
         return None
     if largest_needed_to_start(it.view, it.spec.rules) == JOIN_ONLY:
         message = f"this machine only joins (p2p.minimum_nodes is {JOIN_ONLY}), and has not found the cluster yet"
-        return Finding("quorum", Severity.NOTE, message, "on a machine of the cluster: kairos doctor")
+        return Finding(
+            "quorum",
+            Severity.NOTE,
+            message,
+            Remedy("on a machine of the cluster: ", Command("kairos doctor")),
+            code="cluster-not-found",
+        )
     known = it.view.voters()
     here = len(known & it.view.alive)
     needed = read_quorum(it.spec.rules.quorum, len(known))
@@ -103,11 +121,14 @@ def _quorum(it: ClusterFacts) -> Finding | None:
         required = "1 machine is" if least == 1 else f"{least} machines are"
         online = "1 is" if here == 1 else f"{here or 'none'} are"
         message = f"{required} needed to elect the first master, and {online} online"
-        return Finding("quorum", Severity.NOTE, message, "on the other machines, with this token: kairos start")
+        remedy = Remedy("on the other machines, with this token: ", _START)
+        return Finding("quorum", Severity.NOTE, message, remedy, code="too-few-machines")
     message = f"no master is elected yet; {here} of the {len(known)} voting nodes are online, {needed} are needed"
     if here >= needed:
-        return Finding("quorum", Severity.NOTE, message, "kairos status --watch")
-    return Finding("quorum", Severity.WRONG, message, "start the nodes that are off: kairos start")
+        return Finding("quorum", Severity.NOTE, message, WATCH, code="election-running")
+    return Finding(
+        "quorum", Severity.WRONG, message, Remedy("start the nodes that are off: ", _START), code="too-few-voters"
+    )
 
 
 def _memory(it: ClusterFacts) -> Finding | None:
@@ -117,8 +138,12 @@ def _memory(it: ClusterFacts) -> Finding | None:
     message = "this machine lost its election state with its disk; it does not vote until it has recovered the state"
     if is_stranded(it.view, it.spec.rules):
         message += f"; {len(it.view.voters() - {it.view.me})} other voters are too few to recover it from"
-        return Finding("memory", verdict, message, "add a machine, or: kairos cluster new-generation")
-    return Finding("memory", verdict, message, "start the other voting nodes: kairos start")
+        return Finding(
+            "memory", verdict, message, Remedy("add a machine, or: ", _NEW_GENERATION), code="election-state-lost"
+        )
+    return Finding(
+        "memory", verdict, message, Remedy("start the other voting nodes: ", _START), code="election-state-lost"
+    )
 
 
 def _one_cluster(it: ClusterFacts) -> Finding | None:
@@ -127,24 +152,42 @@ def _one_cluster(it: ClusterFacts) -> Finding | None:
     decision = it.actions.decision
     if rival is not None and decision is not None:
         message = f"two clusters were elected; {rival.cluster_id} stays and ours, {decision.cluster_id}, is fenced off"
-        return Finding("one cluster", Severity.WRONG, message, f"kairos cluster adopt {rival.cluster_id}")
+        return Finding(
+            "one cluster",
+            Severity.WRONG,
+            message,
+            Command(f"kairos cluster adopt {rival.cluster_id}"),
+            code="fenced-off",
+        )
     if decision is not None and is_disputed(it.view, decision):
         names = it.situation.names_of([peer for peer, claim in it.view.claims.items() if claim != decision])
         message = f"a cluster other than {decision.cluster_id} is claimed by {names}; new machines join neither"
-        return Finding("one cluster", Severity.WRONG, message, f"name a machine of the cluster to keep: {CONFIRM}")
+        return Finding(
+            "one cluster",
+            Severity.WRONG,
+            message,
+            Remedy("name a machine of the cluster to keep: ", Command(CONFIRM)),
+            code="cluster-disputed",
+        )
     if decision is not None:
         others = {c.cluster_id for c in it.view.claims.values()} - {decision.cluster_id}
         if others:
             message = (
                 f"ours, {decision.cluster_id}, stays; some nodes have another, fenced off: {', '.join(sorted(others))}"
             )
-            remedy = f"on those nodes: kairos cluster adopt {decision.cluster_id}"
-            return Finding("one cluster", Severity.WRONG, message, remedy)
+            remedy = Remedy("on those nodes: ", Command(f"kairos cluster adopt {decision.cluster_id}"))
+            return Finding("one cluster", Severity.WRONG, message, remedy, code="others-fenced-off")
         return Finding("one cluster", Severity.OK, f"all nodes are in cluster {decision.cluster_id}")
     by_hand = sorted(it.name_of(p) for p, r in it.view.reports.items() if r.role == Role.MASTER and p in it.view.nodes)
     if not it.spec.automatic and len(by_hand) > 1:
         message = f"{len(by_hand)} masters were set by hand, each with a cluster of its own: {', '.join(by_hand)}"
-        return Finding("one cluster", Severity.WRONG, message, "set p2p.role: worker on all but one of these masters")
+        return Finding(
+            "one cluster",
+            Severity.WRONG,
+            message,
+            "set p2p.role: worker on all but one of these masters",
+            code="several-manual-masters",
+        )
     return None
 
 
@@ -160,28 +203,41 @@ def _initialiser(it: ClusterFacts) -> Finding | None:
     verdict = Severity.NOTE if others else Severity.WRONG
     if decision.init in view.revoked:  # a restore would keep those keys
         message = f"{name} is revoked, and had the keys of the cluster"
-        return Finding("first master", verdict, message, "kairos cluster new-generation")
+        return Finding("first master", verdict, message, _NEW_GENERATION, code="first-master-revoked", subject=name)
     if decision.init in roles.assigned(view, decision).expelled:
         return Finding("first master", Severity.OK, f"another master has replaced the first master {name}")
     if node is not None and node.incarnation != decision.incarnation:
         message = f"the disk of {name}, which initialised the cluster, was replaced; it will not initialise another"
-        return Finding("first master", verdict, message, f"on {name}: kairos status" if others else RESTORE)
+        remedy = Remedy(f"on {name}: ", Command("kairos status")) if others else RESTORE
+        return Finding("first master", verdict, message, remedy, code="first-master-disk-replaced", subject=name)
     if it.situation.is_silent(decision.init):
         rest = f"; {len(others)} other masters are online" if others else ", and there is no other master"
         rest += f"; {why}" if (why := _obstacle(it)) else ""
         is_replaceable = bool(others) and master_replacement.has_majority(view, decision)
-        remedy = f"restart {name}" + ("" if is_replaceable else f"; if it is permanently lost: {RESTORE}")
+        remedy = Remedy(f"restart {name}")
+        if not is_replaceable:
+            remedy = Remedy(remedy, "; if it is permanently lost: ", RESTORE)
         if not view.alive - {view.me}:  # with no third machine, either of the two may be the disconnected one
-            remedy = f"check this machine's cable, then {name}; if that machine is permanently lost: {RESTORE}"
-        return Finding("first master", verdict, f"{name} does not answer{rest}", remedy)
+            remedy = Remedy(f"check this machine's cable, then {name}; if that machine is permanently lost: ", RESTORE)
+        return Finding(
+            "first master", verdict, f"{name} does not answer{rest}", remedy, code="first-master-offline", subject=name
+        )
     return Finding("first master", Severity.OK, f"{name} is online")
 
 
 def _pause(it: ClusterFacts) -> Finding | None:
     if it.actions.decision is None or not it.actions.decision.is_paused:
         return None
-    remedy = "if that command was interrupted, run it again, or: kairos cluster move-master --cancel"
-    return Finding("pause", Severity.WRONG, "the Kubernetes API is paused for a master move or a restore", remedy)
+    remedy = Remedy(
+        "if that command was interrupted, run it again, or: ", Command("kairos cluster move-master --cancel")
+    )
+    return Finding(
+        "pause",
+        Severity.WRONG,
+        "the Kubernetes API is paused for a master move or a restore",
+        remedy,
+        code="api-paused",
+    )
 
 
 def _further_masters(it: ClusterFacts) -> Finding | None:
@@ -192,15 +248,23 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
     silent = sorted(it.name_of(peer) for peer in listed if it.situation.is_silent(peer))
     if silent and not master_replacement.has_majority(it.view, decision):
         message = f"{', '.join(silent)} does not answer; replacing a master needs a majority of ready masters"
-        return Finding("further masters", Severity.WRONG, message, f"restart it; if it is permanently lost: {RESTORE}")
+        return Finding(
+            "further masters",
+            Severity.WRONG,
+            message,
+            Remedy("restart it; if it is permanently lost: ", RESTORE),
+            code="masters-offline",
+        )
     if silent:
         delays = (master_replacement.delay(it.view, p, it.spec.patience) for p in listed if it.situation.is_silent(p))
         after = _obstacle(it) or f"it is replaced after {min(delays):.0f} s if another node is free"
         message = f"{', '.join(silent)} does not answer; {after}"
-        return Finding("further masters", Severity.WRONG, message, "restart it")
+        return Finding("further masters", Severity.WRONG, message, "restart it", code="masters-offline")
     if len(listed) < decision.masters:
         message = f"{len(listed)} of {decision.masters} additional masters are assigned"
-        return Finding("further masters", Severity.NOTE, message, "start more nodes: kairos start")
+        return Finding(
+            "further masters", Severity.NOTE, message, Remedy("start more nodes: ", _START), code="too-few-masters"
+        )
     return Finding("further masters", Severity.OK, f"all {len(listed)} additional masters are online")
 
 
@@ -213,7 +277,13 @@ def _spares(it: ClusterFacts) -> Finding | None:
     others = it.view.members() - roles.masters(it.view, decision)
     if not others or any(map(mandate.may_lead, others)):
         return None
-    return Finding("spares", Severity.NOTE, "no node is allowed to replace a lost master", "kairos role spare NODE")
+    return Finding(
+        "spares",
+        Severity.NOTE,
+        "no node is allowed to replace a lost master",
+        Command("kairos role spare NODE"),
+        code="no-spare",
+    )
 
 
 def _obstacle(it: ClusterFacts) -> str:
@@ -229,35 +299,42 @@ def _obstacle(it: ClusterFacts) -> str:
     return next((f"it cannot be replaced yet: {failure}" for failure in failures), "")
 
 
-def _engines(it: ClusterFacts) -> Finding | None:
+def _engines(it: ClusterFacts) -> Iterator[Finding]:
     """Check that Kubernetes has not failed on other live nodes."""
     alive = (it.view.alive & it.situation.nodes & it.view.reports.keys()) - {it.view.me}
     failed = sorted(peer for peer in alive if it.view.reports[peer].engine == EngineState.FAILED)
-    if not failed:
-        return None
-    message = "; ".join(f"{it.name_of(peer)}: {it.view.reports[peer].message}" for peer in failed[:3])
-    more = f"; and {len(failed) - 3} more" if len(failed) > 3 else ""
-    return Finding("other nodes", Severity.WRONG, f"{message}{more}", f"on {it.name_of(failed[0])}: kairos doctor")
+    for peer in failed[:MAX_MACHINES]:
+        name = it.name_of(peer)
+        message = f"{name}: {it.view.reports[peer].message}"
+        remedy = Remedy(f"on {name}: ", Command("kairos doctor"))
+        yield Finding("other nodes", Severity.WRONG, message, remedy, code="kubernetes-failed", subject=name)
+    if (more := len(failed) - MAX_MACHINES) > 0:
+        message = f"Kubernetes has failed on {more} more of the machines"
+        yield Finding("other nodes", Severity.WRONG, message, Command("kairos status"), code="more-kubernetes-failed")
 
 
 def _held(it: ClusterFacts) -> Finding | None:
     """Check whether this machine's disk holds the control plane of an abandoned cluster."""
     served = it.actions.local.durable.served
     decision = it.actions.decision
-    if decision is None or it.actions.phase != "waiting" or not served:
+    if decision is None or it.actions.phase != Phase.WAITING or not served:
         return None
-    remedy = f"kairos cluster adopt {decision.cluster_id}"
-    if served == decision.cluster_id and remedy not in it.actions.message:  # a current master waits for something else
+    if served == decision.cluster_id and not it.actions.is_held:  # a current master waits for something else
         return None
-    return Finding("this disk", Severity.WRONG, it.actions.message, remedy)
+    remedy = Command(f"kairos cluster adopt {decision.cluster_id}")
+    return Finding("this disk", Severity.WRONG, it.actions.message, remedy, code="old-control-plane")
 
 
 def _engine(it: ClusterFacts) -> Finding | None:
-    if it.actions.phase == "stopped":
-        return Finding("Kubernetes", Severity.NOTE, it.actions.message, "kairos engine start")
-    if it.actions.phase != "failed":
+    if it.actions.phase == Phase.STOPPED:
+        return Finding(
+            "Kubernetes", Severity.NOTE, it.actions.message, Command("kairos engine start"), code="kubernetes-stopped"
+        )
+    if it.actions.phase != Phase.FAILED:
         return None
-    return Finding("Kubernetes", Severity.WRONG, it.actions.message, "kairos engine logs")
+    return Finding(
+        "Kubernetes", Severity.WRONG, it.actions.message, Command("kairos engine logs"), code="kubernetes-failed"
+    )
 
 
 def _forced(it: ClusterFacts) -> Finding | None:
@@ -268,12 +345,13 @@ def _forced(it: ClusterFacts) -> Finding | None:
         return None
     message = f"p2p.role is {wish}, but this machine was not elected as a master, so it is a worker"
     where = "with the operator key" if it.view.mandate else "on a master"
-    return Finding("role", Severity.NOTE, message, f"{where}: kairos role set {it.name_of(it.view.me)} {Role.HA}")
+    remedy = Remedy(f"{where}: ", Command(f"kairos role set {it.name_of(it.view.me)} {Role.HA}"))
+    return Finding("role", Severity.NOTE, message, remedy, code="not-elected")
 
 
 def _clock(it: ClusterFacts) -> Finding | None:
     if it.clock:
-        return Finding("clock", Severity.WRONG, it.clock, "timedatectl set-ntp true")
+        return Finding("clock", Severity.WRONG, it.clock, Command("timedatectl set-ntp true"), code="clock-skew")
     if not it.agreeing_clocks:
         return None
     others = "1 other machine" if it.agreeing_clocks == 1 else f"{it.agreeing_clocks} other machines"
@@ -284,22 +362,31 @@ def _plugins(it: ClusterFacts) -> Finding | None:
     broken = [f"{row.get('name', '')} ({row['reason']})" for row in it.plugins if row.get("state") == "failed"]
     if broken:
         return Finding(
-            "plugins", Severity.WRONG, f"these plugins cannot be loaded: {'; '.join(broken)}", "kairos plugins list"
+            "plugins",
+            Severity.WRONG,
+            f"these plugins cannot be loaded: {'; '.join(broken)}",
+            Command("kairos plugins list"),
+            code="plugins-broken",
         )
     return Finding("plugins", Severity.OK, f"{len(it.plugins)} are installed")
 
 
-def _warnings(it: ClusterFacts) -> Finding | None:
-    if not it.warnings:
-        return None
-    return Finding("warnings", Severity.WRONG, "; ".join(it.warnings))  # each warning includes its fix
+def _warnings(it: ClusterFacts) -> Sequence[Finding]:
+    return it.warnings
 
 
-def _advice(it: ClusterFacts) -> Finding | None:
-    return Finding("advice", Severity.NOTE, "; ".join(it.advice)) if it.advice else None
+def _advice(it: ClusterFacts) -> Iterator[Finding]:
+    return map(configuration_advice, it.advice)
 
 
-CHECKS: tuple[Callable[[ClusterFacts], Finding | None], ...] = (
+def configuration_advice(sentence: str) -> Finding:
+    """Return a warning about the configuration or a missing plugin as a finding."""
+    # Such a sentence stays the same while the agent runs, so its checksum tells it from the others.
+    subject = f"{zlib.crc32(sentence.encode(errors='replace')):08x}"
+    return Finding("advice", Severity.NOTE, sentence, code="configuration-warning", subject=subject)
+
+
+CHECKS: tuple[Callable[[ClusterFacts], Finding | Iterable[Finding] | None], ...] = (
     _revocations,
     _removals,
     _guarantee,

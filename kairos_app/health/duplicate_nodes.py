@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.situation import Situation
-from kairos_core.model import Finding, PeerId, Role, Severity
+from kairos_core.model import Command, Finding, PeerId, Remedy, Role, Severity
 
-REMEDY = "on the copy: kairos uninstall --purge && kairos install"
+REMEDY = Remedy("on the copy: ", Command("kairos uninstall --purge && kairos install"))
 
 _SHOWN = 4
 """Maximum number of nodes that a message lists."""
@@ -22,7 +23,14 @@ def examine_copies(view: View) -> Iterator[Finding]:
                 f"{_place(node)} and {node.twin} have the same identity ({node.peer.short}): the disk of one is a "
                 "copy of the other's. They share an address, and each gets a part of the packets"
             )
-            yield Finding("identity", Severity.WRONG, message, REMEDY)
+            yield Finding(
+                "identity",
+                Severity.WRONG,
+                message,
+                REMEDY,
+                code="cloned-machine",
+                subject=safe_name(node.name, node.peer),
+            )
 
 
 def examine_addresses(view: View) -> Iterator[Finding]:
@@ -45,7 +53,7 @@ def examine_addresses(view: View) -> Iterator[Finding]:
                 "on those nodes, set a unique address with --node-ip in k3s.args and k3s-agent.args, and "
                 "restart the agent"
             )
-            yield Finding("addresses", Severity.WRONG, message, remedy)
+            yield Finding("addresses", Severity.WRONG, message, remedy, code="duplicate-node-address", subject=address)
 
 
 def examine_namesakes(it: Situation) -> Iterator[Finding]:
@@ -53,7 +61,7 @@ def examine_namesakes(it: Situation) -> Iterator[Finding]:
     for peer in sorted(it.removed)[:_SHOWN]:
         if advice := it.replacement_advice(peer):
             message = f"a new machine is named {it.name_of(peer)}, but has not taken over from the old one"
-            yield Finding("namesake", Severity.NOTE, message, advice)
+            yield Finding("namesake", Severity.NOTE, message, advice, code="namesake-waiting", subject=it.name_of(peer))
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -8,7 +8,7 @@ from kairos_core.cluster import roles
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Report, View
 from kairos_core.health.situation import Situation
-from kairos_core.model import Finding, PeerId, Role, Severity
+from kairos_core.model import Command, Finding, PeerId, Remedy, Role, Severity
 
 MAX_ROUND_TRIP = 0.05
 """Round-trip time in seconds above which two masters count as far apart. etcd's heartbeat interval should be about one
@@ -28,11 +28,12 @@ def examine_distance(view: View, decision: Decision | None, round_trips: Mapping
     if far:
         names = ", ".join(f"{name} ({-trip * 1000:.0f} ms)" for trip, name in far)
         message = f"masters are far from this one: {names}; every write to the cluster waits for a majority of masters"
-        remedy = (
+        remedy = Remedy(
             "set p2p.site on all machines, one name per location, so that new masters are chosen from one site. Then, "
-            f"once that site has a worker to take its place, run on {far[0][1]}: kairos leave"
+            f"once that site has a worker to take its place, run on {far[0][1]}: ",
+            Command("kairos leave"),
         )
-        yield Finding("distance", Severity.NOTE, message, remedy)
+        yield Finding("distance", Severity.NOTE, message, remedy, code="masters-far-apart")
 
 
 def examine_etcd_size(it: Situation) -> Iterator[Finding]:
@@ -48,7 +49,11 @@ def examine_etcd_size(it: Situation) -> Iterator[Finding]:
         remedy = f"add a third master: a machine with p2p.role: {Role.HA}"
     elif workers:
         where = "with the operator key" if view.mandate else "on a master"
-        remedy = f"add a third master; {where}: kairos role set {min(map(it.name_of, workers))} {Role.HA}"
+        remedy = Remedy(
+            f"add a third master; {where}: ", Command(f"kairos role set {min(map(it.name_of, workers))} {Role.HA}")
+        )
     else:
-        remedy = f"add a machine; if it joins as a worker, promote it: kairos role set NODE {Role.HA}"
-    yield Finding("etcd", Severity.NOTE, message, remedy)
+        remedy = Remedy(
+            "add a machine; if it joins as a worker, promote it: ", Command(f"kairos role set NODE {Role.HA}")
+        )
+    yield Finding("etcd", Severity.NOTE, message, remedy, code="two-etcd-members")

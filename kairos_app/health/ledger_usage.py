@@ -28,4 +28,4 @@ def quota_warning(ledger: Ledger, me: PeerId, name_of: Callable[[PeerId], str]) 
     largest = ledger.quota.largest()
     whose = f"; {name_of(largest[0])} uses the most: {largest[1].value_bytes / (1 << 20):.1f} MiB" if largest else ""
     message = f"the ledger is {state} ({use}{whose}); {rest}. Machines can still join, and the cluster keeps running"
-    return Finding("ledger", Severity.WRONG if is_full else Severity.NOTE, message, MAKES_ROOM)
+    return Finding("ledger", Severity.WRONG if is_full else Severity.NOTE, message, MAKES_ROOM, code="ledger-full")

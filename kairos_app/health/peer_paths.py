@@ -109,4 +109,7 @@ def examine_paths(paths: Iterable[tuple[str, PeerPath]]) -> Iterator[Finding]:
         rest = f" and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else ""
         how = f"{path.kind} by {path.relay}" if path.relay else path.kind
         message = f"{', '.join(names[:MAX_NAMES])}{rest}: {how}; {path.reason}"
-        yield Finding("path", Severity.NOTE if path.relay else Severity.OK, message, path.remedy)
+        if path.relay:
+            yield Finding("path", Severity.NOTE, message, path.remedy, code="path-relayed", subject=names[0])
+        else:
+            yield Finding("path", Severity.OK, message, path.remedy)

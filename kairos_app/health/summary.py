@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from enum import StrEnum
 
-from kairos_core.cluster.view import Report, View
+from kairos_core.cluster.view import Phase, Report, View
 from kairos_core.health.situation import FEW_SILENT, Situation
-from kairos_core.model import EngineState, Finding, PeerId, Role, Severity
+from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Role, Severity
 
 NETWORK, CABLE = "network", "cable"
 """The `check` names of the summary. The second is used when this machine itself is disconnected."""
@@ -29,7 +30,7 @@ _CONSEQUENCES = frozenset(("Kubernetes", "other nodes"))
 """The checks whose failure may be caused by another problem, such as a network that passes no traffic."""
 
 LOOK_AT_CABLE = "check its cable or Wi-Fi first; if that works, check the other machines"
-WATCH = "kairos status --watch"
+WATCH = Command("kairos status --watch")
 _WAIT_FOR_RESTART = "wait a few minutes. If there is still no answer, check the power and the network connection"
 
 
@@ -50,37 +51,43 @@ class MachineState(StrEnum):
     UNKNOWN = "unknown"  # this machine is disconnected, so it cannot tell
 
 
-_STATES = {
-    "attaching": MachineState.STARTING,
-    "starting": MachineState.STARTING,
-    "ready": MachineState.IDLE,
-    "stopped": MachineState.STOPPED,
-    "leaving": MachineState.LEAVING,
-    "left": MachineState.LEAVING,
-    "failed": MachineState.FAILED,
-    "fenced": MachineState.FAILED,
+_STATES: Mapping[str, MachineState] = {
+    Phase.ATTACHING: MachineState.STARTING,
+    Phase.STARTING: MachineState.STARTING,
+    Phase.READY: MachineState.IDLE,
+    Phase.STOPPED: MachineState.STOPPED,
+    Phase.LEAVING: MachineState.LEAVING,
+    Phase.LEFT: MachineState.LEAVING,
+    Phase.FAILED: MachineState.FAILED,
+    Phase.FENCED: MachineState.FAILED,
 }
 """The state for each reported phase, for machines that answer but have no ready Kubernetes."""
 
 
 def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
     """Return the summary of the network, given the findings of the other checks."""
-    wrong = sorted(
-        (each for each in findings if each.verdict is Severity.WRONG), key=lambda f: f.check in _CONSEQUENCES
-    )
     if it.is_cut_off:
-        others = it.nodes - {it.view.me}
-        who = f"none of the {len(others)} others" if len(others) > 1 else it.names_of(others)
-        answers = "answers" if len(others) > 1 else "does not answer"
-        return Finding(
-            CABLE, Severity.WRONG, f"this machine is cut off from the network: {who} {answers}", LOOK_AT_CABLE
-        )
+        return _cut_off(it)
     if it.silent:
         return _silence(it, findings)
-    if wrong:
-        more = f" (and {len(wrong) - 1} more: kairos doctor)" if len(wrong) > 1 else ""
-        return Finding(NETWORK, Severity.WRONG, f"{wrong[0].message}{more}", wrong[0].remedy)
-    return _progress(it)
+    wrong = [each for each in findings if each.verdict is Severity.WRONG]
+    if not wrong:
+        return _progress(it)
+    first = min(wrong, key=lambda each: each.check in _CONSEQUENCES)
+    message = first.message
+    if len(wrong) > 1:
+        message += f" (and {len(wrong) - 1} more: kairos doctor)"
+    return replace(first, check=NETWORK, message=message)
+
+
+def _cut_off(it: Situation) -> Finding:
+    others = it.nodes - {it.view.me}
+    if len(others) > 1:
+        silence = f"none of the {len(others)} others answers"
+    else:
+        silence = f"{it.names_of(others)} does not answer"
+    message = f"this machine is cut off from the network: {silence}"
+    return Finding(CABLE, Severity.WRONG, message, LOOK_AT_CABLE, code="cut-off")
 
 
 def left_out(it: Situation, findings: Iterable[Finding]) -> list[Finding]:
@@ -131,7 +138,7 @@ def _state(view: View, peer: PeerId, running: MachineState) -> MachineState:
     if peer not in view.alive:
         return MachineState.ARRIVING
     report = view.reports.get(peer, Report())
-    if report.phase == "ready" and report.engine == EngineState.READY:
+    if report.phase == Phase.READY and report.engine == EngineState.READY:
         return running
     return _STATES.get(report.phase, MachineState.WAITING)
 
@@ -146,35 +153,46 @@ def _by_state(it: Situation) -> defaultdict[MachineState, set[PeerId]]:
 
 
 def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
-    silent = it.silent
-    here = it.nodes - it.silent
-    message = f"{it.names_of(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
-    if is_planned := it.is_in_maintenance(silent):
-        message += " during a planned restart"
-    elif it.lacks_master and (it.masters & silent or not it.masters):
-        message += _NO_MASTER
-    elif here:
-        ready = len(_by_state(it)[MachineState.READY])
-        rest = f"the other {len(here)}" if len(here) > 1 else "the other one"
-        if ready:
-            message += f"; {f'{ready} of ' if ready < len(here) else ''}{rest} {'is' if ready == 1 else 'are'} ready"
-        else:
-            message += f"; {rest} {'are' if len(here) > 1 else 'is'} not ready"
+    """Summarize a network in which machines do not answer. A planned restart is wrong too: it may never end."""
+    verb = "does" if len(it.silent) == 1 else "do"
+    message = f"{it.names_of(it.silent)} {verb} not answer{_effect_of_silence(it)}"
     message += "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
-    if is_planned:  # still a failure, because the machine may never return
-        return Finding(NETWORK, Severity.WRONG, message, _WAIT_FOR_RESTART)
-    if advice := next(filter(None, map(it.replacement_advice, sorted(silent)[:FEW_SILENT])), ""):
-        return Finding(NETWORK, Severity.WRONG, message, advice)
+    return Finding(NETWORK, Severity.WRONG, message, _remedy_for_silence(it, findings), code="machines-offline")
+
+
+def _effect_of_silence(it: Situation) -> str:
+    """Return the rest of the sentence "node-3 does not answer"."""
+    if it.is_in_maintenance(it.silent):
+        return " during a planned restart"
+    if it.lacks_master and (it.masters & it.silent or not it.masters):
+        return _NO_MASTER
+    online = len(it.nodes - it.silent)
+    if not online:
+        return ""
+    ready = len(_by_state(it)[MachineState.READY])
+    rest = f"the other {online}" if online > 1 else "the other one"
+    if not ready:
+        return f"; {rest} {_is_or_are(online)} not ready"
+    if ready < online:
+        return f"; {ready} of {rest} {_is_or_are(ready)} ready"
+    return f"; {rest} {_is_or_are(ready)} ready"
+
+
+def _remedy_for_silence(it: Situation, findings: Sequence[Finding]) -> str:
+    silent = it.silent
+    if it.is_in_maintenance(silent):
+        return _WAIT_FOR_RESTART
+    for peer in sorted(silent)[:FEW_SILENT]:
+        if advice := it.replacement_advice(peer):
+            return advice
     if len(silent) > FEW_SILENT:
-        return Finding(
-            NETWORK,
-            Severity.WRONG,
-            message,
-            "first check what the unreachable machines share: power, a switch, a network",
-        )
-    remedies = (each.remedy for each in findings if each.check in _OF_MASTERS and each.remedy and silent & it.masters)
-    advice = f"check that {'it is' if len(silent) == 1 else 'they are'} running and connected to the network"
-    return Finding(NETWORK, Severity.WRONG, message, next(remedies, advice + _if_gone(it)))
+        return "first check what the unreachable machines share: power, a switch, a network"
+    if silent & it.masters:
+        for each in findings:
+            if each.check in _OF_MASTERS and each.remedy:
+                return Remedy.of(each)
+    who = "it is" if len(silent) == 1 else "they are"
+    return Remedy(f"check that {who} running and connected to the network", _if_gone(it))
 
 
 def _if_gone(it: Situation) -> str:
@@ -183,41 +201,56 @@ def _if_gone(it: Situation) -> str:
     if others or it.view.reports.get(peer, Report()).role != Role.WORKER:
         return ""
     name = it.name_of(peer)
-    is_unique = sum(node.name == name for node in it.view.nodes.values()) == 1
-    return f"; if it is permanently lost: kairos node remove {name if is_unique else peer.short}"
+    if sum(node.name == name for node in it.view.nodes.values()) != 1:
+        name = peer.short
+    return Remedy("; if it is permanently lost: ", Command(f"kairos node remove {name}"))
 
 
 def _progress(it: Situation) -> Finding:
     """Summarize the startup progress of a network that has no problems."""
     if not it.nodes:
-        return Finding(
-            NETWORK,
-            Severity.NOTE,
-            "no machine has joined the network yet",
-            "on each machine, with the same network token, run: kairos start",
-        )
+        remedy = Remedy("on each machine, with the same network token, run: ", Command("kairos start"))
+        return Finding(NETWORK, Severity.NOTE, "no machine has joined the network yet", remedy, code="no-machines")
     groups = _by_state(it)
-    stopped, leaving, unserved = (groups[MachineState(state)] for state in ("stopped", "leaving", "no-master"))
+    stopped = groups[MachineState.STOPPED]
+    leaving = groups[MachineState.LEAVING]
+    unserved = groups[MachineState.NO_MASTER]
+    unready = it.nodes - groups[MachineState.READY] - stopped - leaving - unserved
     effect = _NO_MASTER if unserved and not it.is_in_maintenance(it.masters) else ""
-    if unready := it.nodes - groups[MachineState.READY] - stopped - leaving - unserved:
-        if len(unready) == len(it.nodes) > 1:
-            doing = "are waiting for the election" if _awaits_vote(it) else "are starting"
-            message = f"{'all ' if it.decision else ''}{len(unready)} machines {doing}"
-        else:
-            message = f"{it.names_of(unready)} {'is' if len(unready) == 1 else 'are'} not ready yet"
-        if not stopped or not it.masters or not it.masters <= stopped:  # otherwise the others wait for those masters
-            return Finding(NETWORK, Severity.NOTE, message + (effect if it.masters <= unready else ""), WATCH)
+    are_masters_stopped = bool(it.masters) and it.masters <= stopped  # then the others only wait for them
+    if unready and not are_masters_stopped:
+        message = _describe_unready(it, unready)
+        if it.masters <= unready:
+            message += effect
+        return Finding(NETWORK, Severity.NOTE, message, WATCH, code="machines-starting")
     if stopped:
         names = it.names_of(stopped)
-        message = f"Kubernetes was stopped on {names}{_NO_MASTER if it.lacks_master else ''}"
-        return Finding(NETWORK, Severity.NOTE, message, f"on {names}: kairos engine start")
+        message = f"Kubernetes was stopped on {names}"
+        if it.lacks_master:
+            message += _NO_MASTER
+        remedy = Remedy(f"on {names}: ", Command("kairos engine start"))
+        return Finding(NETWORK, Severity.NOTE, message, remedy, code="machines-stopped")
     if leaving:
-        message = f"{it.names_of(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving{effect}"
-        return Finding(NETWORK, Severity.NOTE, message, WATCH)
+        message = f"{it.names_of(leaving)} {_is_or_are(len(leaving))} leaving{effect}"
+        return Finding(NETWORK, Severity.NOTE, message, WATCH, code="machines-leaving")
     if unserved:
-        return Finding(NETWORK, Severity.NOTE, f"no master has answered yet{effect}", WATCH)
+        return Finding(NETWORK, Severity.NOTE, f"no master has answered yet{effect}", WATCH, code="no-master-yet")
     message = f"all {len(it.nodes)} machines are ready" if len(it.nodes) > 1 else "the only machine is ready"
     return Finding(NETWORK, Severity.OK, message)
+
+
+def _describe_unready(it: Situation, unready: frozenset[PeerId]) -> str:
+    if len(unready) == 1 or unready != it.nodes:
+        return f"{it.names_of(unready)} {_is_or_are(len(unready))} not ready yet"
+    if _awaits_vote(it):
+        return f"{len(unready)} machines are waiting for the election"
+    if it.decision is None:  # more machines may come
+        return f"{len(unready)} machines are starting"
+    return f"all {len(unready)} machines are starting"
+
+
+def _is_or_are(count: int) -> str:
+    return "is" if count == 1 else "are"
 
 
 def _awaits_vote(it: Situation) -> bool:

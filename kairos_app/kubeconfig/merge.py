@@ -12,6 +12,7 @@ from typing import Any
 import yaml
 from yaml import MappingNode, Node, ScalarNode, SequenceNode
 
+from kairos_app.kubeconfig.errors import NameTakenError, UnusableFileError
 from kairos_app.kubeconfig.rewrite import (
     SECTIONS,
     NotAKubeconfig,
@@ -21,7 +22,6 @@ from kairos_app.kubeconfig.rewrite import (
     require_cluster,
     yaml_errors,
 )
-from kairos_core.errors import ConfigError
 from kairos_core.yaml.parsers import compose_first
 
 MAX_NODES = 1_000_000
@@ -79,12 +79,12 @@ def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = Fal
             return existing
         merged: str = yaml.serialize(root, Dumper=_Dumper, width=1 << 30)
         if _content(_read(merged)) != _content(root):
-            raise ConfigError(
+            raise UnusableFileError(
                 "the merge would change another entry of the kubeconfig, so the file was not changed. Merge into a new "
                 "file with --file FILE, and add that to $KUBECONFIG."
             )
     except NotAKubeconfig as reason:
-        raise ConfigError(
+        raise UnusableFileError(
             f"the file to merge into is not a kubeconfig: {reason}. Fix it; it was not changed."
         ) from None
     return merged
@@ -127,7 +127,7 @@ def _require_same(root: Node, new: dict[str, list[dict[str, Any]]], name: str) -
     }
     for kind, is_taken in taken.items():
         if is_taken:
-            raise ConfigError(
+            raise NameTakenError(
                 f"the kubeconfig already has another {kind} called {name!r}. Merge under another name with --context "
                 f"NAME, or replace that {kind} with --replace."
             )

@@ -10,6 +10,7 @@ from kairos_core.cluster.election import Rules
 from kairos_core.cluster.local_state import LocalState, Restore
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import Phase
 from kairos_core.model import NodePlan, PeerId, Role
 from kairos_core.settings import SecretStr
 
@@ -62,7 +63,9 @@ class Actions:
     role: Role | None = None
     decision: Decision | None = None
     fenced_by: Decision | None = None  # the winning cluster, if two exist and ours lost
-    phase: str = "discovering"
+    phase: Phase = Phase.DISCOVERING
     message: str = ""
     wake_at: float = float("inf")
     restore: Restore | None = field(default=None, kw_only=True)  # replace this machine's datastore
+    is_held: bool = field(default=False, kw_only=True)  # it keeps an old control plane until `kairos cluster adopt`
+    needed: int = field(default=0, kw_only=True)  # the number of nodes that it waits for before the election, or 0

@@ -54,4 +54,4 @@ def examine_pool(pool: IPv4Network, in_use: int, reserved: int) -> tuple[Finding
     message = f"{in_use + reserved} of the {capacity(pool)} VPN addresses in {pool} are taken"
     if reserved:
         message += f" ({reserved} reserved for absent machines, which lose them when the pool is full)"
-    return (Finding("address pool", Severity.NOTE, message, how_to_grow(pool)),)
+    return (Finding("address pool", Severity.NOTE, message, how_to_grow(pool), code="vpn-pool-full"),)

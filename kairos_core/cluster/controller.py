@@ -29,7 +29,7 @@ from kairos_core.cluster.role_authorization import (
     operators,
 )
 from kairos_core.cluster.secret_distribution import KUBECONFIG, tokens_to_share
-from kairos_core.cluster.view import GENERATION_BYTES, Replacement, View
+from kairos_core.cluster.view import GENERATION_BYTES, Phase, Replacement, View
 from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger import buckets
 from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
@@ -45,7 +45,7 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
     """Return the actions that this node should take, given the cluster state, the node's own state and the time."""
     local = leaving_if_revoked(local, view)
     if not spec.automatic:
-        return _manual(view, spec, local) if not local.durable.leaving else _leave(Actions(local), view, spec, moment)
+        return _leave(Actions(local), view, spec, moment) if local.durable.leaving else _manual(view, spec, local)
     before = local.durable
     local = following_confirmed_cluster(_enter_generation(local, view), view)
     rules = spec.rules
@@ -59,24 +59,25 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
         local = replace(local, candidacy=election.candidacy)
     decision = election.ballots.decided
     unserved = None if is_served(view, decision) else _since(local.unserved, moment)
-    local = local if unserved == local.unserved else replace(local, unserved=unserved)
+    if unserved != local.unserved:
+        local = replace(local, unserved=unserved)
     generation, wake_at = _generation(view, spec, local, decision, moment)
     publish = (*(Publication(*entry) for entry in election.publish), *generation)
     base = Actions(local, publish, decision=decision, wake_at=min(election.wake_at, wake_at))
     view = authorized_view(view, decision)
     if spec.kind != "node":
-        return replace(base, phase="ready", message="connected as an operator: no role, no vote")
+        return replace(base, phase=Phase.READY, message="connected as an operator: no role, no vote")
     if view.wish_of(view.me) is Role.NONE or local.durable.leaving:
         return _leave(base, view, spec, moment)
     if decision is None:
-        return replace(base, phase=election.phase, message=election.message)
+        return replace(base, phase=election.phase, message=election.message, needed=election.needed)
     if is_outdated := continuation.is_outdated(decision, local.durable):
         base = replace(base, publish=(*base.publish, *continuation.withdrawn_secrets(view, decision)))
     if (is_outdated and view.me != decision.init) or master_replacement.is_replaced(view, decision, local.durable):
         base = _step_down(base, view, decision)
-    if base.phase != "waiting" and (replacement := succession.pending(view, decision, base.local.durable)):
+    if base.phase != Phase.WAITING and (replacement := succession.pending(view, decision, base.local.durable)):
         base = _take_over(base, view, spec, replacement, moment)
-    if base.phase in ("waiting", "leaving"):
+    if base.phase in (Phase.WAITING, Phase.LEAVING):
         return base
     return _follow(base, view, spec, decision, moment)
 
@@ -91,7 +92,9 @@ def _take_over(base: Actions, view: View, spec: Spec, replacement: Replacement, 
         return replace(base, local=replace(base.local, durable=done))
     is_deleted = succession.is_node_deleted(view, decision, replacement)
     if durable.runs is not None:  # first the dead machine: if both are masters, etcd needs this one to remove it
-        return _leave(base, view, spec, moment) if is_deleted and durable.runs == decision.cluster_id else base
+        if is_deleted and durable.runs == decision.cluster_id:
+            return _leave(base, view, spec, moment)
+        return base
     base = _with_durable(base, node_name=None)
     if not is_deleted:
         step = "a master to delete its Node"
@@ -101,7 +104,7 @@ def _take_over(base: Actions, view: View, spec: Spec, replacement: Replacement, 
         step = "its address"
     else:
         return replace(base, local=replace(base.local, durable=replace(done, node_name=replacement.node or None)))
-    return replace(base, phase="waiting", message=f"replacing {replacement.name}: waiting for {step}")
+    return replace(base, phase=Phase.WAITING, message=f"replacing {replacement.name}: waiting for {step}")
 
 
 def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
@@ -115,13 +118,13 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
     base = replace(base, publish=(*base.publish, *asked))
     if durable.runs is None and (spec.automatic or is_dismissed):
         if durable.leaving:
-            return replace(base, phase="left", message="has left the network")
+            return replace(base, phase=Phase.LEFT, message="has left the network")
         why = "its role is set to none" if spec.has_engine else "no Kubernetes engine is installed"
-        return replace(base, phase="ready", message=f"takes no role: {why}")
+        return replace(base, phase=Phase.READY, message=f"takes no role: {why}")
     if is_dismissed or not node_removal.is_out(view, base.decision, durable):
         message = node_removal.leave_status_message(view, base.decision, durable, stopped=is_dismissed)
-        return replace(base, phase="leaving", message=message)
-    return replace(base, dismiss=True, phase="leaving", message="leaving: Kubernetes is being removed")
+        return replace(base, phase=Phase.LEAVING, message=message)
+    return replace(base, dismiss=True, phase=Phase.LEAVING, message="leaving: Kubernetes is being removed")
 
 
 def _step_down(base: Actions, view: View, decision: Decision) -> Actions:
@@ -130,11 +133,13 @@ def _step_down(base: Actions, view: View, decision: Decision) -> Actions:
     if base.local.is_stopped and is_outdated and succession.has_lost_name(view, decision, base.local.durable):
         return _with_durable(base, is_demoted=True, tokens=None, intent=None, serves=False, node_name=None)
     if base.local.is_stopped and node_removal.is_over(view, decision, base.local.durable):
-        base = _with_durable(base, is_demoted=True, tokens=None, intent=None) if is_outdated else base
+        if is_outdated:
+            base = _with_durable(base, is_demoted=True, tokens=None, intent=None)
         return _with_durable(base, serves=False)
     message = "this master was replaced while it was unreachable: it joins again as a worker"
-    message = continuation.FENCED if is_outdated else message
-    base = replace(base, phase="waiting", message=message)
+    if is_outdated:
+        message = continuation.FENCED
+    base = replace(base, phase=Phase.WAITING, message=message)
     if not base.local.is_stopped:
         return replace(base, stop=True)
     withdrawn = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", None)
@@ -176,14 +181,16 @@ def _generation(
         return (vote,), due
     # A vote for this generation would make older versions elect a new, empty cluster in it.
     repeated = Publication(buckets.CONTINUATIONS, key, decision.encode())
-    return ((repeated, vote) if number > decision.generation else (repeated,)), due
+    if number > decision.generation:
+        return (repeated, vote), due
+    return (repeated,), due
 
 
 def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
     """Return the actions to join the elected cluster, or to block joins if a second cluster takes precedence."""
     durable = base.local.durable
     if durable.runs != decision.cluster_id and is_disputed(view, decision):
-        return replace(base, phase="waiting", message=DISPUTED)
+        return replace(base, phase=Phase.WAITING, message=DISPUTED)
     is_mine = view.me == decision.init
     rival = stronger(view, decision, is_mine and durable.intent is not None)
     if rival is not None and durable.runs != decision.cluster_id and durable.intent is None:
@@ -197,8 +204,11 @@ def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
         claim = Publication(buckets.DECISIONS, key, decision.encode())
         base = replace(base, publish=(*base.publish, claim))
     withdrawn = tuple(Publication(*entry) for entry in master_replacement.withdrawn(view, decision))
-    base = replace(base, publish=(*base.publish, *withdrawn)) if withdrawn else base
-    return _fence(base, view, rival) if rival is not None else base
+    if withdrawn:
+        base = replace(base, publish=(*base.publish, *withdrawn))
+    if rival is not None:
+        return _fence(base, view, rival)
+    return base
 
 
 def _fence(base: Actions, view: View, rival: Decision) -> Actions:
@@ -212,7 +222,7 @@ def _fence(base: Actions, view: View, rival: Decision) -> Actions:
         f"fenced off: another cluster, {rival.cluster_id}, was also elected and wins. Kubernetes keeps running here; "
         f"to give it up and join: kairos cluster adopt {rival.cluster_id}"
     )
-    return replace(base, publish=tuple(publish), share={}, fenced_by=rival, phase="fenced", message=message)
+    return replace(base, publish=tuple(publish), share={}, fenced_by=rival, phase=Phase.FENCED, message=message)
 
 
 def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
@@ -223,16 +233,16 @@ def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment
     if role is None or (initialises and _is_other_disk(decision, base.local.durable)):
         # Ask as a master, because only the data of another cluster is an obstacle for every role.
         why = _why_held(decision, Role.HA, base.local.durable) if view.me != decision.init else ""
-        return replace(base, phase="waiting", message=why or _why_no_role(view, decision))
+        return replace(base, phase=Phase.WAITING, message=why or _why_no_role(view, decision), is_held=bool(why))
     if why := _why_held(decision, role, base.local.durable):
-        return replace(base, phase="waiting", message=why)
+        return replace(base, phase=Phase.WAITING, message=why, is_held=True)
     base = replace(base, role=role)
     if role.is_master and decision.is_paused:
-        return replace(base, stop=bool(base.local.durable.served), phase="waiting", message=continuation.PAUSED)
+        return replace(base, stop=bool(base.local.durable.served), phase=Phase.WAITING, message=continuation.PAUSED)
     if role.is_master:
         base = _assign(base, view, spec, decision, moment)
     if base.local.attachment is None:
-        return replace(base, phase="attaching", message="waiting for an address in the network")
+        return replace(base, phase=Phase.ATTACHING, message="waiting for an address in the network")
     base = _name_node(base, view, spec)
     if initialises and continuation.must_restore(decision, base.local.durable):
         base = _restore(base, view, spec, decision)
@@ -250,7 +260,7 @@ def _restore(base: Actions, view: View, spec: Spec, decision: Decision) -> Actio
     if local.durable.origin != continuation.RESTORING or not decision.origin:
         if not decision.origin or (local.durable.served and not local.is_stopped):
             message = continuation.WAITING if decision.origin else continuation.NO_DATA
-            return replace(base, stop=bool(local.durable.served), phase="waiting", message=message)
+            return replace(base, stop=bool(local.durable.served), phase=Phase.WAITING, message=message)
         if not local.durable.served and (name := succession.name_for_restore(view, decision, spec.name)):
             base = _with_durable(base, node_name=name)
         base = _with_durable(base, runs=cluster_id, serves=True, origin=continuation.RESTORING, is_demoted=False)
@@ -261,8 +271,9 @@ def _restore(base: Actions, view: View, spec: Spec, decision: Decision) -> Actio
     plan = with_plan(base, view, spec, decision, None).plan
     assert plan is not None
     request = Restore(decision.origin, replace(plan, cluster_token=None, worker_token=None, rejoin=None))
-    message = failure.message if failure else continuation.WAITING
-    return replace(base, restore=request, phase="failed" if failure else "starting", message=message)
+    if failure:
+        return replace(base, restore=request, phase=Phase.FAILED, message=failure.message)
+    return replace(base, restore=request, phase=Phase.STARTING, message=continuation.WAITING)
 
 
 def _start(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
@@ -277,15 +288,15 @@ def _start(base: Actions, view: View, spec: Spec, decision: Decision, moment: Mo
     if role is not Role.WORKER:
         base = _remove_leaving_nodes(_share(base, view, spec, decision), view, decision)
     if not initialises and join is None:
-        return replace(base, phase="waiting", message=missing)
+        return replace(base, phase=Phase.WAITING, message=missing)
     if role is Role.HA and base.local.durable.served != decision.cluster_id and spec.datastore is None:
         base = _wait_for_earlier_masters(base, view, decision, moment)
-        if base.phase == "waiting":
+        if base.phase == Phase.WAITING:
             return base
     if initialises:
         tokens = first_tokens(base.local, spec, decision)
         if tokens is None and decision.continues is not None:
-            return replace(base, phase="waiting", message="waiting for the cluster's join token")
+            return replace(base, phase=Phase.WAITING, message="waiting for the cluster's join token")
         base = _with_durable(base, intent=decision.cluster_id, tokens=tokens)
     if role is not Role.WORKER:
         base = _with_durable(base, origin=decision.origin)
@@ -303,7 +314,7 @@ def _wait_for_earlier_masters(base: Actions, view: View, decision: Decision, mom
         return base
     local = replace(base.local, queued=since)
     message = f"waiting for {before[0]}: masters join one at a time"
-    return replace(base, local=local, phase="waiting", message=message, wake_at=min(base.wake_at, since + TURN))
+    return replace(base, local=local, phase=Phase.WAITING, message=message, wake_at=min(base.wake_at, since + TURN))
 
 
 def _is_other_disk(decision: Decision, durable: DurableState) -> bool:
@@ -330,7 +341,7 @@ def _why_held(decision: Decision, role: Role, durable: DurableState) -> str:
 
 def _with_engine_phase(base: Actions) -> Actions:
     engine = base.local.engine
-    phase = engine.state.value if engine.state is not EngineState.ABSENT else "starting"
+    phase = Phase.STARTING if engine.state is EngineState.ABSENT else Phase(engine.state.value)
     return replace(base, phase=phase, message=engine.message or "Kubernetes is starting")
 
 
@@ -338,9 +349,9 @@ def _manual(view: View, spec: Spec, local: LocalState) -> Actions:
     """Return the actions for a node with automatic roles off: it runs the role in its configuration, if any."""
     base = Actions(local, role=spec.wish)
     if spec.kind != "node" or spec.wish in (None, Role.NONE):
-        return replace(base, phase="ready", message="automatic roles are off and no role is set")
+        return replace(base, phase=Phase.READY, message="automatic roles are off and no role is set")
     if local.attachment is None:
-        return replace(base, phase="attaching", message="waiting for an address in the network")
+        return replace(base, phase=Phase.ATTACHING, message="waiting for an address in the network")
     base = _name_node(base, view, spec)
     plan = NodePlan(
         role=spec.wish or Role.WORKER,
@@ -432,11 +443,10 @@ def _why_no_role(view: View, decision: Decision) -> str:
     wish = view.wish_of(view.me)
     if view.me == decision.init:
         others = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer != view.me]
-        advice = (
-            "Let it come back as a new node: kairos leave, then kairos join"
-            if others
-            else "Restore a backup: kairos restore. Or give the cluster up: kairos cluster new-generation"
-        )
+        if others:
+            advice = "Let it come back as a new node: kairos leave, then kairos join"
+        else:
+            advice = "Restore a backup: kairos restore. Or give the cluster up: kairos cluster new-generation"
         return (
             f"this machine initialised cluster {decision.cluster_id}, but its disk was replaced since; it will not "
             f"initialise a second one. {advice}"

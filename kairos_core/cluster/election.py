@@ -5,14 +5,14 @@ Waiting for the network to settle makes a good choice likely. `paxos` guarantees
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
+from kairos_core import older_agents
 from kairos_core.cluster import paxos, roles
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, Round
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import Phase, View
 from kairos_core.cluster.voter_recovery import is_outranked, recover
 from kairos_core.ledger import buckets
 from kairos_core.model import PeerId
@@ -67,9 +67,10 @@ class Election:
     ballots: Ballots
     candidacy: Candidacy
     publish: tuple[tuple[str, str, Any], ...] = ()
-    phase: str = "deciding"
+    phase: Phase = Phase.DECIDING
     message: str = ""
     wake_at: float = float("inf")
+    needed: int = field(default=0, kw_only=True)  # the number of nodes that it waits for, or 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,11 +162,11 @@ def needed_to_start(view: View, rules: Rules) -> int:
 def largest_needed_to_start(view: View, rules: Rules) -> int:
     """Return the largest number of nodes that any online node waits for. Use this number only for display.
 
-    A bridge that has only the token does not know `minimum_nodes`, so the number is read from the nodes' messages.
+    A bridge that has only the token does not know `minimum_nodes`, so the number is read from the nodes' reports.
     """
-    messages = (report.message for peer, report in view.reports.items() if peer in view.alive)
-    matches = (re.match(r"\d+ of (\d{1,3}) nodes are here", message, re.ASCII) for message in messages)
-    return max([needed_to_start(view, rules), *(int(match[1]) for match in matches if match)])
+    reports = (report for peer, report in view.reports.items() if peer in view.alive)
+    of_others = (report.needed or older_agents.nodes_needed(report.message) for report in reports)
+    return max([needed_to_start(view, rules), *of_others])
 
 
 def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
@@ -173,10 +174,13 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     here = len(election.candidacy.seen)
     needed = needed_to_start(view, rules)
     if here < needed:
+        phase = Phase.DISCOVERING if here <= 1 else Phase.DECIDING
+        # Bridges of 0.3.0 read the number from the start of this sentence.
         message = f"{here} of {needed} nodes are here; waiting for the others"
         if needed == JOIN_ONLY:
             message = "waiting for the existing cluster to come online"
-        return replace(election, phase="discovering" if here <= 1 else "deciding", message=message)
+            needed = 0
+        return replace(election, phase=phase, message=message, needed=needed)
     eligible = roles.initialisers(view, view.generation)
     if not eligible:
         return replace(election, message="no node may initialise the cluster: p2p.role gives all of them another role")

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import Phase, View
 from kairos_core.model import EngineState, PeerId, Role
 
 _SETTLED = frozenset((EngineState.READY, EngineState.FAILED, EngineState.STOPPED))
@@ -244,7 +244,7 @@ def _is_worker(view: View, peer: PeerId) -> bool:
 def _is_leaving(view: View, peer: PeerId) -> bool:
     """Return True if a node reports that it is leaving. Older Kairos versions delete their leave request too early."""
     report = view.reports.get(peer)
-    return report is not None and report.phase in ("leaving", "left")
+    return report is not None and report.phase in (Phase.LEAVING, Phase.LEFT)
 
 
 def role_of(view: View, decision: Decision, peer: PeerId) -> Role | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from functools import cached_property
 from operator import attrgetter
 from typing import Any
@@ -46,6 +47,26 @@ class NodeEntry:
     replaces: str = field(default="", kw_only=True)  # the peer id of the machine that it has taken over from
 
 
+MAX_NEEDED = 999
+"""The most nodes that a peer's report can claim to wait for. A larger number is ignored."""
+
+
+class Phase(StrEnum):
+    """What a node's controller is doing. A peer's report has plain text, because a later version may add phases."""
+
+    DISCOVERING = "discovering"  # it has found no other node
+    DECIDING = "deciding"  # the election is under way
+    ATTACHING = "attaching"  # it has a role, but no address yet
+    STARTING = "starting"
+    READY = "ready"
+    WAITING = "waiting"  # for another machine, or for the administrator
+    STOPPED = "stopped"  # by the administrator
+    FAILED = "failed"
+    FENCED = "fenced"  # another cluster was also elected, and wins
+    LEAVING = "leaving"
+    LEFT = "left"
+
+
 @dataclass(frozen=True, slots=True)
 class Report:
     """The state that a node reports about itself."""
@@ -55,6 +76,7 @@ class Report:
     phase: str = ""
     message: str = ""
     address: str = ""
+    needed: int = field(default=0, kw_only=True)  # the number of nodes that it waits for before the election, or 0
 
 
 def shortened(message: str) -> str:

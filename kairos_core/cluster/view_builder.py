@@ -17,6 +17,7 @@ from typing import Any
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
 from kairos_core.cluster.view import (
     GENERATION_BYTES,
+    MAX_NEEDED,
     MAX_SENTENCE,
     ApiServer,
     Departure,
@@ -273,7 +274,10 @@ def _read_report(entry: Entry, _: str) -> Row | None:
     if entry.key != str(entry.author):
         return None
     names = ("role", "engine", "phase", "message", "address")
-    return entry.author, Report(**{name: str(entry.content.get(name, ""))[:MAX_SENTENCE] for name in names})
+    texts = {name: str(entry.content.get(name, ""))[:MAX_SENTENCE] for name in names}
+    needed = entry.content.get("needed")
+    is_valid = type(needed) is int and 0 < needed <= MAX_NEEDED
+    return entry.author, Report(**texts, needed=needed if is_valid else 0)
 
 
 def _read_prepare(entry: Entry, election: str) -> Row | None:

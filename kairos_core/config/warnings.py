@@ -60,7 +60,7 @@ def unused_engine_warnings(config: CloudConfig, root: YamlNode, sections: Collec
             node = root.at((block,))
             if node is not None and node.children and _enabled(root, block) is not False:
                 yield (
-                    f"{node.mark}: the {block} block has no effect, because this node runs {used}. Remove it, or "
+                    f"{node.mark}: the {block} block has no effect, because the engine is {used}. Remove it, or "
                     f"set p2p.plugins.engine: {engine} on all machines before the cluster is created."
                 )
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kairos_core.health.situation import Situation
-from kairos_core.model import Finding, PeerId, Severity
+from kairos_core.model import Command, Finding, PeerId, Remedy, Severity
 
 MAX_NAMED = 8
 """Maximum peers of each kind in one entry. Without it, the entries of a network with many NATs grow quadratically."""
@@ -70,7 +70,14 @@ def examine_reach(it: Situation, reaches: Mapping[PeerId, Connectivity]) -> Iter
     if lacking:
         worst = min(lacking, key=lambda peer: (-len(lacking[peer]), it.name_of(peer)))
         message = f"{it.name_of(worst)} has no tunnel to {it.names_of(lacking[worst])}"
-        yield Finding("other tunnels", Severity.WRONG, message, f"on {it.name_of(worst)}: kairos doctor")
+        yield Finding(
+            "other tunnels",
+            Severity.WRONG,
+            message,
+            Remedy(f"on {it.name_of(worst)}: ", Command("kairos doctor")),
+            code="tunnels-missing",
+            subject=it.name_of(worst),
+        )
 
 
 def _peers(texts: Iterable[object]) -> frozenset[PeerId]:

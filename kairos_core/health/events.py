@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from kairos_core.cluster.view import Phase
 from kairos_core.health.situation import Situation
 from kairos_core.model import EngineState, PeerId, Role, Severity
 
@@ -86,6 +87,6 @@ def _reports(before: Situation, now: Situation) -> Iterator[_Change]:
             continue
         if report.role != old.role and report.role in _ROLES:
             yield Severity.NOTE, f"{now.name_of(peer)} {_ROLES[report.role]}"
-        if report.engine != old.engine and report.engine in _ENGINES and report.phase != "leaving":
+        if report.engine != old.engine and report.engine in _ENGINES and report.phase != Phase.LEAVING:
             verdict, words = _ENGINES[report.engine]
             yield verdict, f"{now.name_of(peer)} {words}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from kairos_core.model import Finding, PeerId, Severity
+from kairos_core.model import Command, Finding, PeerId, Remedy, Severity
 from kairos_core.trust.enrollment import PendingMachine
 from kairos_core.trust.secret_rotation import SecretRotation
 from kairos_core.trust.secret_versions import orders_to_adopt
@@ -21,11 +21,13 @@ def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
     if not holder.is_waiting:
         return None
     if me in holder.book.revoked:
-        remedy = "to use it again, stop the agent and remove its identity: kairos uninstall --purge"
-        return Finding(DOOR, Severity.WRONG, "the administrator has revoked this machine", remedy)
+        remedy = Remedy(
+            "to use it again, stop the agent and remove its identity: ", Command("kairos uninstall --purge")
+        )
+        return Finding(DOOR, Severity.WRONG, "the administrator has revoked this machine", remedy, code="revoked")
     why = "its network requires approval" if holder.needs_approval else "the network's secret was rotated without it"
-    remedy = f"on the machine with the operator key: kairos admit {me}"
-    return Finding(DOOR, Severity.WRONG, f"this machine is pending approval: {why}", remedy)
+    remedy = Remedy("on the machine with the operator key: ", Command(f"kairos admit {me}"))
+    return Finding(DOOR, Severity.WRONG, f"this machine is pending approval: {why}", remedy, code="pending-approval")
 
 
 def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> Iterator[Finding]:
@@ -34,17 +36,21 @@ def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> 
     lineage = holder.lineage
     if revoked & lineage.recipients or (revoked and not holder.eras):
         message = "a revoked machine still has the network's secret, and can come back under a new identity"
-        yield Finding(SECRET, Severity.WRONG, message, "kairos rotate")
+        yield Finding(SECRET, Severity.WRONG, message, Command("kairos rotate"), code="secret-not-rotated")
     elif len(lineage.heads) > 1:
         message = (
             f"{len(lineage.heads)} rotations happened while the network was partitioned: excluded machines could "
             "join by combining their secrets"
         )
-        yield Finding(SECRET, Severity.NOTE, message, "kairos rotate")
+        yield Finding(SECRET, Severity.NOTE, message, Command("kairos rotate"), code="rotations-conflict")
     if holder.is_inherited or orders_to_adopt(holder.book):
         message = "the operator key was replaced, and new machines cannot verify the orders of the former key"
         yield Finding(
-            SECRET, Severity.NOTE, message, "with the new operator key, run against this agent: kairos operator adopt"
+            SECRET,
+            Severity.NOTE,
+            message,
+            Remedy("with the new operator key, run against this agent: ", Command("kairos operator adopt")),
+            code="orders-not-adopted",
         )
     if visitors:
         names = ", ".join(f"{each.name} ({each.peer.short})" for each in visitors[:MAX_NAMED])
@@ -53,5 +59,6 @@ def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> 
             DOOR,
             Severity.NOTE,
             f"machines pending approval: {names}{more}",
-            "kairos admit NODE, if the machine is yours",
+            Remedy(Command("kairos admit NODE"), ", if the machine is yours"),
+            code="machines-pending-approval",
         )

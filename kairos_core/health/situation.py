@@ -10,7 +10,7 @@ from kairos_core.cluster import roles
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Report, View
-from kairos_core.model import EngineState, PeerId, Role
+from kairos_core.model import Command, EngineState, PeerId, Remedy, Role
 
 FEW_SILENT = 3
 """With more unresponsive machines than this, the advice is to check shared infrastructure."""
@@ -50,6 +50,10 @@ class Situation:
 
         Any member can take a name. So the command has peer ids, and the advice must ask the user to check them.
         """
+        successor = self._successor_of(dead)
+        return Command(f"kairos node replace {dead.short} --with {successor.short}") if successor else ""
+
+    def _successor_of(self, dead: PeerId) -> PeerId | None:
         view = self.view
         name = self.name_of(dead)
         namesakes = {peer for peer, node in view.nodes.items() if node.name == name and node.kind == "node"}
@@ -58,16 +62,16 @@ class Situation:
             heirs = {peer for peer in heirs if view.nodes[peer].node != name.lower()}
         needed = len(self.masters) // 2 + 1 if dead in self.masters else 1
         if len(heirs) != 1 or self.decision is None or len(self.serving) < needed:
-            return ""
-        return f"kairos node replace {dead.short} --with {heirs.pop().short}"
+            return None
+        return heirs.pop()
 
     def replacement_advice(self, dead: PeerId) -> str:
         """Return `replacement_command` after a condition that the user must check; "" if there is no command."""
-        if not (command := self.replacement_command(dead)):
+        if (successor := self._successor_of(dead)) is None:
             return ""
-        check = f"if you reinstalled it, and its peer id (kairos uuid) ends in {command.rpartition(' ')[2]}"
+        check = f"if you reinstalled it, and its peer id (kairos uuid) ends in {successor.short}"
         stake = " (it gets the cluster's keys)" if dead in self.masters else ""
-        return f"{check}{stake}: {command}"
+        return Remedy(f"{check}{stake}: ", self.replacement_command(dead))
 
     def is_in_maintenance(self, peers: Collection[PeerId]) -> bool:
         """Return True if there are such machines, and all have announced a restart, as they do in a rollout."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from kairos_core.ledger.buckets import CARRIED, VALUES
 from kairos_core.ledger.entry import MAX_ENTRY, Entry
-from kairos_core.model import PeerId
+from kairos_core.model import Command, PeerId, Remedy
 
 MAX_ENTRIES = 65_536
 """Entries in the ledger. Stops a member from filling every node's memory with small entries."""
@@ -52,7 +52,12 @@ LEFT_PER_AUTHOR = 1024
 ENTRY_OVERHEAD = 130
 """Bytes per entry besides its bucket, key and value, rounded up. Constant, so a renewal never exceeds a limit."""
 
-MAKES_ROOM = "Delete values that nobody needs: kairos ledger get values, kairos ledger delete values KEY"
+MAKES_ROOM = Remedy(
+    "Delete values that nobody needs: ",
+    Command("kairos ledger get values"),
+    ", ",
+    Command("kairos ledger delete values KEY"),
+)
 """The advice for a full ledger."""
 
 _MIB = 1 << 20

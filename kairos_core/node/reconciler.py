@@ -303,13 +303,15 @@ class Reconciler:
         Returns when to run again for a report that has to wait.
         """
         message = (seen.network_error or actions.message)[:MAX_OWN]
-        phase = actions.phase
-        content = {
+        phase = str(actions.phase)
+        content: dict[str, Any] = {
             "role": actions.role.value if actions.role else "",
             "engine": actions.local.engine.state.value if seen.engine else "",
             "phase": phase,
             "address": seen.address or "",
         }
+        if actions.needed:
+            content["needed"] = actions.needed
         before = self.report
         self.report = Report(**content, message=message)
         if (before.phase, shortened(before.message)) != (phase, shortened(message)):

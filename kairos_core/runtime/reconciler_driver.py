@@ -15,7 +15,7 @@ from kairos_core.cluster.fencing import is_disputed
 from kairos_core.cluster.join_target import live_servers
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import RemovalStatus, Report, View
+from kairos_core.cluster.view import Phase, RemovalStatus, Report, View
 from kairos_core.deprecation import attribute_alias
 from kairos_core.errors import StoreError
 from kairos_core.health.events import History
@@ -175,7 +175,7 @@ class ReconcilerDriver:
         self._note_milestones(actions)
         self._announce_cluster(actions)
         self.history.note(Situation(self.view, actions.decision), time.time())
-        if actions.phase == "left":
+        if actions.phase == Phase.LEFT:
             self.left.set()
         self._wake_in(actions.wake_at - time.monotonic())
 

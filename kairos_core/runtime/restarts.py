@@ -75,7 +75,7 @@ class SafeRestarts:
             return ()
         message = f"Kubernetes did not start with the new arguments, so it uses the previous ones: {error}"
         remedy = f"correct them and restart the agent. To try the same ones, first delete {self._record.rejected_file}"
-        return (Finding("arguments", Severity.WRONG, message, remedy),)
+        return (Finding("arguments", Severity.WRONG, message, remedy, code="arguments-rejected"),)
 
     async def apply(self, plan: NodePlan) -> None:
         """Apply a Kubernetes configuration. A running master waits for its turn to restart. Raises engine errors."""

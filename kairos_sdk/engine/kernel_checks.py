@@ -9,7 +9,7 @@ import platform
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Command, Finding, Severity
 from kairos_sdk.host.files import read_or_empty
 
 __all__ = ["check_kernel", "installed_modules"]
@@ -31,13 +31,19 @@ def has_cgroup_v1(root: Path) -> bool:
 
 def _cgroups(root: Path) -> Finding:
     if (root / "run/openrc").exists() and not any(root.glob("sys/fs/cgroup/*")):
-        remedy = "rc-update add cgroups boot && rc-service cgroups start"
-        return Finding("cgroups", Severity.WRONG, "no cgroups are mounted, and the kubelet needs them", remedy)
+        remedy: str = Command("rc-update add cgroups boot && rc-service cgroups start")
+        return Finding(
+            "cgroups",
+            Severity.WRONG,
+            "no cgroups are mounted, and the kubelet needs them",
+            remedy,
+            code="cgroups-not-mounted",
+        )
     missing = [name for name in CONTROLLERS if name not in _controllers(root)]
     if missing:
         message = f"the kernel has no cgroup controller {', '.join(missing)}, which the kubelet needs"
         remedy = "add cgroup_memory=1 cgroup_enable=memory to the kernel's command line, and reboot"
-        return Finding("cgroups", Severity.WRONG, message, remedy)
+        return Finding("cgroups", Severity.WRONG, message, remedy, code="cgroup-controller-missing")
     return Finding("cgroups", Severity.OK, f"{', '.join(CONTROLLERS)} are available")
 
 
@@ -55,11 +61,15 @@ def _modules(root: Path, modules: Mapping[str, str]) -> Finding:
         needs = ", ".join(f"{name} ({modules[name]})" for name in missing)
         message = f"the kernel has no module {needs}"
         return Finding(
-            "kernel modules", Severity.WRONG, message, "install the full kernel package of your Linux distribution"
+            "kernel modules",
+            Severity.WRONG,
+            message,
+            "install the full kernel package of your Linux distribution",
+            code="kernel-module-missing",
         )
     if unknown := [name for name in modules if _has_module(root, name) is None]:
         message = f"cannot tell whether the kernel has {', '.join(unknown)}: /lib/modules has no list for it"
-        return Finding("kernel modules", Severity.NOTE, message)
+        return Finding("kernel modules", Severity.NOTE, message, code="kernel-modules-unknown")
     return Finding("kernel modules", Severity.OK, f"all required kernel modules are available: {', '.join(modules)}")
 
 

@@ -107,7 +107,11 @@ class GuestFilter:
             remedy = INSTALL_NFT if find_nft() is None else "use a kernel with nf_tables and connection tracking"
             remedy = "see the finding 'kernel state'" if self._error == _CONTESTED else remedy
             yield Finding(
-                "VPN guests", Severity.WRONG, f"WireGuard guests with access rules are blocked: {self._error}", remedy
+                "VPN guests",
+                Severity.WRONG,
+                f"WireGuard guests with access rules are blocked: {self._error}",
+                remedy,
+                code="guests-blocked",
             )
 
     @staticmethod

@@ -57,7 +57,13 @@ def examine_firewall(ruleset: Ruleset | None, ufw: str, openings: RequiredPorts,
     if ruleset is None:
         message = "cannot read the firewall rules (this needs nft and root)"
         listed = ", ".join(openings.ports)
-        return Finding("firewall", Severity.NOTE, message, f"check that these ports are allowed: {listed}")
+        return Finding(
+            "firewall",
+            Severity.NOTE,
+            message,
+            f"check that these ports are allowed: {listed}",
+            code="firewall-unreadable",
+        )
     allowed = Allowance(openings.ports, openings.interface, openings.networks, lan[0].interface if lan else "")
     found = examine_packets("firewall", ruleset, list(_packets(openings, lan)), allowed, ufw)
     if found.verdict is Severity.WRONG and openings.networks:
@@ -74,8 +80,10 @@ def _with_forwarding(found: Finding, ruleset: Ruleset, openings: RequiredPorts) 
     forwarding = examine_packets(found.check, ruleset, list(_forwarded_packets(openings)), allowed)
     if forwarding.verdict is not Severity.WRONG:
         return found
-    commands = dict.fromkeys(f"{found.remedy}; {forwarding.remedy}".split("; "))
-    return replace(found, message=f"{found.message}; {forwarding.message}", remedy="; ".join(commands))
+    commands = tuple(dict.fromkeys((*found.commands, *forwarding.commands)))
+    return replace(
+        found, message=f"{found.message}; {forwarding.message}", remedy="; ".join(commands), commands=commands
+    )
 
 
 def examine_packets(
@@ -100,9 +108,18 @@ def examine_packets(
     if blockers:
         who = list(dict.fromkeys(map(str, blockers)))
         verb = f"block{'s' * (len(who) == 1)}{' forwarding of' * bool(packets[0][1].out)}"
-        commands = dict.fromkeys("; ".join(each.commands(allowed)) for each in blockers)
+        scripts = dict.fromkeys(tuple(each.commands(allowed)) for each in blockers)
+        commands = tuple(command for script in scripts for command in script)
         message = f"{' and '.join(who)} {verb} {', '.join(names[Passage.SHUT])}"
-        return Finding(check, Severity.WRONG, message, "; ".join(filter(None, commands)))
+        return Finding(
+            check,
+            Severity.WRONG,
+            message,
+            "; ".join(commands),
+            commands=commands,
+            code="firewall-blocks",
+            subject=check,
+        )
     if names[Passage.UNKNOWN]:
         message = f"the rules are too complex to tell whether they allow {', '.join(names[Passage.UNKNOWN])}"
         return Finding(
@@ -110,6 +127,8 @@ def examine_packets(
             Severity.NOTE,
             message,
             "check the firewall rules yourself: they must allow these ports from the other nodes",
+            code="firewall-unclear",
+            subject=check,
         )
     listed = ", ".join(allowed.ports or dict.fromkeys(name for name, _ in packets))
     if any(packet.out for _, packet in packets):

@@ -12,7 +12,7 @@ from typing import Any
 
 from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.interfaces.job import ClosedPorts
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Command, Finding, Remedy, Severity
 from kairos_sdk.host.nftables import Packet, Passage, Ruleset, first_port, passage
 
 __all__ = ["INSTALL_NFT", "POD_INTERFACES", "TABLE", "PortFilter", "format_chains"]
@@ -25,7 +25,7 @@ DELETE_TABLE = f"add table {TABLE}\ndelete table {TABLE}\n"
 POD_INTERFACES = ("cni*", "kube-*", "flannel*", "cali*", "cilium*", "lxc*")
 """The interfaces of common CNI plugins. They are trusted by name, since a plugin may have its own pod range."""
 
-INSTALL_NFT = "install the package nftables (for example: apt install nftables)"
+INSTALL_NFT = Remedy("install the package nftables (for example: ", Command("apt install nftables"), ")")
 
 _CHECK = "VPN firewall"
 _OUTSIDE = "203.0.113.1"
@@ -143,10 +143,15 @@ def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool
             Severity.WRONG,
             "the firewall is not loaded, so Kubernetes' ports are open: the nft command is missing",
             INSTALL_NFT,
+            code="nft-missing",
         )
     if ruleset is None:
         return Finding(
-            _CHECK, Severity.NOTE, "cannot check that Kubernetes' ports are closed", "run as root: kairos doctor"
+            _CHECK,
+            Severity.NOTE,
+            "cannot check that Kubernetes' ports are closed",
+            Remedy("run as root: ", Command("kairos doctor")),
+            code="vpn-firewall-unreadable",
         )
     if any("rule" in entry and is_own(entry) for entry in ruleset):
         packets = {
@@ -161,9 +166,21 @@ def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool
         if not ports:
             return Finding(_CHECK, Severity.OK, str(wanted))
         message = f"the nftables table {TABLE} is loaded, but it leaves {', '.join(ports)} open"
-        return Finding(_CHECK, Severity.NOTE, message, "restart the agent to reload the firewall rules")
+        return Finding(
+            _CHECK,
+            Severity.NOTE,
+            message,
+            "restart the agent to reload the firewall rules",
+            code="vpn-firewall-incomplete",
+        )
     message = f"p2p.vpn.firewall is on, but the nftables table {TABLE} is not loaded"
-    return Finding(_CHECK, Severity.NOTE, message, "start or restart the agent to load the firewall rules")
+    return Finding(
+        _CHECK,
+        Severity.NOTE,
+        message,
+        "start or restart the agent to load the firewall rules",
+        code="vpn-firewall-not-loaded",
+    )
 
 
 def examine_open(possible: PortFilter, ruleset: Ruleset | None, lan: Sequence[LanAddress]) -> Iterator[Finding]:
@@ -179,7 +196,7 @@ def examine_open(possible: PortFilter, ruleset: Ruleset | None, lan: Sequence[La
             if not possible.interface:
                 remedy = "in this machine's firewall, allow them only from the other nodes"
             message = f"{', '.join(ports)} may be open to the Internet at {address.host}"
-            yield Finding(_CHECK, Severity.NOTE, message, remedy)
+            yield Finding(_CHECK, Severity.NOTE, message, remedy, code="kubernetes-ports-public")
             return
 
 

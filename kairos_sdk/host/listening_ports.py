@@ -73,7 +73,9 @@ def check_ports(
     # Only root sees the sockets of other users' processes, so for other users an unidentified process may be ours.
     is_sure = must and (is_root() or all(users for _, users in taken))
     verdict = Severity.WRONG if is_sure else Severity.NOTE
-    return Finding(check, verdict, message, ", or ".join(filter(None, (*remedies, *others))))
+    return Finding(
+        check, verdict, message, ", or ".join(filter(None, (*remedies, *others))), code="ports-in-use", subject=check
+    )
 
 
 def is_listening(address: str, port: int) -> bool:

@@ -14,7 +14,7 @@ from dataclasses import replace
 from kairos_core.errors import KairosError
 from kairos_core.host import netlink
 from kairos_core.host.lan_interfaces import is_lan_interface
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Command, Finding, Remedy, Severity
 from kairos_core.net.prefixes import Prefix
 from kairos_sdk.kernel.contention import Contention
 from kairos_sdk.kernel.diff import Action, Change, History, describe, diff, updated_history
@@ -36,8 +36,11 @@ ROUTE_TAKEN = "this machine has another route there"
 
 _ROUNDS = 4  # the longest chain: MTU, IPv6 sysctl, address, route
 _CHECK = "kernel state"
-_CONFLICT_REMEDY = (
-    "make the network manager or firewall service leave it alone. To watch the changes, run: ip monitor, or nft monitor"
+_CONFLICT_REMEDY = Remedy(
+    "make the network manager or firewall service leave it alone. To watch the changes, run: ",
+    Command("ip monitor"),
+    ", or ",
+    Command("nft monitor"),
 )
 _log = logging.getLogger(__name__)
 
@@ -115,11 +118,25 @@ class KernelReconciler:
         """Yield findings about conflicts and failures. Skip the nftables tables and sysctls named in `explained`."""
         for contention in self._contention.values():
             for subject in contention.conflicts(time.monotonic()):
-                yield Finding(_CHECK, Severity.WRONG, f"another program keeps changing {subject}", _CONFLICT_REMEDY)
+                yield Finding(
+                    _CHECK,
+                    Severity.WRONG,
+                    f"another program keeps changing {subject}",
+                    _CONFLICT_REMEDY,
+                    code="kernel-state-contested",
+                    subject=str(subject),
+                )
         for name, reason in self.table_failures.items():
             if name not in explained:
                 message = f"cannot update the nftables table {name}: {reason}"
-                yield Finding(_CHECK, Severity.WRONG, message, "install nftables, and use a kernel with nf_tables")
+                yield Finding(
+                    _CHECK,
+                    Severity.WRONG,
+                    message,
+                    "install nftables, and use a kernel with nf_tables",
+                    code="nftables-failed",
+                    subject=name,
+                )
         rejected: dict[str, list[str]] = {}
         for change, reason in self.failures.items():
             if not (isinstance(change.piece, Sysctl) and change.piece.path.rpartition("/")[2] in explained):
@@ -128,7 +145,12 @@ class KernelReconciler:
             message = f"cannot {_summary(changes)}: {reason}"
             if reason == ROUTE_TAKEN:
                 yield Finding(
-                    _CHECK, Severity.NOTE, message, "to use the VPN for this subnet, delete the conflicting route"
+                    _CHECK,
+                    Severity.NOTE,
+                    message,
+                    "to use the VPN for this subnet, delete the conflicting route",
+                    code="route-taken",
+                    subject=changes[0],
                 )
             else:
                 yield Finding(
@@ -136,6 +158,8 @@ class KernelReconciler:
                     Severity.WRONG,
                     message,
                     "make this change on the host yourself, or run the agent as root on the host",
+                    code="kernel-change-failed",
+                    subject=changes[0],
                 )
 
     async def _run(self, after_check: Callable[[], object]) -> None:

@@ -11,6 +11,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Generic, TypeVar
 
 from kairos_core import EngineError, Finding, JobHost, Severity
+from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import Follower, KubernetesClient, Object, Scope
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.text import clean
@@ -119,12 +120,38 @@ def findings_of(table: Table[Any], now: float) -> list[Finding]:
     kind = table.kind
     if table.failing_since is not None and now - table.failing_since >= FAILING_AFTER:
         message = f"cannot list the objects of the kind {kind}: {clean(table.error, 400)}"
-        findings.append(Finding("kubernetes", Severity.WRONG, message, f"kubectl get {kind.lower()} --all-namespaces"))
+        findings.append(
+            Finding(
+                "kubernetes",
+                Severity.WRONG,
+                message,
+                Command(f"kubectl get {kind.lower()} --all-namespaces"),
+                code="cannot-list-objects",
+                subject=kind,
+            )
+        )
     for key in sorted(table.problems)[:MAX_PROBLEMS]:
         namespace, _, name = clean(key, 320).rpartition("/")
         command = f"kubectl get {kind.lower()} {name} -o yaml" + (f" -n {namespace}" if namespace else "")
         message = f"cannot read the {kind} {clean(key, 320)}: {table.problems[key]}"
-        findings.append(Finding("kubernetes", Severity.NOTE, message, f"change or delete it. See: {command}"))
+        findings.append(
+            Finding(
+                "kubernetes",
+                Severity.NOTE,
+                message,
+                Remedy("change or delete it. See: ", Command(command)),
+                code="object-unreadable",
+                subject=f"{kind} {clean(key, 320)}",
+            )
+        )
     if (more := len(table.problems) - MAX_PROBLEMS) > 0:
-        findings.append(Finding("kubernetes", Severity.NOTE, f"cannot read {more} more objects of the kind {kind}"))
+        findings.append(
+            Finding(
+                "kubernetes",
+                Severity.NOTE,
+                f"cannot read {more} more objects of the kind {kind}",
+                code="more-objects-unreadable",
+                subject=kind,
+            )
+        )
     return findings

@@ -58,6 +58,7 @@ def check_net_admin(root: Path) -> Finding:
         Severity.WRONG,
         "this process lacks the capability to configure networks (CAP_NET_ADMIN)",
         remedy,
+        code="no-net-admin",
     )
 
 
@@ -75,7 +76,9 @@ def check_pool(settings: VpnSettings, networks: Iterable[ConnectedNetwork]) -> I
         message = (
             f"the VPN's addresses {settings.pool} overlap the network {network}, so part of one would be unreachable"
         )
-        yield Finding("VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes")
+        yield Finding(
+            "VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes", code="vpn-overlaps-lan"
+        )
 
 
 def check_routes(settings: VpnSettings, routes: Iterable[netlink.Route]) -> Iterator[Finding]:
@@ -98,11 +101,21 @@ def check_routes(settings: VpnSettings, routes: Iterable[netlink.Route]) -> Iter
     other = f"{route.destination} {next_hop}"
     if is_within(route.destination, settings.pool):
         message = f"the VPN's addresses {settings.pool} overlap the routed network {other}: only one is reachable"
-        yield Finding("VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes")
+        yield Finding(
+            "VPN addresses",
+            Severity.WRONG,
+            message,
+            "set another p2p.vpn.subnet on all nodes",
+            code="vpn-overlaps-route",
+        )
     else:
         message = f"the VPN's addresses {settings.pool} hide that part of the routed network {other}"
         yield Finding(
-            "VPN addresses", Severity.NOTE, message, "if you use the overlapping addresses, set another p2p.vpn.subnet"
+            "VPN addresses",
+            Severity.NOTE,
+            message,
+            "if you use the overlapping addresses, set another p2p.vpn.subnet",
+            code="vpn-hides-route",
         )
 
 

@@ -169,8 +169,8 @@ def examine_drop_ins(services: Iterable[str], root: Path = Path("/")) -> Finding
     if not files:
         return None
     message = f"{', '.join(files)}: overrides the Kubernetes command, so the arguments from Kairos are ignored"
-    remedy = f"sed -i '/^ *ExecStart *=/d' {shlex.join(files)}; systemctl daemon-reload; kairos engine restart"
-    return Finding("Kubernetes service", Severity.WRONG, message, remedy)
+    fix = f"sed -i '/^ *ExecStart *=/d' {shlex.join(files)}; systemctl daemon-reload; kairos engine restart"
+    return Finding("Kubernetes service", Severity.WRONG, message, fix, code="service-overridden", commands=(fix,))
 
 
 def format_unit(service: Service, program: str) -> str:

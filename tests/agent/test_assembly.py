@@ -140,7 +140,7 @@ def test_k3s_is_the_default_when_two_engines_are_installed(tmp_path):
 def test_enabling_the_config_section_of_an_unused_engine_gives_a_warning(tmp_path):
     [warning] = parts(tmp_path, load_plugins(), more="k0s:\n  enabled: true\n").warnings
     named = "  plugins:\n    engine: k0s\n"
-    assert "the k0s block has no effect, because this node runs k3s" in warning
+    assert "the k0s block has no effect, because the engine is k3s" in warning
     assert parts(tmp_path, load_plugins(), named, "k0s:\n  enabled: true\n").warnings == []
 
 

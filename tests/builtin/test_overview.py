@@ -11,7 +11,7 @@ import pytest
 from kairos_app.builtin.dashboard import overview_feed
 from kairos_app.builtin.dashboard.overview import CABLE, WATCH, overview
 from kairos_app.health import summary
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Command, Finding, Remedy, Severity
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.served import ServedNode
 
@@ -105,3 +105,27 @@ def test_another_website_cannot_read_the_overview_or_remove_a_machine(agent: Ser
 
 def test_the_dashboard_and_the_health_summary_use_the_same_text_constants() -> None:
     assert (CABLE, WATCH) == (summary.CABLE, summary.WATCH)
+
+
+def test_the_copy_buttons_follow_the_commands_and_not_the_wording() -> None:
+    remedy = Remedy("try ", Command("kairos volume list"), " before ", Command("kairos volume enable"))
+    marked = Finding("a", Severity.NOTE, "marked", remedy, code="a")
+    unmarked = Finding("b", Severity.NOTE, "unmarked", "never run: kairos leave", code="b")
+    hostile = Finding("c", Severity.NOTE, "hostile", Command("kairos cluster adopt $(reboot)"), code="c")
+    steps = judged("wrong", "", marked, unmarked, hostile)["todo"]
+    assert [(each["advice"], each["command"], each.get("also")) for each in steps] == [
+        ("try kairos volume list before ", "kairos volume enable", ["kairos volume list"]),
+        (unmarked.remedy, "", None),
+        (hostile.remedy, "", None),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("remedy", "is_offered"),
+    [(Remedy(Command("kairos restore"), " brings it back"), True), ("do not run kairos restore", False)],
+)
+def test_a_restore_is_offered_only_if_a_finding_has_that_command(remedy: str, *, is_offered: bool) -> None:
+    control = FakeControl()
+    control.change(machines=())
+    control.findings = (Finding("first master", Severity.WRONG, "it is gone", remedy, code="first-master-offline"),)
+    assert overview(control)["offers"]["restore"] is is_offered

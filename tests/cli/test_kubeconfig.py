@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -164,3 +165,18 @@ def test_a_kubeconfig_without_a_certificate_is_neither_printed_nor_merged(agent:
     for result in (get(agent), get(agent, "--merge", "--file", str(tmp_path / "config"))):
         assert (result.stdout, "accepts only embedded certificates" in str(result.exception)) == ("", True)
     assert not (tmp_path / "config").exists()
+
+
+def test_a_merge_with_json_gives_programs_the_result_or_the_reason(agent: ServedNode, tmp_path: Path) -> None:
+    file = tmp_path / "config"
+
+    def merge() -> dict:
+        return json.loads(get(agent, "--merge", "--json", "--file", str(file)).stdout)
+
+    assert merge() == {"file": str(file), "context": "kairos"}
+    file.write_text("clusters: [{name: kairos, cluster: {server: 'https://other.example'}}]")
+    assert merge()["error"]["code"] == "name_taken"
+    file.write_text("my notes")
+    assert merge()["error"]["code"] == "unusable_file"
+    file.with_name("config.lock").touch()
+    assert merge()["error"]["code"] == "not_merged"

@@ -68,7 +68,10 @@ def test_a_running_rollout_adds_one_line_to_the_status(agent: ServedNode) -> Non
 
 def test_what_is_down_adds_one_line_but_changes_neither_the_summary_nor_the_exit_code(agent: ServedNode) -> None:
     agent.control.change(facts={"down": "shop.kairos\x1b[2J"})
-    assert status(agent).partition("NAME")[0] == "all 2 machines are ready\nDown: shop.kairos\\x1b[2J\n"
+    assert (
+        status(agent).partition("NAME")[0]
+        == "all 2 machines are ready\nDown: shop.kairos\\x1b[2J (for the reasons, run: kairos open)\n"
+    )
 
 
 def test_machines_that_wait_for_the_same_reason_share_one_message_line(agent: ServedNode) -> None:
@@ -225,3 +228,11 @@ def test_status_imports_only_click_and_light_standard_modules(agent: ServedNode)
     }
     assert not loaded & {"asyncio", "importlib.metadata", "logging", "subprocess"}
     assert len([name for name in loaded if name.startswith("kairos_")]) <= 26
+
+
+def test_a_warning_is_omitted_if_the_summary_has_its_code_and_subject(agent: ServedNode) -> None:
+    first = Finding("disk", Severity.WRONG, "a disk is full", "make room", code="disk-full", subject="node-1")
+    second = replace(first, message="a disk", remedy="buy one. To fix it: soon", subject="node-2")
+    agent.control.change(verdict=replace(first, check="network", message="reworded"), findings=(first, second))
+    assert status(agent).splitlines()[:4] == ["reworded", "  -> make room", "Warning: a disk", f"  -> {second.remedy}"]
+    assert json.loads(status(agent, "--json"))["findings"][1]["subject"] == "node-2"

@@ -305,6 +305,7 @@ def test_a_master_from_an_earlier_cluster_generation_keeps_its_data_and_waits() 
     held = reconcile(state, spec(), replace(moved.local, durable=durable), MOMENT)
     assert (held.phase, held.plan) == ("waiting", None)
     assert "kairos cluster adopt kairos-2" in held.message
+    assert held.is_held
     with_ha = replace(durable, ballots=Ballots(decided=Decision("kairos-2", B, "1", generation=2, masters=2)))
     held = reconcile(state, spec(), replace(moved.local, durable=with_ha), MOMENT)
     assert "kairos cluster adopt kairos-2" in held.message, "also before the HA masters are assigned"

@@ -2,10 +2,12 @@
 
 from dataclasses import replace
 
+import pytest
+
 from kairos_app.health.cluster_checks import ClusterFacts, examine
 from kairos_app.health.summary import judge
 from kairos_core.cluster.controller import Actions, DurableState, LocalState, Spec
-from kairos_core.cluster.election import Rules
+from kairos_core.cluster.election import Rules, largest_needed_to_start
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
 from kairos_core.cluster.view import NodeEntry, OrderedState, RemovalStatus, Report, View
 from kairos_core.model import Finding, PeerId, Role, Severity
@@ -160,7 +162,8 @@ def test_doctor_suggests_a_new_cluster_generation_if_election_state_is_unrecover
 
 def test_clock_errors_broken_plugins_and_warnings_are_reported_as_errors() -> None:
     rows = ({"name": "dht", "state": "failed", "reason": "no module"},)
-    found = findings(replace(HEALTHY, clock="it is a day off", plugins=rows, warnings=("the disk is full",)))
+    full = Finding("warnings", Severity.WRONG, "the disk is full", code="state-not-saved")
+    found = findings(replace(HEALTHY, clock="it is a day off", plugins=rows, warnings=(full,)))
     assert {found[name].verdict for name in ("clock", "plugins", "warnings")} == {Severity.WRONG}
     assert "dht (no module)" in found["plugins"].message
 
@@ -184,5 +187,26 @@ def test_a_waiting_master_of_the_current_cluster_is_not_told_to_adopt_it() -> No
     local = LocalState(DurableState("1", runs=DECISION.cluster_id, serves=True))
     paused = replace(HEALTHY.actions, local=local, phase="waiting", message="the API is paused")
     assert "this disk" not in findings(replace(HEALTHY, actions=paused))
-    replaced = replace(paused, message="replaced: kairos cluster adopt kairos-1")
+    replaced = replace(paused, message="this master was replaced", is_held=True)
     assert "this disk" in findings(replace(HEALTHY, actions=replaced))
+
+
+def test_each_failed_machine_is_a_problem_of_its_own_whatever_its_message() -> None:
+    def problems(message: str, *peers: PeerId) -> list[tuple[str, str]]:
+        reports = dict.fromkeys(peers, Report(engine="failed", message=message))
+        found = examine(replace(HEALTHY, view=replace(VIEW, reports=reports)))
+        return [(each.code, each.subject) for each in found if each.verdict is Severity.WRONG]
+
+    assert problems("exited 2 times", C) == problems("exited 3 times", C) == [("kubernetes-failed", "c")]
+    assert problems("exited", A, C) == [("kubernetes-failed", "a"), ("kubernetes-failed", "c")]
+
+
+def test_the_summary_has_the_code_and_the_commands_of_the_problem_that_it_repeats() -> None:
+    facts = replace(HEALTHY, clock="a day off")
+    summary = judge(facts.situation, examine(facts))
+    assert (summary.check, summary.code, summary.commands) == ("network", "clock-skew", ("timedatectl set-ntp true",))
+
+
+@pytest.mark.parametrize("report", [Report(message="reworded", needed=5), Report(message="1 of 5 nodes are here; …")])
+def test_a_bridge_learns_from_new_and_old_nodes_how_many_are_needed(report: Report) -> None:
+    assert largest_needed_to_start(replace(VIEW, reports={A: report}), HEALTHY.spec.rules) == 5

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 from kairos_apps.report import Report, State
-from kairos_apps.states import ENABLE
+from kairos_apps.states import ENABLE, NO_AUTHORITY
 
 from kairos_testing.agents import Network, install_engine, launch, until
 from kairos_testing.kubernetes.images import BUSYBOX
@@ -37,7 +37,10 @@ async def test_the_dashboard_shows_text_as_text_and_broken_applications_first(la
         Report(host="*.blog.kairos", state=State.STARTING, claims=("a/new", "a/first")),
         odd,
     ]
-    reports = [replace(each, https_problem="HTTPS is not enabled", https_remedy=ENABLE) for each in reports]
+    reports = [
+        replace(each, https_problem="HTTPS is not enabled", https_remedy=ENABLE, https_code=NO_AUTHORITY)
+        for each in reports
+    ]
     volumes = [
         {"claim": f"a/{name}", "report": {"time": time.time() - age}} for name, age in (("old", 9e3), ("new", 9))
     ]

@@ -12,6 +12,7 @@ from kairos_app.api.schema import machine_document
 from kairos_app.control.interface import Control, MachineStatus, NodeStatus
 from kairos_app.health.words import machine_words
 from kairos_core import Finding, Severity, keep_old_names
+from kairos_sdk.findings import commands_of, is_repeated
 
 Document = dict[str, Any]
 
@@ -22,8 +23,8 @@ RESTORE = "kairos restore"
 _OUTAGES = "outages"  # the table of applications shows these findings
 _MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"}
 
-_COMMAND = re.compile(r"(?:^|(?<=: ))(?:kairos|kubectl|timedatectl|journalctl|systemctl|ip) [\w ./=-]+\Z", re.ASCII)
-"""Matches a command at the end of a remedy. Shell metacharacters are excluded, because users paste it as root."""
+_PLAIN_COMMAND = re.compile(r"(?:kairos|kubectl|timedatectl|journalctl|systemctl|ip) [\w ./=:@+-]+", re.ASCII)
+"""A command that may get a copy button. It has no shell metacharacters, because users paste it as root."""
 
 
 def overview(control: Control) -> Document:
@@ -82,28 +83,43 @@ def _todo(verdict: Finding, findings: Sequence[Finding]) -> list[Document]:
     others = [
         each
         for each in findings
-        if each.verdict is not Severity.OK
-        and each.check not in (verdict.check, _OUTAGES)
-        and not verdict.message.startswith(each.message)
+        if each.verdict is not Severity.OK and each.check not in (verdict.check, _OUTAGES)
+        if not is_repeated(each, verdict)
     ]
     others.sort(key=lambda each: each.verdict is not Severity.WRONG)
-    # A note's remedy is generic, so prefer a finding that suggests the same command.
-    gist = verdict.remedy.rpartition(": ")[2] if verdict.verdict is Severity.NOTE else verdict.remedy
-    is_covered = gist in ("", WATCH) or any(each.remedy.endswith(gist) for each in others)
-    return [*([] if is_covered else [_step(verdict, "")]), *(_step(each, each.message) for each in others)]
+    steps = [_step(each, each.message) for each in others]
+    if verdict.remedy in ("", WATCH) or any(_has_fix_of(verdict, each) for each in others):
+        return steps
+    return [_step(verdict, ""), *steps]
+
+
+def _has_fix_of(verdict: Finding, finding: Finding) -> bool:
+    """Return True if a finding makes the summary's advice redundant. That of a note is generic: its command counts."""
+    commands = set(commands_of(verdict))
+    if verdict.verdict is Severity.NOTE and commands:
+        return commands <= set(commands_of(finding))
+    return finding.remedy == verdict.remedy
 
 
 def _offers(status: NodeStatus, nodes: Sequence[MachineStatus], findings: Sequence[Finding]) -> Document:
     """Return which actions on the whole cluster make sense now. A restore does if `kairos doctor` advises it."""
     has_master = any(node.role and node.role.is_master and node.state == "ready" for node in nodes)
-    is_advised = any(each.remedy.endswith(RESTORE) for each in findings) and status.verdict.check != CABLE
+    is_advised = any(RESTORE in commands_of(each) for each in findings) and status.verdict.check != CABLE
     return {"backup": has_master, "upgrade": has_master, "restore": is_advised and not has_master}
 
 
 def _step(finding: Finding, message: str) -> Document:
-    remedy = "" if finding.remedy == WATCH else finding.remedy  # the dashboard already updates live
-    command = found[0] if (found := _COMMAND.search(remedy)) else ""
-    return {"verdict": finding.verdict, "message": message, "advice": remedy.removesuffix(command), "command": command}
+    """Return an item of the to-do list. `command` continues the `advice`, and `also` are the commands inside it."""
+    step: Document = {"verdict": finding.verdict, "message": message, "advice": "", "command": ""}
+    if finding.remedy == WATCH:  # the dashboard already updates live
+        return step
+    commands = [each for each in commands_of(finding) if _PLAIN_COMMAND.fullmatch(each) and each != WATCH]
+    if commands and finding.remedy.endswith(commands[-1]):
+        step["command"] = commands.pop()
+    step["advice"] = finding.remedy.removesuffix(step["command"])
+    if commands:
+        step["also"] = commands
+    return step
 
 
 def _machine(node: MachineStatus, names: Mapping[str, int], member: Mapping[str, Any] | None) -> Document:

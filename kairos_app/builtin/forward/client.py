@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from itertools import count
+from typing import NamedTuple
 
 from kairos_app.builtin.forward.channel import refuse
 from kairos_app.builtin.forward.multiplexer import MAX_CHANNELS, Multiplexer
@@ -58,31 +59,55 @@ WARN_AGAIN = 10.0
 MAX_LISTED = 8
 """Maximum number of machines that an error message lists."""
 
-_REFUSALS: dict[int, str] = {
-    Reason.REFUSED: "nothing listens on this port of its VPN address. Start the service, and not only on 127.0.0.1",
-    Reason.UNREACHABLE: "this port of its VPN address does not answer. Check the service and the firewall there",
-    Reason.NO_VPN: "the machine has no VPN address, and forwards can reach only that address. See kairos status there",
-    Reason.BUSY: "too many forwarded connections are open. Close some, or use the VPN: kairos bridge",
-    Reason.NOT_ADMITTED: "the machine does not count this one as a member. See kairos status there",
-    Reason.DISABLED: "the machine accepts no forwards. Set p2p.incoming_forwards there and enable its plugin 'forward'",
-    Reason.PORT_NOT_ALLOWED: "the machine accepts no forwards to this port. Add it to p2p.incoming_forwards there",
-}
 
-_SERVICE_REFUSALS: dict[int, str] = {
-    Reason.REFUSED: "the pod refuses the connection. Check the Service's targetPort",
-    Reason.UNREACHABLE: "the pod does not answer. Check its node, and its network policies",
-    Reason.NO_TARGET: "the Service has no ready pod at the moment",
-}
-_EXPOSED_REFUSALS: dict[int, str] = {
-    Reason.REFUSED: "nothing listens at the address that `kairos expose` was given",
-    Reason.UNREACHABLE: "the address that `kairos expose` was given does not answer",
-    Reason.PORT_NOT_ALLOWED: "this port is not exposed. Use the port that `kairos expose` was given",
-    Reason.NO_TARGET: "`kairos expose` cannot resolve the name that it was given. See its log",
-}
+class _Refusal(NamedTuple):
+    """Why a connection has failed. `advice` suits only users of `kairos forward`, so a setting is part of `reason`."""
+
+    reason: str
+    advice: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.reason}. {self.advice}" if self.advice else self.reason
 
 
-Report = Callable[[str, str], None]
-"""Receives the kind of an event (`waiting`, `forwarding` or `warning`) and its message."""
+_REFUSALS: dict[int, _Refusal] = {
+    Reason.REFUSED: _Refusal(
+        "nothing listens on this port of its VPN address", "Start the service, and not only on 127.0.0.1"
+    ),
+    Reason.UNREACHABLE: _Refusal(
+        "this port of its VPN address does not answer", "Check the service and the firewall there"
+    ),
+    Reason.NO_VPN: _Refusal(
+        "the machine has no VPN address, and forwards can reach only that address", "See kairos status there"
+    ),
+    Reason.BUSY: _Refusal("too many forwarded connections are open", "Close some, or use the VPN: kairos bridge"),
+    Reason.NOT_ADMITTED: _Refusal("the machine does not count this one as a member", "See kairos status there"),
+    Reason.DISABLED: _Refusal(
+        "the machine accepts no forwards. Set p2p.incoming_forwards there and enable its plugin 'forward'"
+    ),
+    Reason.PORT_NOT_ALLOWED: _Refusal(
+        "the machine accepts no forwards to this port. Add it to p2p.incoming_forwards there"
+    ),
+}
+
+_SERVICE_REFUSALS: dict[int, _Refusal] = {
+    Reason.REFUSED: _Refusal("the pod refuses the connection", "Check the Service's targetPort"),
+    Reason.UNREACHABLE: _Refusal("the pod does not answer", "Check its node, and its network policies"),
+    Reason.NO_TARGET: _Refusal("the Service has no ready pod at the moment"),
+}
+_EXPOSED_REFUSALS: dict[int, _Refusal] = {
+    Reason.REFUSED: _Refusal("nothing listens at the address that `kairos expose` was given"),
+    Reason.UNREACHABLE: _Refusal("the address that `kairos expose` was given does not answer"),
+    Reason.PORT_NOT_ALLOWED: _Refusal("this port is not exposed", "Use the port that `kairos expose` was given"),
+    Reason.NO_TARGET: _Refusal("`kairos expose` cannot resolve the name that it was given", "See its log"),
+}
+
+
+Report = Callable[[str, str, str], None]
+"""Receives the kind of an event (`waiting`, `forwarding` or `warning`), its message, and its reason.
+
+The reason is for other commands, which give their own advice. It may be empty.
+"""
 
 
 class UnknownNameError(TransportError):
@@ -104,7 +129,7 @@ def find_machine(name: str, members: Sequence[Member], exposed: Collection[PeerI
         peers = ", ".join(str(each.peer) for each in usable[:MAX_LISTED])
         raise TransportError(f"{len(usable)} machines have this name. Use one of their peer ids instead: {peers}")
     if any(each.alive for each in named):
-        raise TransportError(_REFUSALS[Reason.NO_VPN])
+        raise TransportError(str(_REFUSALS[Reason.NO_VPN]))
     if named:
         raise TransportError("the target machine does not answer. Check its power, its network and its agent")
     if known := [each.name for each in members if each.is_in_vpn or each.peer in exposed]:
@@ -134,7 +159,8 @@ class ForwardClient:
         self._current: tuple[Stream, Origin] | None = None
         self._has_new_stream = asyncio.Event()
         self.last_error = "the machine does not answer"
-        self._warned = ("", 0.0)
+        self.warning_reason = ""  # of the last warning, without advice
+        self._warned = (_Refusal(""), 0.0)
 
     @property
     def is_in_use(self) -> bool:
@@ -166,6 +192,7 @@ class ForwardClient:
                 await self._forward_over(stream)
                 await asyncio.sleep(FIRST_PAUSE)
                 stream = await self.reach(None)
+                self.warning_reason = ""
                 self._report_warning(f"{self._remote} is reachable again")
 
     async def _try_dial(self) -> Stream | None:
@@ -222,7 +249,7 @@ class ForwardClient:
             await self._multiplexer.run(self._on_control_frame)
         except (TransportError, ProtocolError) as error:
             self.last_error = f"{error}. Trying again"
-            self._warn(self.last_error)
+            self._warn(_Refusal(str(error), "Trying again"))
         finally:
             self._multiplexer = self._current = None
             await stream.close()
@@ -232,7 +259,7 @@ class ForwardClient:
             try:
                 connection, _ = await asyncio.get_running_loop().sock_accept(listener)
             except OSError as error:
-                self._warn(f"cannot accept a connection: {error.strerror}")
+                self._warn(_Refusal(f"cannot accept a connection: {error.strerror}"))
                 await asyncio.sleep(FIRST_PAUSE)
             else:
                 try:
@@ -257,7 +284,7 @@ class ForwardClient:
     def _open(self, number: int, connection: socket.socket) -> None:
         multiplexer = self._multiplexer
         if multiplexer is None or len(multiplexer.channels) >= MAX_CHANNELS or number in multiplexer.channels:
-            self._warn(self.last_error if multiplexer is None else _REFUSALS[Reason.BUSY])
+            self._warn(_Refusal(self.last_error) if multiplexer is None else _REFUSALS[Reason.BUSY])
             refuse(connection)
             return
         port = self._remote.port if isinstance(self._remote, Address) else 1  # the master knows a Service's port
@@ -275,11 +302,12 @@ class ForwardClient:
         if frame.number in refusals:
             self._warn(refusals[frame.number])
 
-    def _warn(self, reason: str) -> None:
+    def _warn(self, refusal: _Refusal) -> None:
         last, warned_at = self._warned
-        if reason != last or time.monotonic() - warned_at > WARN_AGAIN:
-            self._warned = (reason, time.monotonic())
-            self._report_warning(f"cannot forward to {self._remote}: {reason}")
+        if refusal != last or time.monotonic() - warned_at > WARN_AGAIN:
+            self._warned = (refusal, time.monotonic())
+            self.warning_reason = f"cannot forward to {self._remote}: {refusal.reason}"
+            self._report_warning(f"cannot forward to {self._remote}: {refusal}")
 
 
 async def _read_answer(stream: Stream) -> None:
@@ -294,7 +322,7 @@ async def _read_answer(stream: Stream) -> None:
     if answer.startswith(REFUSAL):
         raise TransportError(clean(answer[1:1000].decode(errors="replace"), 400))
     if answer != DIAL:
-        raise TransportError(_REFUSALS.get(decode_frame(answer).number, "the machine refuses to forward"))
+        raise TransportError(str(_REFUSALS.get(decode_frame(answer).number, "the machine refuses to forward")))
 
 
 keep_old_names(__name__)

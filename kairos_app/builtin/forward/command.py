@@ -105,7 +105,7 @@ def _forward_through_agent(client: ApiClient, request: ForwardRequest, report: R
             has_started = True
             if event["kind"] == "error":
                 raise TransportError(event["message"])
-            report(event["kind"], event["message"])
+            report(event["kind"], event["message"], event.get("reason", ""))
     except KeyboardInterrupt:
         return
     except ControlError as error:
@@ -117,7 +117,7 @@ def _forward_through_agent(client: ApiClient, request: ForwardRequest, report: R
         ) from error.__cause__
 
 
-def _print_event(progress: Progress, kind: str, message: str) -> None:
+def _print_event(progress: Progress, kind: str, message: str, _reason: str) -> None:
     if kind == "waiting":
         progress.report(message)
     else:

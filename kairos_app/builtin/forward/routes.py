@@ -46,25 +46,26 @@ async def _events(request: ForwardRequest, host: JobHost, insert_names: Callable
     """Run a forward and yield its events. The forward ends when the client closes the event stream."""
     from kairos_app.builtin.forward.session import listen_on, run_forward  # noqa: PLC0415
 
-    events = asyncio.Queue[tuple[str, str] | None]()
+    events = asyncio.Queue[tuple[str, str, str] | None]()
 
-    def report(kind: str, message: str) -> None:
+    def report(kind: str, message: str, reason: str) -> None:
         if events.qsize() < MAX_EVENTS:
-            events.put_nowait((kind, message))
+            events.put_nowait((kind, message, reason))
 
     async def forward() -> None:
         try:
             with listen_on(request.listen) as listener:
                 await run_forward(request, listener, host, report)
         except KairosError as error:
-            events.put_nowait(("error", str(error)))
+            events.put_nowait(("error", str(error), ""))
         finally:
             events.put_nowait(None)
 
     task = asyncio.create_task(forward())
     try:
         while event := await events.get():
-            yield encode_event(event[0], {"kind": event[0], "message": insert_names(event[1])})
+            kind, message, reason = event
+            yield encode_event(kind, {"kind": kind, "message": insert_names(message), "reason": insert_names(reason)})
     finally:
         task.cancel()
         await asyncio.wait({task})

@@ -49,7 +49,11 @@ def listen_on(address: Address) -> socket.socket:
 
 async def run_forward(request: ForwardRequest, listener: socket.socket, host: JobHost, report: Report) -> None:
     """Reach the target, and forward the listener's connections until cancelled. Raises TransportError."""
-    client = ForwardClient(request.remote, host, warn=lambda message: report("warning", message))
+
+    def warn(message: str) -> None:
+        report("warning", message, client.warning_reason)
+
+    client = ForwardClient(request.remote, host, warn=warn)
     reaching = asyncio.create_task(client.reach(request.wait or None))
     unknown = 0
     try:
@@ -57,15 +61,15 @@ async def run_forward(request: ForwardRequest, listener: socket.socket, host: Jo
             unknown = unknown + 1 if client.is_name_unknown else 0
             if unknown >= UNKNOWN_NAME_REPORTS and not request.waits_for_name:
                 raise TransportError(f"{client.last_error} (to wait until it joins, add --timeout 5m)")
-            has_peers = any(each.peer != host.me.peer for each in host.members())
-            report(
-                "waiting", f"Waiting for {request.remote}: {client.last_error}" if has_peers else "Joining the network"
-            )
+            if any(each.peer != host.me.peer for each in host.members()):
+                reason = f"{request.remote}: {client.last_error}"
+                report("waiting", f"Waiting for {reason}", reason)
+            else:
+                report("waiting", "Joining the network", "")
     finally:
         reaching.cancel()
         await asyncio.wait({reaching})
     stream = reaching.result()
-    report(
-        "forwarding", f"Forwarding {Address(*listener.getsockname()[:2])} to {request.remote}. Press Ctrl-C to stop."
-    )
+    local = Address(*listener.getsockname()[:2])
+    report("forwarding", f"Forwarding {local} to {request.remote}. Press Ctrl-C to stop.", "")
     await client.run(stream, listener)

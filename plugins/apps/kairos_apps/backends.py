@@ -11,6 +11,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from kairos_apps.report import MAX_CLAIMS, MAX_ITEMS, State
+from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.kubernetes.pods import Pod, Trouble
 from kairos_sdk.kubernetes.readiness import WarningEvent, explain_missing_pod, explain_pod
@@ -88,7 +89,7 @@ class Facts:
 
     def command(self, verb: str, kind: str, name: str) -> str:
         """Return a kubectl command for an object in the Service's namespace."""
-        return f"kubectl {verb} {kind.lower()} -n {self.namespace} {name}"
+        return Command(f"kubectl {verb} {kind.lower()} -n {self.namespace} {name}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,7 +151,7 @@ def _endpoint(item: Object) -> Endpoint:
 def judge(it: Facts) -> Verdict:
     """Return the state of a port of a Service."""
     if it.service is None:
-        remedy = f"create it, or use one of these: kubectl get services -n {it.namespace}"
+        remedy: str = Remedy("create it, or use one of these: ", Command(f"kubectl get services -n {it.namespace}"))
         return _down(f"{it.title} does not exist", remedy)
     if it.service.external_name:  # it needs neither ports nor pods
         reason = f"{it.title} is an ExternalName for {it.service.external_name}, which Traefik refuses by default"
@@ -199,7 +200,7 @@ def _judge_port(it: Facts, service: Service) -> Verdict:
     if not alive:
         return next(iter(lost), None) or _of_pods(it) or _of_workloads(it, service)
     if all(troubles[each.node] for each in alive) and (silence := troubles[alive[0].node]):
-        return Verdict(state=State.UNKNOWN, reason=silence.message, remedy="kairos status")
+        return Verdict(state=State.UNKNOWN, reason=silence.message, remedy=Command("kairos status"))
     lack = next(iter(lost), None) or _of_pods(it) or _of_failed_workload(it)
     if lack is None or lack.state is State.STARTING:  # as in every rollout
         return replace(_of_target(it, port), unix_expiry=lack.unix_expiry if lack else None)
@@ -216,7 +217,7 @@ def _of_target(it: Facts, port: Port) -> Verdict:
     return Verdict(
         state=State.UNKNOWN,
         reason=f"{it.title} has the targetPort {port.target}, but its pods declare only {ports}",
-        remedy=f"declare the containerPort, or correct the targetPort: {it.command('edit', 'service', it.name)}",
+        remedy=Remedy("declare the containerPort, or correct the targetPort: ", it.command("edit", "service", it.name)),
     )
 
 
@@ -249,7 +250,7 @@ def _of_workloads(it: Facts, service: Service) -> Verdict:
         return _down(reason, it.command("describe", "service", it.name))
     if not it.workloads:
         selector = clean(",".join(f"{name}={value}" for name, value in service.selector.items()), 300)
-        remedy = f"compare it with the labels: kubectl get pods -n {it.namespace} --show-labels"
+        remedy = Remedy("compare it with the labels: ", Command(f"kubectl get pods -n {it.namespace} --show-labels"))
         return _down(f"the selector {selector} of {it.title} matches no running pod and no workload", remedy)
     wanted = [each for each in it.workloads if each.replicas or each.kind == "Pod"]
     if wanted:
@@ -257,7 +258,7 @@ def _of_workloads(it: Facts, service: Service) -> Verdict:
     workload = it.workloads[0]
     if workload.kind == "DaemonSet":
         return _down(f"the {workload} matches no node", it.command("describe", workload.kind, workload.name))
-    remedy = f"to start it: {it.command('scale', workload.kind, workload.name)} --replicas=1"
+    remedy = Remedy("to start it: ", Command(f"{it.command('scale', workload.kind, workload.name)} --replicas=1"))
     return Verdict(state=State.STOPPED, reason=f"the {workload} is scaled to zero", remedy=remedy)
 
 

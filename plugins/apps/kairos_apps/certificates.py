@@ -26,6 +26,7 @@ from kairos_apps.ingresses import (
     own_name,
 )
 from kairos_apps.states import Problem, not_issued
+from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import MANAGED_BY, Object
 
 RENEWAL = timedelta(days=30)
@@ -266,7 +267,7 @@ class Certificates:
     def _failure(self, host: str, *targets: Target) -> Problem | None:
         for target in targets:
             if reason := self.failures.get(target):
-                remedy = f"kubectl describe namespace {target.namespace}"
+                remedy = Command(f"kubectl describe namespace {target.namespace}")
                 return Problem(f"no certificate was issued for {host}: {reason}", remedy)
         return None
 
@@ -284,8 +285,8 @@ class Certificates:
             return None
         secret, ingress = self._rivals[host]
         message = f"{host} may be served with the certificate in the Secret {secret}, which the {ingress} uses"
-        command = ingress.command("edit") if ingress.kind == "Ingress" else "kubectl get gateways -A"
-        return Problem(message, f"name another Secret there: {command}")
+        command = ingress.command("edit") if ingress.kind == "Ingress" else Command("kubectl get gateways -A")
+        return Problem(message, Remedy("name another Secret there: ", command))
 
     def _problem_of_users_secret(self, host: str, ingress: Ingress) -> Problem:
         secret = _own_key(ingress) if ingress.kind == "Ingress" else ingress.tls.get(host, "")

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from kairos_apps.states import HostState, Problem
+from kairos_core.model import Command, Remedy
 
 MAX_ENTRY = 16_000
 """Bytes of an entry, without its keys. The ledger takes 16 KiB."""
@@ -65,15 +66,28 @@ class Rows:
 
 
 def with_problems(entry: dict[str, Any], problems: Sequence[Problem]) -> dict[str, Any]:
-    """Add the first problems to an entry, and count the others."""
-    shown = [[text[:MAX_TEXT] for text in each] for each in problems[:MAX_PROBLEMS]]
+    """Add the first problems to an entry, and count the others.
+
+    Their codes, subjects and commands have a list of their own, because 0.3.0 ignores a longer row.
+    """
+    shown = list(problems[:MAX_PROBLEMS])
     room = MAX_ENTRY - _size_of(list(entry.values()))
-    while True:
-        more = len(problems) - len(shown)
-        rest = [[f"the applications have {more} more problems", "kairos open"]] if more else []
-        if not shown or _size_of(shown + rest) <= room:
-            return {**entry, "problems": shown + rest} if problems else entry
+    while problems:
+        listed = list(shown)
+        if more := len(problems) - len(shown):
+            message = f"the applications have {more} more problems"
+            listed.append(Problem(message, Command("kairos open"), code="more-application-problems"))
+        rows = [[each.message[:MAX_TEXT], each.remedy[:MAX_TEXT]] for each in listed]
+        details = [_details_of(each) for each in listed]
+        if not shown or _size_of([rows, "details", details]) <= room:
+            return {**entry, "problems": rows, "details": details}
         shown.pop()
+    return entry
+
+
+def _details_of(problem: Problem) -> dict[str, Any]:
+    commands = [each for each in Remedy(problem.remedy).commands if each in problem.remedy[:MAX_TEXT]]
+    return {"code": problem.code, "subject": problem.subject[:MAX_TEXT], "commands": commands}
 
 
 def _size_of(value: object) -> int:
@@ -81,6 +95,8 @@ def _size_of(value: object) -> int:
     if isinstance(value, str):
         size = len(value.encode())
         return size + (1 if size < 32 else 3)
+    if isinstance(value, dict):
+        return _size_of([*value, *value.values()])
     if isinstance(value, list | tuple):
         return sum(map(_size_of, value)) + (1 if len(value) < 16 else 3)
     return 1 if isinstance(value, bool) else 3

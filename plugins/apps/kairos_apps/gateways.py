@@ -12,6 +12,7 @@ from typing import NamedTuple
 from kairos_apps.hostnames import SUFFIX, wildcards_above
 from kairos_apps.ingresses import Ingress, leaves_secrets_to_kairos, reason_for_no_https, shortest_paths
 from kairos_apps.states import Backend, Problem
+from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.text import clean
 
@@ -184,15 +185,15 @@ def _problem(route: Route, gateways: Mapping[str, Gateway], *, is_attached: bool
     base = route.base
     missing = [each.gateway for each in route.parents if each.gateway not in gateways]
     if not is_attached and missing:
-        return Problem(f"the Gateway {missing[0]} of the {base} does not exist", "kubectl get gateways -A")
+        return Problem(f"the Gateway {missing[0]} of the {base} does not exist", Command("kubectl get gateways -A"))
     if route.refusal:
         for gateway, listener in _listeners_of(route, gateways):
             if listener.refusal:  # the route's status says only that no listener allows it
                 message = f"the listener {listener.name} of its Gateway does not work: {listener.refusal}"
-                return Problem(message, f"kubectl edit gateways -n {gateway.namespace}")
-        remedy = f"{base.command('describe')} && kubectl describe gateways -A"
+                return Problem(message, Command(f"kubectl edit gateways -n {gateway.namespace}"))
+        remedy = Remedy(base.command("describe"), " && ", Command("kubectl describe gateways -A"))
         return Problem(f"the Gateway refuses the {base}: {route.refusal}", remedy)
     if not is_attached:
         message = f"no listener of a Gateway allows the namespace and the hostnames of the {base}"
-        return Problem(message, "kubectl describe gateways -A")
+        return Problem(message, Command("kubectl describe gateways -A"))
     return None

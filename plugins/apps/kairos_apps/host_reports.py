@@ -8,6 +8,7 @@ from dataclasses import replace
 from kairos_apps.backends import Service, Verdict, first_names
 from kairos_apps.report import MAX_CLAIMS, MAX_ITEMS, MAX_TEXT, PathReport, Report, State
 from kairos_apps.states import Backend, HostState, Problem
+from kairos_core.model import Remedy
 from kairos_sdk.text import clean
 
 WEB_PORTS = (80, 443)
@@ -50,7 +51,8 @@ def report_of(host: HostState, verdicts: Mapping[Backend, Verdict], controller: 
         host=host.host,
         state=verdict.state,
         reason=clean(verdict.reason, MAX_TEXT),
-        remedy=verdict.remedy,
+        remedy=str(verdict.remedy),
+        commands=Remedy(verdict.remedy).commands,
         kind=host.kind,
         namespace=host.namespace,
         name=host.name,
@@ -58,7 +60,8 @@ def report_of(host: HostState, verdicts: Mapping[Backend, Verdict], controller: 
         addresses=host.addresses[:MAX_ITEMS],
         has_certificate=host.has_certificate,
         https_problem=https.message,
-        https_remedy=https.remedy,
+        https_remedy=str(https.remedy),
+        https_code=https.code,
         paths=tuple(_path(backend, each) for backend, each in verdicts.items() if backend in worst),
         workloads=first_names(name for each in found for name in each.workloads),
         nodes=first_names(name for each in found for name in each.nodes),

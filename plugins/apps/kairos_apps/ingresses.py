@@ -13,6 +13,7 @@ from itertools import islice
 
 from kairos_apps.hostnames import SUFFIX, NameIndex, wildcard_of
 from kairos_apps.states import Backend, Problem
+from kairos_core.model import Command
 from kairos_sdk.kubernetes.client import MANAGED_BY, Object
 
 KIND = "networking.k8s.io/v1/Ingress"
@@ -84,7 +85,7 @@ class Ingress:
 
     def command(self, verb: str) -> str:
         """Return a kubectl command for this object."""
-        return f"kubectl {verb} {self.kind.lower()} -n {self.namespace} {self.name}"
+        return Command(f"kubectl {verb} {self.kind.lower()} -n {self.namespace} {self.name}")
 
 
 @dataclass(slots=True)

@@ -10,8 +10,9 @@ from kairos_apps import authority
 from kairos_apps.authority import Authority
 from kairos_apps.certificates import Signer, fingerprint, read_secret
 from kairos_apps.changes import Target
-from kairos_apps.states import ENABLE, Problem
+from kairos_apps.states import ENABLE, NO_AUTHORITY, Problem
 from kairos_core import SecretStr
+from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import KubernetesClient
 
 
@@ -28,8 +29,9 @@ class Issuer:
         try:
             key = authority.parse_key(b64decode(encoded_key.get_secret_value()).decode())
         except (ValueError, TypeError):
-            remedy = f"kubectl delete secret -n kube-system kairos-ca && {ENABLE}"
-            self.problems.append(Problem("no certificates are issued: the key of the cluster's CA is damaged", remedy))
+            remedy = Command(f"kubectl delete secret -n kube-system kairos-ca && {ENABLE}")
+            message = "no certificates are issued: the key of the cluster's CA is damaged"
+            self.problems.append(Problem(message, remedy, code=NO_AUTHORITY))
             return
         self.public_key = authority.public_key_of(key)
         if problem := _problem_of(certificate, self.public_key, now):
@@ -38,7 +40,7 @@ class Issuer:
         self._authority = Authority(certificate, key)
         if not authority.is_valid(certificate, now, authority.INTERMEDIATE_RENEWAL):
             end = authority.parse(certificate).not_valid_after_utc
-            self.problems.append(Problem(f"the cluster's CA expires on {end:%F}", ENABLE))
+            self.problems.append(Problem(f"the cluster's CA expires on {end:%F}", ENABLE, code="https-ca-expiring"))
 
     @property
     def signer(self) -> Signer:
@@ -71,10 +73,12 @@ async def create_key(api: KubernetesClient, secret: Target) -> None:
 
 def _problem_of(certificate: str, public_key: str, now: datetime) -> Problem | None:
     if not certificate or authority.public_key_of(authority.parse(certificate)) != public_key:
-        return Problem("no certificates are issued: the operator key has not signed the cluster's CA", ENABLE)
+        return Problem(
+            "no certificates are issued: the operator key has not signed the cluster's CA", ENABLE, NO_AUTHORITY
+        )
     if not authority.is_valid(certificate, now):
         message = f"no certificates are issued: the cluster's CA is not valid on {now:%F}"
-        return Problem(message, f"correct the master's clock, or run: {ENABLE}")
+        return Problem(message, Remedy("correct the master's clock, or run: ", ENABLE), code=NO_AUTHORITY)
     return None
 
 

@@ -9,10 +9,21 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
-from kairos_apps.listing import HEALTH, SERVICE_PORTS, TOPIC, applications, health_entry, outages_in, responsible_master
+from kairos_apps.listing import (
+    HEALTH,
+    NOT_SERVED,
+    SERVICE_PORTS,
+    TOPIC,
+    Outage,
+    applications,
+    health_entry,
+    outages_in,
+    responsible_master,
+)
 from kairos_apps.settings import AppSettings
 from kairos_core import ControlError, EngineState, Finding, Job, JobHost, PeerService, Severity, Stream
 from kairos_core.host.lan_addresses import lan_addresses
+from kairos_core.model import Command
 from kairos_sdk.text import clean
 
 if TYPE_CHECKING:
@@ -79,15 +90,13 @@ class AppsJob(Job):
             return ()
         entry = health_entry(self._host)
         outages = outages_in(entry)
-        found = [(f"{each.host} is {each.state}: {each.reason}", each.remedy) for each in outages]
+        findings = list(map(_outage_finding, outages))
         if (more := _count(entry, "down") + _count(entry, "degraded") - len(outages)) > 0:
-            found.append((f"{more} more applications are down or degraded", "kairos open"))
-        findings = [Finding("outages", Severity.NOTE, message, remedy) for message, remedy in found]
-        with suppress(TypeError, ValueError):
-            for message, remedy in responsible_master(self._host)[1].get("problems", ()):
-                if not any(clean(message, 400) in each.reason for each in outages):
-                    findings.append(Finding("applications", Severity.NOTE, clean(message, 400), clean(remedy, 400)))
-        return findings
+            message = f"{more} more applications are down or degraded"
+            findings.append(Finding("outages", Severity.NOTE, message, Command("kairos open"), code="more-outages"))
+        broken = {(NOT_SERVED, each.host) for each in outages}  # the outage gives this problem as its reason
+        problems = _problems_in(responsible_master(self._host)[1])
+        return [*findings, *(each for each in problems if (each.code, each.subject) not in broken)]
 
     def facts(self) -> Mapping[str, str]:
         entry = health_entry(self._host) if self._host else {}
@@ -96,7 +105,29 @@ class AppsJob(Job):
             return {}
         more = _count(entry, "down") - len(names)
         rest = f" and {more} more" if more > 0 else ""
-        return {"down": f"{', '.join(names)}{rest} (for the reasons, run: kairos open)"}
+        return {"down": f"{', '.join(names)}{rest}"}
+
+
+def _outage_finding(outage: Outage) -> Finding:
+    from kairos_sdk.findings import read_details
+
+    details = read_details(outage.details, outage.remedy, code="application-outage", subject=outage.host)
+    return Finding(
+        "outages", Severity.NOTE, f"{outage.host} is {outage.state}: {outage.reason}", outage.remedy, **details
+    )
+
+
+def _problems_in(entry: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield the problems that a master has published with the list of applications."""
+    if not entry.get("problems"):
+        return
+    from kairos_sdk.findings import read_details, with_details
+
+    with suppress(TypeError, ValueError):
+        for (message, text), reported in with_details(entry["problems"], entry.get("details")):
+            remedy = clean(text, 400)
+            details = read_details(reported, remedy)
+            yield Finding("applications", Severity.NOTE, clean(message, 400), remedy, **details)
 
 
 def _count(entry: Mapping[str, Any], state: str) -> int:
@@ -161,13 +192,15 @@ def _exposed(host: JobHost, address: str) -> Iterator[Finding]:
     remedy = "set p2p.apps.private: true and restart the agent"
     if applications(host):
         message = f"the applications may be open to the Internet, on ports 80 and 443 of {address}"
-        yield Finding("web ports", Severity.NOTE, message, remedy)
+        yield Finding("web ports", Severity.NOTE, message, remedy, code="applications-public")
     entry = responsible_master(host, SERVICE_PORTS)[1]
     with suppress(TypeError, ValueError):
         for name, numbers in entry.get("balancers", ()):
             ports = clean(", ".join(map(str, numbers)), 100)
             message = f"the Service {clean(name, 130)} may be open to the Internet at {address} (ports: {ports})"
-            yield Finding("open Services", Severity.NOTE, message, remedy)
+            yield Finding(
+                "open Services", Severity.NOTE, message, remedy, code="service-public", subject=clean(name, 130)
+            )
     if more := _count(entry, "more"):
         message = f"{more} more LoadBalancer Services may be open to the Internet at {address}"
-        yield Finding("open Services", Severity.NOTE, message, remedy)
+        yield Finding("open Services", Severity.NOTE, message, remedy, code="more-services-public")

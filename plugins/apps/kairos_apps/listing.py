@@ -18,6 +18,9 @@ HEALTH = "app-health"
 MAX_OUTAGES = 12
 """Broken applications that such an entry names. It counts the others."""
 
+NOT_SERVED = "application-not-served"
+"""The code of the finding that no ingress controller serves a host, or that the host has no name."""
+
 SERVICE_PORTS = "service-ports"
 """The topic in which each master lists the ports that Services open on the nodes."""
 
@@ -86,6 +89,7 @@ class Outage(NamedTuple):
     state: str
     reason: str
     remedy: str
+    details: object = None  # as the master has published them, for `read_details`
 
 
 def health_entry(host: JobHost) -> Mapping[str, Any]:
@@ -100,5 +104,10 @@ def health_entry(host: JobHost) -> Mapping[str, Any]:
 def outages_in(entry: Mapping[str, Any]) -> list[Outage]:
     """Return the applications that an entry names. A later version may add fields."""
     with suppress(LookupError, TypeError):
-        return [Outage(*(clean(text, 500) for text in row[:4])) for row in entry["hosts"][:MAX_OUTAGES]]
+        return list(map(_outage, entry["hosts"][:MAX_OUTAGES]))
     return []
+
+
+def _outage(row: Any) -> Outage:
+    host, state, reason, remedy = (clean(row[index], 500) for index in range(4))
+    return Outage(host, state, reason, remedy, row[4] if len(row) > 4 else None)

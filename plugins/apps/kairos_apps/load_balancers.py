@@ -20,6 +20,7 @@ from kairos_apps.controller import RETRY, Controller, internal_addresses, is_in_
 from kairos_apps.other_balancers import BINDINGS, SYSTEM_PODS, installed_program
 from kairos_apps.port_holders import MAX_PORTS, Request, decide
 from kairos_core import EngineError, Finding, JobHost, Severity
+from kairos_core.model import Command, Remedy
 from kairos_sdk.firewall.reserved_ports import purposes_of, reserved_ports
 from kairos_sdk.kubernetes.cache import Cache, Query, findings_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
@@ -265,12 +266,27 @@ def _findings(problems: Mapping[str, Problem]) -> Iterator[Finding]:
         namespace, _, name = key.partition("/")
         counts[namespace] += 1
         if counts[namespace] <= MAX_FINDINGS:
-            remedy = f"{problem.advice}: kubectl edit service {name} -n {namespace}" if problem.advice else ""
-            yield Finding(CHECK, Severity.NOTE, f"the Service {key} {problem.message}", remedy)
+            edit = Command(f"kubectl edit service {name} -n {namespace}")
+            remedy = Remedy(f"{problem.advice}: ", edit) if problem.advice else ""
+            yield Finding(
+                CHECK,
+                Severity.NOTE,
+                f"the Service {key} {problem.message}",
+                remedy,
+                code="load-balancer-no-address",
+                subject=key,
+            )
     for namespace, count in counts.items():
         if count > MAX_FINDINGS:
             message = f"{count - MAX_FINDINGS} more Services in the namespace {namespace} have a problem"
-            yield Finding(CHECK, Severity.NOTE, message, f"kubectl get services -n {namespace}")
+            yield Finding(
+                CHECK,
+                Severity.NOTE,
+                message,
+                Command(f"kubectl get services -n {namespace}"),
+                code="more-load-balancer-problems",
+                subject=namespace,
+            )
 
 
 def _node(node: Object) -> Node:

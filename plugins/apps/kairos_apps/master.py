@@ -21,9 +21,10 @@ from kairos_apps.entry import with_problems
 from kairos_apps.ingresses import OWNER
 from kairos_apps.listing import AUTHORITIES, TOPIC, applications, responsible_master
 from kairos_apps.plan import ROOT_NAME, Plan, Snapshot, make_plan
-from kairos_apps.states import ENABLE, HostState, Problem
+from kairos_apps.states import ENABLE, NO_AUTHORITY, HostState, Problem
 from kairos_apps.writer import Writer
 from kairos_core import EngineError, JobHost
+from kairos_core.model import Remedy
 from kairos_sdk.kubernetes.cache import FAILING_AFTER, cache_of, findings_of
 from kairos_sdk.kubernetes.client import KubernetesClient
 
@@ -42,8 +43,8 @@ MAX_REST = 2.0
 SWITCH_INTERVAL = 0.0002
 """Seconds that the event loop waits for the GIL after each system call, during a plan. Python's default is 5 ms."""
 
-_NOT_ENABLED = Problem("HTTPS is not enabled", ENABLE)
-_NO_KEY = Problem("no certificates are issued: the cluster's CA has no key yet", ENABLE)
+_NOT_ENABLED = Problem("HTTPS is not enabled", ENABLE, code=NO_AUTHORITY)
+_NO_KEY = Problem("no certificates are issued: the cluster's CA has no key yet", ENABLE, code=NO_AUTHORITY)
 
 
 def _plan_for(seen: Snapshot) -> Plan:
@@ -152,12 +153,13 @@ class IngressPublisher:
         if issuer is None:
             return []
         if self._certificates().get("operator") != str(self._host.operator):
-            return [Problem("the root CA for HTTPS belongs to a former operator key", ENABLE), *issuer.problems]
+            message = "the root CA for HTTPS belongs to a former operator key"
+            return [Problem(message, ENABLE, code="https-root-outdated"), *issuer.problems]
         return issuer.problems
 
     def _problems_of_tables(self) -> list[Problem]:
         findings = (each for table in self._sources.tables.values() for each in findings_of(table, time.monotonic()))
-        return [Problem(each.message, each.remedy) for each in findings]
+        return [Problem(each.message, Remedy.of(each), each.code, each.subject) for each in findings]
 
     def _connect(self) -> KubernetesClient:
         if (kubeconfig := self._host.kubeconfig) is None:
@@ -196,6 +198,7 @@ class IngressPublisher:
             fields = {**entry, "is_stale": True, "key": ""}
             if problems := self._problems_of_tables() if self._host.kubeconfig else []:
                 fields.pop("problems", None)
+                fields.pop("details", None)
                 fields = with_problems(fields, problems)
             self._host.publish(TOPIC, fields)
 

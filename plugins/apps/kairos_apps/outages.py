@@ -26,6 +26,9 @@ REWORD = 30.0
 MAX_TEXT = 500
 """Bytes of a reason or a remedy, so that `MAX_OUTAGES` rows fit into an entry."""
 
+_DETAILS_OVERHEAD = 30
+"""Bytes for the key and the headers of a row's commands."""
+
 _BROKEN = (State.DOWN, State.DEGRADED)
 
 
@@ -116,10 +119,17 @@ def _entry_of(reports: list[Report]) -> dict[str, Any] | None:
     shown = [each[-1] for each in heapq.nsmallest(MAX_OUTAGES, ranked)]
     down = sum(each.state is State.DOWN for each in reports)
     return {
-        "hosts": [[each.host, each.state.value, _cut(each.reason), _cut(each.remedy)] for each in shown],
+        "hosts": [_row(each) for each in shown],
         "down": down,
         "degraded": len(reports) - down,
     }
+
+
+def _row(report: Report) -> list[object]:
+    """The commands repeat parts of the remedy, so they share its room."""
+    has_room = len("".join((report.remedy, *report.commands)).encode()) + _DETAILS_OVERHEAD <= MAX_TEXT
+    row: list[object] = [report.host, report.state.value, _cut(report.reason), _cut(report.remedy)]
+    return [*row, {"commands": list(report.commands)}] if has_room and report.commands else row
 
 
 def _cut(text: str) -> str:

@@ -14,7 +14,9 @@ from kairos_apps.entry import Rows, with_problems
 from kairos_apps.gateways import Gateway, Route, as_ingress
 from kairos_apps.holders import POLICY, policy_changes, record_changes
 from kairos_apps.ingresses import Hosts, Ingress, assign_hosts, shortest_paths
-from kairos_apps.states import HostState, Problem
+from kairos_apps.listing import NOT_SERVED
+from kairos_apps.states import NO_AUTHORITY, HostState, Problem
+from kairos_core.model import Command, Remedy
 
 KEY_SECRET = Target("Secret", "kube-system", "kairos-ca")
 """The Secret with the key of the cluster's CA."""
@@ -141,21 +143,22 @@ def _routing_problem(host: str, ingress: Ingress, classes: Collection[str]) -> P
     wanted = ingress.class_name or ("" if ingress.addresses else ingress.class_annotation)
     if wanted and classes and wanted not in classes:
         message = f"{host} is not served: the {ingress} has the class {wanted!a}, which does not exist"
-        return Problem(message, f"set ingressClassName to {min(classes)}: {ingress.command('edit')}")
+        return Problem(message, Remedy(f"set ingressClassName to {min(classes)}: ", ingress.command("edit")))
     if host in ingress.without_paths and "traefik" in (ingress.class_name, ingress.class_annotation):
         # Other controllers send such a host to the defaultBackend.
         message = f"{host} is not served: its rule in the {ingress} has no path, so Traefik ignores it"
-        return Problem(message, f"add the path / to that rule: {ingress.command('edit')}")
+        return Problem(message, Remedy("add the path / to that rule: ", ingress.command("edit")))
     return None if ingress.addresses else _problem_of_no_address(host, ingress, classes)
 
 
 def _problem_of_no_address(host: str, ingress: Ingress, classes: Collection[str]) -> Problem:
     if ingress.kind != "Ingress":
         message = f"{host} does not resolve, because the Gateway of the {ingress} has no IP address"
-        return Problem(message, "kubectl describe gateways -A")
+        return Problem(message, Command("kubectl describe gateways -A"))
     message = f"{host} does not resolve, because no ingress controller has given the {ingress} an IP address"
     if classes:
-        return Problem(message, "check that the controller runs, and that its Service has one: kubectl get services -A")
+        advice = "check that the controller runs, and that its Service has one: "
+        return Problem(message, Remedy(advice, Command("kubectl get services -A")))
     return Problem(message, "install one, such as Traefik, with a Service of the type LoadBalancer")
 
 
@@ -166,7 +169,9 @@ def _without_name(state: HostState) -> HostState:
 
 def _refused_states(hosts: Hosts) -> Iterator[HostState]:
     for host, ingress, reason in hosts.refused:
-        problem = Problem(f"{host} in the {ingress} is ignored: {reason}", f"rename it: {ingress.command('edit')}")
+        problem = Problem(
+            f"{host} in the {ingress} is ignored: {reason}", Remedy("rename it: ", ingress.command("edit"))
+        )
         yield HostState(
             host=host,
             kind=ingress.kind,
@@ -196,20 +201,30 @@ def _other_fields(seen: Snapshot) -> dict[str, Any]:
 
 def _problems_of(states: Iterable[HostState], seen: Snapshot) -> list[Problem]:
     """Return the problems for the doctor: those of the cluster, and then those of the hosts that need an action."""
-    found = [
-        (state.namespace, problem)
-        for state in states
-        for problem in (state.problem, state.https_problem)
-        if problem and problem.remedy and problem != seen.signer.problem
-    ]
+    found = [(state.namespace, problem) for state in states for problem in _problems_of_host(state) if problem.remedy]
     for target, reason in seen.failures.items():
         if target == POLICY:
             message = f"hosts are not protected against other namespaces: {reason}"
-            found.append(("", Problem(message, "check that `kubectl version` shows 1.30 or later")))
+            remedy = Remedy("check that `", Command("kubectl version"), "` shows 1.30 or later")
+            found.append(("", Problem(message, remedy, code="hosts-not-protected")))
         elif target.kind == "ConfigMap" or target == KEY_SECRET:
-            remedy = f"kubectl describe namespace {target.namespace}"
-            found.append((target.namespace, Problem(f"cannot write the {target}: {reason}", remedy)))
+            remedy = Command(f"kubectl describe namespace {target.namespace}")
+            problem = Problem(
+                f"cannot write the {target}: {reason}", remedy, code="https-object-not-written", subject=str(target)
+            )
+            found.append((target.namespace, problem))
     return [*seen.problems, *(problem for _, problem in _in_turns(found, lambda each: each[0]))]
+
+
+def _problems_of_host(state: HostState) -> Iterator[Problem]:
+    """Yield the problems of one host with their codes, except that of the cluster's CA, which all hosts share."""
+    if state.problem and state.is_accepted:
+        yield state.problem._replace(code=NOT_SERVED, subject=state.host)
+    elif state.problem:  # several objects may be refused the same host
+        subject = f"{state.host} {state.kind} {state.namespace}/{state.name}"
+        yield state.problem._replace(code="application-ignored", subject=subject)
+    if state.https_problem and state.https_problem.code != NO_AUTHORITY:
+        yield state.https_problem._replace(code="application-certificate", subject=state.host)
 
 
 def _in_turns(items: Iterable[T], namespace_of: Callable[[T], str]) -> list[T]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, NamedTuple
 
+from kairos_apps.states import NO_AUTHORITY
 from kairos_core import Drop, ProtocolError
 from kairos_sdk.text import clean
 
@@ -79,6 +80,8 @@ class Report:
     nodes: tuple[str, ...] = ()
     images: tuple[str, ...] = ()
     claims: tuple[str, ...] = ()
+    commands: tuple[str, ...] = ()  # those that `remedy` names
+    https_code: str = ""  # for an `https_problem` that programs treat in a special way: NO_AUTHORITY or NOT_ISSUED
 
     @property
     def url(self) -> str:
@@ -90,8 +93,8 @@ class Report:
 
     @property
     def lacks_authority(self) -> bool:
-        """True if its `https_problem` is that of the whole cluster. Every other one names the host."""
-        return bool(self.https_problem) and self.host not in self.https_problem
+        """True if its `https_problem` is that of the whole cluster."""
+        return self.https_code == NO_AUTHORITY
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields and the URL."""
@@ -122,8 +125,15 @@ class Report:
         )
 
 
-_TEXTS = ("reason", "remedy", "kind", "namespace", "name", "service", "https_problem", "https_remedy")
-_LISTS = {"addresses": MAX_ITEMS, "workloads": MAX_ITEMS, "nodes": MAX_ITEMS, "images": MAX_ITEMS, "claims": MAX_CLAIMS}
+_TEXTS = ("reason", "remedy", "kind", "namespace", "name", "service", "https_problem", "https_remedy", "https_code")
+_LISTS = {
+    "addresses": MAX_ITEMS,
+    "workloads": MAX_ITEMS,
+    "nodes": MAX_ITEMS,
+    "images": MAX_ITEMS,
+    "claims": MAX_CLAIMS,
+    "commands": MAX_ITEMS,
+}
 
 
 def matching(reports: Iterable[Report], host: str) -> list[Report]:

@@ -12,6 +12,7 @@ from kairos_apps.listing import SERVICE_PORTS, WEB_PORTS
 from kairos_apps.port_policies import policies
 from kairos_core import ApiServerUnavailableError, EngineError, Finding, JobHost, Severity
 from kairos_core.interfaces.job import ReservedPort
+from kairos_core.model import Command, Remedy
 from kairos_sdk.firewall.reserved_ports import purposes_of, reserved_ports
 from kairos_sdk.kubernetes.cache import Query, cache_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
@@ -92,7 +93,15 @@ class ServicePorts(Controller):
         findings = list(self._conflicts(services, has_host_ports=has_host_ports))[:MAX_FINDINGS]
         if self._policy_error and has_host_ports:
             message = f"Kubernetes does not refuse Services on the nodes' own ports: {self._policy_error}"
-            findings.append(Finding(CHECK, Severity.NOTE, message, "check that `kubectl version` shows 1.31 or later"))
+            findings.append(
+                Finding(
+                    CHECK,
+                    Severity.NOTE,
+                    message,
+                    Remedy("check that `", Command("kubectl version"), "` shows 1.31 or later"),
+                    code="ports-not-protected",
+                )
+            )
         return findings
 
     def _has_service_lb(self) -> bool:
@@ -122,17 +131,19 @@ class ServicePorts(Controller):
             if not is_in_vpn and not (has_host_ports and _is_balancer(service)):
                 continue
             namespace, _, name = key.partition("/")
-            edit = f"kubectl edit service {name} -n {namespace}"
+            edit = Command(f"kubectl edit service {name} -n {namespace}")
             if port := _first_port(service, reserved):
                 message = f"the Service {key} cannot have port {port[1]}: the nodes need it for {reserved[port]}"
-                yield Finding(CHECK, Severity.NOTE, message, f"Change its port, or its type to NodePort: {edit}")
+                remedy = Remedy("Change its port, or its type to NodePort: ", edit)
+                yield Finding(CHECK, Severity.NOTE, message, remedy, code="service-port-reserved", subject=key)
             elif is_in_vpn and self._shuts_out_vpn(service) and (port := _first_port(service, shared)):
                 # kube-proxy filters by source before any translation, and so also what is meant for the node.
                 message = (
                     f"the loadBalancerSourceRanges of the Service {key} also restrict port {port[1]} of the nodes' "
                     f"VPN addresses, which they need for {shared[port]}"
                 )
-                yield Finding(CHECK, Severity.NOTE, message, f"Add {self._pool} to them: {edit}")
+                remedy = Remedy(f"Add {self._pool} to them: ", edit)
+                yield Finding(CHECK, Severity.NOTE, message, remedy, code="service-restricts-port", subject=key)
 
     def _shuts_out_vpn(self, service: Service) -> bool:
         if self._pool is None or not service.source_ranges:

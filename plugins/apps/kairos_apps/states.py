@@ -5,19 +5,32 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-ENABLE = "kairos https enable"
+from kairos_core.model import Command
+
+ENABLE = Command("kairos https enable")
+
+NO_AUTHORITY = "https-unavailable"
+"""The code of a problem that keeps the cluster's CA from signing any certificate."""
+
+NOT_ISSUED = "certificate-not-issued"
+"""The code of the only problem with a certificate that goes away by itself."""
 
 
 class Problem(NamedTuple):
-    """What is wrong, and a command or a step that fixes it. `message` names the host or the object."""
+    """What is wrong, and a command or a step that fixes it. `message` names the host or the object.
+
+    `code` and `subject` are those of its finding. The problem of a host gets them when the master lists it.
+    """
 
     message: str
     remedy: str = ""
+    code: str = ""
+    subject: str = ""
 
 
 def not_issued(host: str) -> Problem:
     """Return the only problem with a certificate that goes away by itself."""
-    return Problem(f"the certificate of {host} is not issued yet")
+    return Problem(f"the certificate of {host} is not issued yet", code=NOT_ISSUED)
 
 
 class Backend(NamedTuple):

@@ -12,10 +12,11 @@ from difflib import SequenceMatcher
 from http import HTTPStatus
 
 from kairos_app.cli.progress import Progress
+from kairos_apps import older_agents
 from kairos_apps.proxy.names import SUFFIX, Wanted, first_path
-from kairos_apps.proxy.sites import ANSWER_TIMEOUT, HTTP, Answer, Response, Site, Sites, UnreachableError
+from kairos_apps.proxy.sites import ANSWER_TIMEOUT, HTTP, AdvisedError, Answer, Response, Site, Sites, UnreachableError
 from kairos_apps.report import Report, State, matching
-from kairos_apps.states import not_issued
+from kairos_apps.states import NOT_ISSUED
 from kairos_apps.table import get_reports, require_contact
 from kairos_core import ControlError
 
@@ -37,7 +38,6 @@ SERVICE_TIMEOUT = 1.0
 MAX_LISTED = 8
 """Other hosts that an error message names."""
 
-_SERVICE_PROBLEMS = ("no ready pod", "no such Service", "no such TCP port")
 _NOT_SERVING = (State.DOWN, State.STARTING, State.STOPPED)
 _ERROR_PAGES = (Answer.NO_ROUTE, Answer.NO_BACKEND)
 
@@ -92,8 +92,9 @@ class Waiter:
                     return page
             except ControlError as error:
                 self._ready_since = None
-                remedy = report.remedy if report.state in _NOT_SERVING else ""
-                await self._pause(progress, str(error), _as_sentence(remedy or "kubectl get pods,ingresses -A"))
+                advice = _advice_of(report) if report.state in _NOT_SERVING else ""
+                advice = advice or "See: kubectl get pods,ingresses -A"
+                await self._pause(progress, str(error), "" if isinstance(error, AdvisedError) else advice)
             else:
                 await asyncio.to_thread(progress.pause)
 
@@ -101,7 +102,7 @@ class Waiter:
         self._has_waited = True
         reason = reason.rstrip(".")
         if progress.is_over:
-            raise ControlError(reason if ". See" in reason else f"{reason}. {advice}")
+            raise ControlError(f"{reason}. {advice}" if advice else reason)
         progress.report(f"Waiting: {reason}")
         await asyncio.to_thread(progress.pause)
 
@@ -114,7 +115,7 @@ class Waiter:
         """Return a reason and advice."""
         host = self._wanted.host
         if report := await self._report():
-            return report.reason or f"{host} has no name yet", _as_sentence(report.remedy or "kairos open")
+            return report.reason or f"{host} has no name yet", _advice_of(report) or "See: kairos open"
         others = [each.host for each in self._connector.network.applications]
         if not others:
             try:
@@ -151,7 +152,7 @@ class Waiter:
             raise ControlError(f"{self._wanted.host} is {report.state}: {report.reason}")
         if report.service and not report.kind:  # from the ledger: an old master answers only requests for forwards
             forward = self._connector.service_forward(report)
-            if not await forward.wait(SERVICE_TIMEOUT) and any(each in forward.problem for each in _SERVICE_PROBLEMS):
+            if not await forward.wait(SERVICE_TIMEOUT) and older_agents.lacks_pod(forward.problem):
                 raise ControlError(forward.problem)
 
     async def _without_controller(self, report: Report, path: str, error: ControlError, *, may_bypass: bool) -> Page:
@@ -175,7 +176,7 @@ class Waiter:
 
 def _awaits_certificate(report: Report, application: Report) -> bool:
     """Return True if a certificate is on its way. The master's `report` may be ahead of the ledger's `application`."""
-    is_coming = report.has_certificate or report.https_problem == not_issued(report.host).message
+    is_coming = report.has_certificate or report.https_code == NOT_ISSUED
     return is_coming and not application.has_certificate
 
 
@@ -197,7 +198,7 @@ def _notes(report: Report, page: str, site: Site, response: Response) -> tuple[s
 def _advice(report: Report, response: Response) -> str:
     """Say where to look if the ingress controller sends an error page, although Kubernetes reports no missing pod."""
     if report.remedy:
-        return _as_sentence(report.remedy)
+        return _advice_of(report)
     if response.status == HTTPStatus.BAD_GATEWAY and report.service:
         namespace, _, name = report.service.partition(":")[0].partition("/")
         command = f"kubectl describe service -n {namespace} {name}"
@@ -205,8 +206,9 @@ def _advice(report: Report, response: Response) -> str:
     return "See the logs of the application and of the ingress controller"
 
 
-def _as_sentence(remedy: str) -> str:
-    """A remedy is a command, or a step in words."""
-    if remedy.startswith(("kubectl ", "kairos ")):
+def _advice_of(report: Report) -> str:
+    """Return a report's remedy as a sentence, or "". A remedy starts with a command, or with a step in words."""
+    remedy = report.remedy
+    if remedy.startswith(report.commands):
         return f"See: {remedy}"
     return remedy[:1].upper() + remedy[1:]

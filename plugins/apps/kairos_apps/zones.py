@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from kairos_apps.controller import Controller, internal_addresses, is_in_cloud
 from kairos_core import EngineError, Finding, Member, Severity
+from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.text import clean
 
@@ -41,11 +42,16 @@ class Zones(Controller):
                 remedy = (
                     "Use up to 63 letters, digits, '-', '_' and '.' in p2p.site, with a letter or digit at each end"
                 )
-                findings.append(Finding("zones", Severity.NOTE, message, remedy))
+                findings.append(Finding("zones", Severity.NOTE, message, remedy, code="site-invalid", subject=name))
             elif volume := _stranded_volume(self.watched("PersistentVolume", _tied_zones), node.zone, machines):
                 message = f"the zone of {name} does not follow its site, because the volume {volume} is tied to a zone"
-                remedy = f"If no pod there needs the volume: kubectl label node {name} --overwrite {ZONE}={site}"
-                findings.append(Finding("zones", Severity.NOTE, message, remedy))
+                remedy = Remedy(
+                    "If no pod there needs the volume: ",
+                    Command(f"kubectl label node {name} --overwrite {ZONE}={site}"),
+                )
+                findings.append(
+                    Finding("zones", Severity.NOTE, message, remedy, code="zone-tied-to-volume", subject=name)
+                )
             else:
                 findings += await self._set_zone(client, name, node, site)
         return findings
@@ -56,7 +62,15 @@ class Zones(Controller):
                 await client.amend(present, {"metadata": {"labels": dict.fromkeys((ZONE, OWN_ZONE), site or None)}})
         except EngineError as error:
             self.retry_soon()
-            return [Finding("zones", Severity.NOTE, f"cannot set the zone of {name}: {clean(str(error), 400)}")]
+            return [
+                Finding(
+                    "zones",
+                    Severity.NOTE,
+                    f"cannot set the zone of {name}: {clean(str(error), 400)}",
+                    code="zone-not-set",
+                    subject=name,
+                )
+            ]
         return []
 
 

@@ -117,9 +117,9 @@ async def test_a_node_that_cannot_be_labelled_does_not_stop_the_others(host):
 def test_only_the_first_live_master_acts(host):
     host.me, host.others, host.kubeconfig = TWO, [ONE], SecretStr("ready")
     host.cluster = ClusterInfo(id="one", generation=0, masters=frozenset({ONE.peer, TWO.peer}))
-    assert not Zones(host)._is_responsible()
+    assert not Zones(host).is_responsible()
     host.others = [replace(ONE, alive=False)]
-    assert Zones(host)._is_responsible()
+    assert Zones(host).is_responsible()
 
 
 @pytest.mark.parametrize("job", [LoadBalancersJob, ZonesJob])

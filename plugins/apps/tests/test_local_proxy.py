@@ -20,7 +20,7 @@ from kairos_apps.proxy.names import Wanted
 from kairos_apps.proxy.server import LocalProxy
 from kairos_apps.proxy.sites import HTTP, UNVERIFIED, VERIFIED, Sites
 from kairos_apps.report import PathReport, Report, State
-from kairos_apps.states import not_issued
+from kairos_apps.states import NOT_ISSUED
 
 from kairos_app.cli.progress import Progress
 from kairos_core import Address, ControlError, Identity
@@ -285,7 +285,8 @@ async def test_open_uses_the_only_entry_point_and_the_only_path(cluster):
 async def test_an_error_page_means_a_missing_pod_only_if_the_master_says_so(cluster, answer):
     cluster.fixed = {80: answer, 443: answer}
     assert (await cluster.wait()).url == "https://shop.kairos"
-    cluster.applications = [replace(SHOP, state=State.DOWN, reason="its pod crashes", remedy="kubectl logs web")]
+    logs = "kubectl logs web"
+    cluster.applications = [replace(SHOP, state=State.DOWN, reason="its pod crashes", remedy=logs, commands=(logs,))]
     with pytest.raises(ControlError, match=r"shop\.kairos is down: its pod crashes\. See: kubectl logs web"):
         await cluster.wait()
 
@@ -339,7 +340,7 @@ async def test_open_waits_for_the_certificate_of_a_new_application(cluster):
         def pause(self) -> None:
             cluster.applications = [SHOP]
 
-    cluster.applications = [replace(SHOP, has_certificate=False, https_problem=not_issued(SHOP.host).message)]
+    cluster.applications = [replace(SHOP, has_certificate=False, https_problem="not yet", https_code=NOT_ISSUED)]
     page = await waiting.Waiter(cluster.sites, Wanted(SHOP.host)).until_served(Issuing(), may_bypass=True)
     assert page.url == "https://shop.kairos"
 

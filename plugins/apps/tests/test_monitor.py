@@ -138,7 +138,7 @@ async def test_a_ready_application_has_its_workloads_nodes_images_and_claims(clu
     assert report.nodes == ("node-1", "node-2")
     assert report.images == ("shop:1",)
     assert report.claims == ("default/data-shop-0", "default/data-shop-1", "default/shared")
-    assert report.https_problem == "HTTPS is not enabled"
+    assert (report.https_problem, report.lacks_authority) == ("HTTPS is not enabled", True)
 
 
 CRASH = {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 10s"}}
@@ -320,7 +320,7 @@ async def test_every_member_names_what_is_down_until_it_works_again(cluster, mon
     report = await until_state(laptop, "shop", "down", "ErrImagePull")
     expected = [(Severity.NOTE, f"shop.kairos is down: {report.reason}", report.remedy)]
     await until(lambda: [(each.verdict, each.message, each.remedy) for each in job.examine()] == expected)
-    assert job.facts() == {"down": "shop.kairos (for the reasons, run: kairos open)"}
+    assert job.facts() == {"down": "shop.kairos"}
 
     laptop.others = [replace(cluster.host.me, alive=False)]
     assert job.facts() == {}, "an offline master's entry may no longer be true"

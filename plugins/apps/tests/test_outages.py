@@ -67,7 +67,7 @@ async def test_one_namespace_with_many_outages_hides_no_other_and_the_entry_stay
     assert len(json.dumps(outages.entry, ensure_ascii=False).encode()) < 16_000
     job = await job_with(tmp_path, outages.entry)
     assert "z.kairos" in job.facts()["down"]
-    assert f" and {2001 - MAX_OUTAGES} more " in job.facts()["down"]
+    assert job.facts()["down"].endswith(f" and {2001 - MAX_OUTAGES} more")
     assert job.examine()[-1].message == f"{2001 - MAX_OUTAGES} more applications are down or degraded"
 
 

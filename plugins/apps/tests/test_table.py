@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kairos_apps.report import PathReport, Report, State, matching
 from kairos_apps.report_requests import read_reports
+from kairos_apps.states import NO_AUTHORITY
 from kairos_apps.table import Backup, backup_of, show_applications
 
 from kairos_app.api.client import ApiClient
@@ -126,7 +127,9 @@ def test_a_master_that_lists_applications_but_lacks_the_service_needs_an_upgrade
 
 
 def test_what_concerns_several_applications_is_said_once(capsys):
-    plain = Report(host="", https_problem="HTTPS is not enabled", https_remedy="kairos https enable")
+    plain = Report(
+        host="", https_problem="HTTPS is not enabled", https_remedy="kairos https enable", https_code=NO_AUTHORITY
+    )
     reports = [replace(plain, host=f"app-{n}.kairos", remedy=f"step {max(n, 1)}") for n in range(8)]
     reports.append(Report(host="own.kairos", https_problem="the certificate of own.kairos has expired"))
     show_applications(Answers(apps=[each.to_json() for each in reports]), False)

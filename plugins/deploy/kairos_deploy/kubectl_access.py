@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import shlex
 import shutil
@@ -15,7 +16,7 @@ import click
 
 from kairos_app.cli.output import printable
 from kairos_deploy.bridge import Bridge
-from kairos_deploy.processes import DeployError, own_command, run, run_kairos
+from kairos_deploy.processes import KAIROS, DeployError, own_command, run
 
 CONNECT_TIMEOUT = 90.0
 """Seconds for the bridge to reach a ready cluster. Finding it through the DHT may take a minute."""
@@ -26,6 +27,17 @@ SILENCE = 15.0
 _THROUGH_BRIDGE = "kubectl reaches the cluster through `kairos bridge`"
 
 T = TypeVar("T")
+
+
+class _NameTakenError(DeployError):
+    """The user's kubeconfig has another cluster under this name."""
+
+
+class _UnusableFileError(DeployError):
+    """The user's kubeconfig cannot be changed, so trying again will not help."""
+
+
+_MERGE_ERRORS: dict[str, type[DeployError]] = {"name_taken": _NameTakenError, "unusable_file": _UnusableFileError}
 
 
 async def set_up_kubectl(bridge: Bridge, cluster_id: str, mode: str | None) -> None:
@@ -60,18 +72,26 @@ async def _check_connected(bridge: Bridge, cluster_id: str) -> None:
 
 async def _merge(bridge: Bridge, cluster_id: str) -> str:
     """Add the cluster to the user's kubeconfig under its name, or under its id if that name is taken."""
-    command = ("get-kubeconfig", "--merge", f"--api={bridge.api}")
     try:
-        output = await run_kairos(*command)
-    except DeployError as error:
-        if "--context" not in str(error):
-            raise
+        return await _merge_with(bridge)
+    except _NameTakenError:
         network_id = (await bridge.get("status")).get("network_id", "")
         # A master has chosen the id, which must not be the name of another context.
         is_usual = re.fullmatch(rf"{re.escape(network_id)}-[0-9a-f]{{12}}", cluster_id)
         name = cluster_id if is_usual else f"{network_id}-{sha256(cluster_id.encode()).hexdigest()[:12]}"
-        output = await run_kairos(*command, f"--context={name}")
-    return printable(output.stderr.splitlines()[-1].removeprefix("the kubeconfig was "))
+        return await _merge_with(bridge, f"--context={name}")
+
+
+async def _merge_with(bridge: Bridge, *options: str) -> str:
+    """Run `kairos get-kubeconfig --merge`, and describe the result. Raises DeployError."""
+    output = await run((*KAIROS, "get-kubeconfig", "--merge", "--json", f"--api={bridge.api}", *options))
+    try:
+        result = json.loads(output.stdout)
+    except ValueError:  # it has failed before the merge
+        raise DeployError(output.reason) from None
+    if "error" in result:
+        raise _MERGE_ERRORS.get(result["error"]["code"], DeployError)(output.reason)
+    return printable(f"merged into {result['file']}; kubectl uses the context {result['context']!r} now")
 
 
 async def _list_nodes() -> str:
@@ -104,7 +124,7 @@ async def _retry(attempt: Callable[[], Awaitable[T]]) -> T:
             return await attempt()
         except DeployError as error:
             waited = time.monotonic() - start
-            if waited > CONNECT_TIMEOUT or "not changed" in str(error):  # the kubeconfig file is invalid
+            if waited > CONNECT_TIMEOUT or isinstance(error, _UnusableFileError):
                 raise
             if is_silent and waited > SILENCE:
                 is_silent = False

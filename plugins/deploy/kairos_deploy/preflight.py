@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from getpass import getpass
 from ipaddress import ip_address
+from typing import Any
 
 import click
 
@@ -20,6 +21,7 @@ from kairos_deploy.machine import MAX_LINE, Machine, on_each, raise_for
 from kairos_deploy.memory_cgroup import MemoryCgroups
 from kairos_deploy.processes import DeployError, interruptible
 from kairos_deploy.ssh import PromptNeededError, SudoPasswordError
+from kairos_sdk.findings import read_details
 
 UNCHANGED = "nothing was changed, because these machines are not ready:"
 NOT_INSTALLED = "Kairos was not installed, because these machines are not ready:"
@@ -128,11 +130,21 @@ def parse_problems(text: str) -> list[Finding]:
     """Return the problems in the output of `kairos doctor --json`; none if the output is invalid."""
     try:
         wrong = (each for each in json.loads(text) if each["verdict"] == Severity.WRONG)
-        return [
-            Finding(str(each["check"]), Severity.WRONG, str(each["message"]), str(each["remedy"])) for each in wrong
-        ]
+        return list(map(_problem, wrong))
     except (ValueError, LookupError, TypeError, RecursionError):
         return []
+
+
+def _problem(document: Mapping[str, Any]) -> Finding:
+    remedy = str(document["remedy"])
+    details = read_details(document, remedy)
+    return Finding(str(document["check"]), Severity.WRONG, str(document["message"]), remedy, **details)
+
+
+def _has_temporary_rules(problem: Finding) -> bool:
+    """Return True if a firewall is opened with rules that nothing saves. An older doctor lists no commands."""
+    commands = problem.commands or (problem.remedy,)
+    return any(each.partition(" ")[0].startswith(("nft", "iptables", "ip6tables")) for each in commands)
 
 
 async def examine_machines(
@@ -165,7 +177,7 @@ async def examine_machines(
         for each in problems[machine]:
             machine.say(f"opening the firewall: {each.remedy}")
             await machine.ssh.step("open_firewall", each.remedy)
-            if each.remedy.startswith(("nft", "iptables", "ip6tables")):
+            if _has_temporary_rules(each):
                 machine.say("warning: these rules end with the next reboot. Add them to the firewall's own files")
         await examine(machine)
 

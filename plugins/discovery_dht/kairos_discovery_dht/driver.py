@@ -98,6 +98,7 @@ class DhtDriver:
                 Severity.NOTE,
                 message,
                 "run a Kairos relay or agent at the DHT bootstrap address, and allow UDP to its port",
+                code="dht-unreachable",
             )
         ]
 

@@ -77,13 +77,19 @@ class AddressReports:
                 "or this machine is offline"
             )
             remedy = "allow outbound UDP to any port. If all nodes are in one LAN, set p2p.disable_dht: true instead"
-            return Finding(CHECK, Severity.NOTE, message, remedy)
+            return Finding(CHECK, Severity.NOTE, message, remedy, code="udp-blocked")
         if nat is Nat.SYMMETRIC:
             message = (
                 f"the external address is {seen.host}, with a different port for each destination (symmetric): peers "
                 "behind a symmetric or strict NAT are reached through a third machine"
             )
-            return Finding(CHECK, Severity.NOTE, message, f"forward UDP port {port} of the router to this machine")
+            return Finding(
+                CHECK,
+                Severity.NOTE,
+                message,
+                f"forward UDP port {port} of the router to this machine",
+                code="symmetric-nat",
+            )
         sentences = {
             Nat.NONE: f"none; the external address {seen} belongs to this machine",
             Nat.SAME: f"the external address is {seen} for all destinations, so peers can connect directly",

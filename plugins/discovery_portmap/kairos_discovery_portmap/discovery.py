@@ -80,11 +80,25 @@ def _finding(session: Session) -> Finding:
         message = f"{router} forwards {listed} to this machine, by {client.protocol}"
         if any(is_private(external.host) for external in ports):
             remedy = "disable NAT on one of the two routers, or also forward the ports on the outer router"
-            return Finding("router", Severity.NOTE, f"{message}; but the router is behind another NAT itself", remedy)
+            return Finding(
+                "router",
+                Severity.NOTE,
+                f"{message}; but the router is behind another NAT itself",
+                remedy,
+                code="double-nat",
+                subject=str(router),
+            )
         return Finding("router", Severity.OK, message)
     if client.refusal:
         remedy = "allow port mapping on the router, or forward the ports manually"
-        return Finding("router", Severity.NOTE, f"{router} refuses to forward ports: {client.refusal}", remedy)
+        return Finding(
+            "router",
+            Severity.NOTE,
+            f"{router} refuses to forward ports: {client.refusal}",
+            remedy,
+            code="port-mapping-refused",
+            subject=str(router),
+        )
     if client.has_rested:
         return Finding("router", Severity.OK, f"{router} forwards no ports: it supports neither PCP nor NAT-PMP")
     return Finding("router", Severity.OK, f"waiting for {router} to answer the port mapping request")

@@ -21,6 +21,7 @@ NEEDS_LINUX = Finding(
     Severity.NOTE,
     "this network has a relay, but only Linux can use it",
     "if this machine reaches no node, run the bridge in a Linux virtual machine",
+    code="relay-needs-linux",
 )
 """The client gives each peer a loopback address of its own. macOS has only one, and Windows lacks `recvmsg`."""
 

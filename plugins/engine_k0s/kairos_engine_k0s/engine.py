@@ -212,7 +212,13 @@ class K0sEngine(Engine):
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
         program = find_program(self._root)
         if program is None and self._controller.install.source is None:
-            found = Finding("k0s", Severity.WRONG, "k0s is not installed", "put the k0s binary into /usr/local/bin")
+            found = Finding(
+                "k0s",
+                Severity.WRONG,
+                "k0s is not installed",
+                "put the k0s binary into /usr/local/bin",
+                code="k0s-missing",
+            )
         else:
             found = Finding("k0s", Severity.OK, program or "will be installed at the first start")
         launches = []

@@ -10,6 +10,7 @@ import logging
 from pathlib import Path
 
 from kairos_core import EngineError, Finding, Severity
+from kairos_core.model import Command, Remedy
 from kairos_engine_k0s.launch import Launch
 from kairos_sdk.host.commands import locate_program
 from kairos_sdk.service.installed_files import Disk
@@ -42,12 +43,15 @@ def examine_users(disk: Disk, launch: Launch) -> Finding:
     missing = " ".join(_missing(disk, launch))
     if not missing:
         return Finding("k0s users", Severity.OK, "the system users that k0s needs exist")
-    remedy = f"with k0s 1.34 or later: for u in {missing}; do useradd --system $u; done; kairos engine restart"
+    remedy = Remedy(
+        "with k0s 1.34 or later: ", Command(f"for u in {missing}; do useradd --system $u; done; kairos engine restart")
+    )
     return Finding(
         "k0s users",
         Severity.NOTE,
         f"parts of k0s run as root, because these system users are missing: {missing}",
         remedy,
+        code="k0s-users-missing",
     )
 
 

@@ -15,6 +15,7 @@ from itertools import chain
 from pathlib import Path
 
 from kairos_core import Finding, Severity, keep_old_names
+from kairos_core.model import Command
 from kairos_engine_k3s.arguments import CRITICAL, REMOVED, component_value
 from kairos_engine_k3s.dual_stack import families_of, is_network
 from kairos_engine_k3s.launch import AGENT_TOKEN, Launch
@@ -44,7 +45,7 @@ def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Find
     """
     if program is None and not installs:
         remedy = "put the k3s binary into /usr/local/bin, or set k3s.install"
-        yield Finding("k3s", Severity.WRONG, "k3s is not installed", remedy)
+        yield Finding("k3s", Severity.WRONG, "k3s is not installed", remedy, code="k3s-missing")
     else:
         yield Finding("k3s", Severity.OK, program or "will be installed at the first start")
     yield from check_kernel(root, _MODULES)
@@ -58,17 +59,33 @@ def examine_host(root: Path, program: str | None) -> Iterator[Finding]:
     units = sorted({link.name for link in root.glob("etc/systemd/system/*.wants/nm-cloud-setup.*")})
     if units:
         message = "nm-cloud-setup is enabled; its routing rules can send pod traffic to the wrong interface"
-        yield Finding("nm-cloud-setup", Severity.NOTE, message, f"systemctl disable {' '.join(units)}; reboot")
+        yield Finding(
+            "nm-cloud-setup",
+            Severity.NOTE,
+            message,
+            Command(f"systemctl disable {' '.join(units)}; reboot"),
+            code="nm-cloud-setup",
+        )
 
 
 def _selinux(root: Path, program: str | None) -> Finding:
     if not (root / _POLICY).exists():
         remedy = "install the packages container-selinux and k3s-selinux: https://docs.k3s.io/advanced#selinux-support"
-        return Finding("SELinux", Severity.NOTE, "SELinux is enforcing, and the policy for k3s is missing", remedy)
+        return Finding(
+            "SELinux",
+            Severity.NOTE,
+            "SELinux is enforcing, and the policy for k3s is missing",
+            remedy,
+            code="selinux-policy-missing",
+        )
     if program is not None and _LABEL not in _context(program):
         message = f"SELinux is enforcing, and {program} is not labeled {_LABEL}"
         return Finding(
-            "SELinux", Severity.NOTE, message, f"chcon -t {_LABEL} {shlex.quote(program)}; kairos engine restart"
+            "SELinux",
+            Severity.NOTE,
+            message,
+            Command(f"chcon -t {_LABEL} {shlex.quote(program)}; kairos engine restart"),
+            code="selinux-label-missing",
         )
     return Finding("SELinux", Severity.OK, "SELinux is enforcing, and the policy for k3s is installed")
 
@@ -106,6 +123,7 @@ def _replaced(launches: Sequence[Launch]) -> Iterator[Finding]:
             Severity.NOTE,
             message,
             "remove these keys from k3s' config.yaml, unless you want to override Kairos",
+            code="k3s-file-overrides",
         )
 
 
@@ -114,7 +132,14 @@ def _removed(launches: Sequence[Launch]) -> Iterator[Finding]:
     given |= {"cluster-secret" for launch in launches if "K3S_CLUSTER_SECRET" in launch.environment}
     for name, remedy in REMOVED.items():
         if name in given:
-            yield Finding("k3s flags", Severity.NOTE, f"current k3s releases no longer have the flag --{name}", remedy)
+            yield Finding(
+                "k3s flags",
+                Severity.NOTE,
+                f"current k3s releases no longer have the flag --{name}",
+                remedy,
+                code="k3s-flag-removed",
+                subject=name,
+            )
 
 
 def _ranges(launches: Sequence[Launch]) -> Iterator[Finding]:
@@ -124,7 +149,12 @@ def _ranges(launches: Sequence[Launch]) -> Iterator[Finding]:
         if wrong:
             remedy = f"use a CIDR such as {_RANGES[name]}"
             yield Finding(
-                "k3s flags", Severity.WRONG, f"--{name}={wrong[0]} is not a valid CIDR: k3s will not start", remedy
+                "k3s flags",
+                Severity.WRONG,
+                f"--{name}={wrong[0]} is not a valid CIDR: k3s will not start",
+                remedy,
+                code="k3s-range-invalid",
+                subject=name,
             )
 
 
@@ -139,6 +169,7 @@ def _families(launches: Sequence[Launch]) -> Iterator[Finding]:
                 Severity.WRONG,
                 message,
                 "give both --cluster-cidr and --service-cidr an IPv4 and an IPv6 network",
+                code="k3s-families-differ",
             )
             return
 
@@ -148,7 +179,13 @@ def _load_balancers(launches: Sequence[Launch]) -> Iterator[Finding]:
         is_on = any(_KUBE_VIP_SERVICES.search(file.content) for file in launch.manifests)
         if is_on and "servicelb" not in launch.of_cluster("disable").split(","):
             message = "kube-vip (enableServices) and k3s' ServiceLB both manage Services of type LoadBalancer"
-            yield Finding("load balancer", Severity.NOTE, message, "add --disable=servicelb to k3s.args of all masters")
+            yield Finding(
+                "load balancer",
+                Severity.NOTE,
+                message,
+                "add --disable=servicelb to k3s.args of all masters",
+                code="two-load-balancers",
+            )
             return
 
 
@@ -159,7 +196,13 @@ def _critical(launches: Sequence[Launch]) -> Iterator[Finding]:
     names = [*given, *(["--agent-token"] if own else [])]
     if names:
         message = f"all masters must have the same {' '.join(names)}: k3s refuses one that differs"
-        yield Finding("k3s flags", Severity.NOTE, message, "check that k3s.args is the same on all masters")
+        yield Finding(
+            "k3s flags",
+            Severity.NOTE,
+            message,
+            "check that k3s.args is the same on all masters",
+            code="k3s-flags-must-match",
+        )
 
 
 def _registry(root: Path, launches: Sequence[Launch]) -> Iterator[Finding]:
@@ -168,7 +211,7 @@ def _registry(root: Path, launches: Sequence[Launch]) -> Iterator[Finding]:
         if launch.is_on("embedded-registry") and not (root / file.lstrip("/")).exists():
             message = f"the embedded registry shares nothing without {file}"
             remedy = f"write into that file on each node: mirrors: {_mirrors(launch)}"
-            yield Finding("embedded registry", Severity.NOTE, message, remedy)
+            yield Finding("embedded registry", Severity.NOTE, message, remedy, code="k3s-registry-unused")
             return
 
 
@@ -190,7 +233,13 @@ def _cgroups(root: Path, launches: Sequence[Launch], version: Callable[[], str])
             "boot with systemd.unified_cgroup_hierarchy=1, or set --kubelet-arg=fail-cgroupv1=false in k3s.args and "
             "k3s-agent.args"
         )
-        yield Finding("cgroup v1", Severity.WRONG, f"k3s {found} does not run on a machine with cgroup v1", remedy)
+        yield Finding(
+            "cgroup v1",
+            Severity.WRONG,
+            f"k3s {found} does not run on a machine with cgroup v1",
+            remedy,
+            code="cgroup-v1",
+        )
 
 
 def _name(text: str) -> str:

@@ -14,12 +14,15 @@ from kairos_engine_kubeadm.programs import kubectl_command
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
-from kairos_sdk.service.supervisor import run_program
+from kairos_sdk.service.supervisor import complete_program
 
 DIRECTORY = f"{paths.HOME.state}/manifests"
 """Copies of the applied manifests. When a network withdraws a manifest, the copy is used to delete its objects."""
 
 _OWN = "kairos.yaml"
+
+KUBECTL_TIMEOUT = 60.0
+"""Seconds for one kubectl command. It may wait for a slow admission webhook."""
 
 
 def network_manifests(plan: NodePlan) -> tuple[File, ...]:
@@ -64,8 +67,8 @@ def forget_addons(disk: Disk) -> None:
 
 
 async def _kubectl(disk: Disk, *arguments: str) -> str:
-    try:
-        return (await run_program(*kubectl_command(disk), *arguments))[1]
-    except EngineError as error:
-        reason = JOURNAL.blotted(str(error).rpartition("' ")[2], ())
-        raise EngineError(f"kubectl {arguments[0]} {' '.join(reason.split())[:400]}") from None
+    code, output, errors = await complete_program(*kubectl_command(disk), *arguments, timeout=KUBECTL_TIMEOUT)
+    if code:
+        reason = " ".join(JOURNAL.blotted(errors.strip() or output, ()).split())[:360]
+        raise EngineError(f"kubectl {arguments[0]} failed with exit code {code}: {reason or 'no output'}")
+    return output

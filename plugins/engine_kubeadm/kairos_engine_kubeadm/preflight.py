@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import Finding, NodePlan, Severity, keep_old_names
+from kairos_core.model import Command, Remedy
 from kairos_engine_kubeadm.pod_network import CNI_PLUGINS
 from kairos_engine_kubeadm.ports import examine_ports
 from kairos_engine_kubeadm.programs import PROGRAMS, find
@@ -29,8 +30,6 @@ _NFTABLES_KERNEL = (5, 13)
 # The plugin that has the settings for Kubernetes, in containerd 1 and in containerd 2.
 _CRI_1 = "io.containerd.grpc.v1.cri"
 _CRI_2 = "io.containerd.cri.v1.runtime"
-
-_EDIT = "in /etc/containerd/config.toml, {}; then: systemctl restart containerd"
 
 
 def examine(root: Path, settings: KubeadmSettings, plans: Sequence[NodePlan]) -> Iterator[Finding]:
@@ -51,7 +50,9 @@ def examine(root: Path, settings: KubeadmSettings, plans: Sequence[NodePlan]) ->
 def _programs(root: Path) -> Finding:
     if missing := [name for name in PROGRAMS if find(name, root) is None]:
         remedy = f"install {', '.join(PROGRAMS[name] for name in missing)}"
-        return Finding("kubeadm", Severity.WRONG, f"not installed: {', '.join(missing)}", remedy)
+        return Finding(
+            "kubeadm", Severity.WRONG, f"not installed: {', '.join(missing)}", remedy, code="kubeadm-missing"
+        )
     return Finding("kubeadm", Severity.OK, f"installed: {', '.join(PROGRAMS)}")
 
 
@@ -66,9 +67,12 @@ def _runtime(root: Path) -> Finding:
                 Severity.NOTE,
                 f"only root can check the container runtime's socket /{name}",
                 "run this as root",
+                code="runtime-unreadable",
             )
-    remedy = "install containerd, and run: systemctl enable --now containerd"
-    return Finding("container runtime", Severity.WRONG, "neither containerd nor CRI-O is running", remedy)
+    remedy = Remedy("install containerd, and run: ", Command("systemctl enable --now containerd"))
+    return Finding(
+        "container runtime", Severity.WRONG, "neither containerd nor CRI-O is running", remedy, code="runtime-missing"
+    )
 
 
 def _cni_directory(root: Path) -> str:
@@ -80,26 +84,30 @@ def _cni_plugins(directory: str) -> Finding:
     if directory:
         return Finding("CNI plugins", Severity.OK, f"installed in {directory}")
     message = f"/{_CNI_DIRECTORIES[0]} must have {', '.join(CNI_PLUGINS)}"
-    return Finding("CNI plugins", Severity.WRONG, message, "install the package kubernetes-cni")
+    return Finding(
+        "CNI plugins", Severity.WRONG, message, "install the package kubernetes-cni", code="cni-plugins-missing"
+    )
 
 
 def _host_ports(root: Path) -> Iterator[Finding]:
     # The CNI plugin portmap runs iptables, also if kube-proxy uses nftables. Only its newer versions can do without.
     if find("iptables", root) is None:
         message = "iptables is not installed, so a pod with a hostPort may fail to start"
-        yield Finding("host ports", Severity.NOTE, message, "install the package iptables")
+        yield Finding("host ports", Severity.NOTE, message, "install the package iptables", code="iptables-missing")
 
 
 def _host(root: Path, settings: KubeadmSettings) -> Iterator[Finding]:
     swaps = root / "proc/swaps"
     if swaps.exists() and len(swaps.read_text().splitlines()) > 1 and settings.kubelet.get("failSwapOn", True):
-        remedy = "run swapoff -a, and remove the swap from /etc/fstab"
-        yield Finding("swap", Severity.WRONG, "swap is on, and the kubelet refuses to start with swap", remedy)
+        remedy: str = Remedy("run ", Command("swapoff -a"), ", and remove the swap from /etc/fstab")
+        yield Finding(
+            "swap", Severity.WRONG, "swap is on, and the kubelet refuses to start with swap", remedy, code="swap-on"
+        )
     kernel = tuple(map(int, re.findall(r"\d+", platform.release())[:2]))
     if kernel < _NFTABLES_KERNEL and settings.proxy.get("mode", "nftables") == "nftables":
         message = f"kube-proxy's nftables mode needs Linux 5.13 or later, and this is {platform.release()}"
         remedy = "upgrade the kernel, or set kubeadm.proxy.mode to iptables before the cluster is created"
-        yield Finding("kube-proxy", Severity.WRONG, message, remedy)
+        yield Finding("kube-proxy", Severity.WRONG, message, remedy, code="kernel-too-old")
 
 
 def read_config(root: Path) -> dict[str, Any]:
@@ -116,7 +124,9 @@ def read_config(root: Path) -> dict[str, Any]:
 def examine_config(root: Path, config: dict[str, Any], settings: KubeadmSettings, plugins_in: str) -> Iterator[Finding]:
     """Yield the problems of containerd's configuration. `plugins_in` is the directory that has the CNI plugins."""
     if {"cri", _CRI_1, _CRI_2} & set(config.get("disabled_plugins") or ()):
-        yield _problem("containerd's CRI plugin is disabled", "remove it from disabled_plugins")
+        yield _problem(
+            "containerd's CRI plugin is disabled", "remove it from disabled_plugins", code="containerd-cri-off"
+        )
         return
     plugins = config.get("plugins", {})
     name = _CRI_2 if _CRI_2 in plugins else _CRI_1
@@ -129,15 +139,20 @@ def examine_config(root: Path, config: dict[str, Any], settings: KubeadmSettings
     if name == _CRI_1 and theirs != ours:  # containerd 2 tells the kubelet its driver
         table = f'[plugins."{name}".containerd.runtimes.{runtime}.options]'
         message = f"containerd uses the cgroup driver {theirs} and the kubelet {ours}, so pods would keep restarting"
-        yield _problem(message, f"set SystemdCgroup = {str(ours == 'systemd').lower()} under {table}")
+        yield _problem(
+            message,
+            f"set SystemdCgroup = {str(ours == 'systemd').lower()} under {table}",
+            code="containerd-cgroup-driver",
+        )
     cni = cri.get("cni", {})
     searched = [each for each in (cni.get("bin_dir"), *cni.get("bin_dirs", ())) if each]
     has_all = all(any((root / each.lstrip("/") / plugin).exists() for each in searched) for plugin in CNI_PLUGINS)
     if plugins_in and searched and not has_all:
         message = f"containerd looks for CNI plugins in {', '.join(searched)}, but they are in {plugins_in}"
         value = f'bin_dirs = ["{plugins_in}"]' if cni.get("bin_dirs") else f'bin_dir = "{plugins_in}"'
-        yield _problem(message, f'set {value} under [plugins."{name}".cni]')
+        yield _problem(message, f'set {value} under [plugins."{name}".cni]', code="containerd-cni-directories")
 
 
-def _problem(message: str, change: str) -> Finding:
-    return Finding("containerd", Severity.WRONG, message, _EDIT.format(change))
+def _problem(message: str, change: str, *, code: str) -> Finding:
+    remedy = Remedy(f"in /etc/containerd/config.toml, {change}; then: ", Command("systemctl restart containerd"))
+    return Finding("containerd", Severity.WRONG, message, remedy, code=code)

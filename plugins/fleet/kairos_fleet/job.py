@@ -24,6 +24,7 @@ _NO_BACKUPS = Finding(
     Severity.NOTE,
     "Kairos takes no backups of this cluster, because automatic roles are off",
     "back up the datastore with the tools of your Kubernetes. To hide this note, set p2p.backup.enable to false",
+    code="backups-not-taken",
 )
 
 

@@ -11,6 +11,8 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any
 
+from kairos_fleet.errors import FleetError
+
 PREFIX = "fleet/prepare/"
 """The key of a request is this prefix and the cluster's ID."""
 
@@ -18,8 +20,12 @@ TOPIC = "fleet-restore"
 
 MAX_MESSAGE = 1000
 
-NEEDS_RELEASE = "it needs another version of Kubernetes"
-"""The start of a node's error if it could restore a backup once it has the files of the backup's release."""
+NO_RELEASE = "no-release"
+"""The `code` of a failure that `NoReleaseError` describes."""
+
+
+class NoReleaseError(FleetError):
+    """A node could restore a backup once it has the files of the backup's release."""
 
 
 class Task(StrEnum):
@@ -103,7 +109,8 @@ class Request:
 class Progress:
     """A node's published restore progress: its control plane's state, and its answer to the last request.
 
-    `message` is the reason of a failure, or the result of a task that is done.
+    `message` is the reason of a failure, or the result of a task that is done. `code` tells programs the
+    reason: `NO_RELEASE`, or "other". It is empty without a failure, and from 0.3.0.
     """
 
     generation: int = 0
@@ -112,6 +119,7 @@ class Progress:
     request: str = ""
     state: str = ""
     message: str = ""
+    code: str = ""
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Progress:

@@ -161,13 +161,16 @@ async def _rollouts(call: Call) -> Response:
         for peer, name in sorted(view.names.items(), key=lambda item: item[::-1])
     ]
     rollouts = [asdict(each) for each in fleet.rollouts.summaries()]
+    # The commands of 0.3.0 fail on a rollout with an unknown key, so this field has a list of its own.
+    waiting = [each["id"] for each in rollouts if each.pop("is_waiting")]
     return json_response(
         {
             "cluster": fleet.host.me.cluster,
             "machines": machines,
             "rollouts": rollouts,
+            "waiting": waiting,
             "definition": fleet.definitions.current().to_json(),
-            "differences": [asdict(each) for each in fleet.definitions.differences()],
+            "differences": [each.to_json() for each in fleet.definitions.differences()],
             "successors": {str(old): str(each.peer) for each in fleet.host.members() for old in each.predecessors},
         }
     )

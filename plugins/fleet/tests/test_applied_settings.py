@@ -139,7 +139,7 @@ def test_apply_warns_only_about_the_block_of_an_engine_that_the_cluster_does_not
     (file := tmp_path / "change.yaml").write_text(text)
     assert len(_read(file, [Machine(peer=PeerId(bytes(32)), name="a", is_master=True, engine=engine)])) == 1
     warnings = capsys.readouterr().err
-    assert warnings == "" if engine == owner else f"has no effect, because the cluster runs {engine}" in warnings
+    assert warnings == "" if engine == owner else f"has no effect, because the engine is {engine}" in warnings
 
 
 @pytest.mark.parametrize(

@@ -156,3 +156,15 @@ def test_the_command_rejects_an_invalid_or_endless_answer(item: object, error: s
     with pytest.raises(FleetError, match=error):
         client.doctor(machine, with_bundle=True)
     assert len(list(client.log(machine, LOG))) == LOG.lines
+
+
+@pytest.mark.parametrize(
+    ("sent", "code"), [({}, ""), ({"code": "disk-full", "commands": ["kairos doctor", "reboot"]}, "disk-full")]
+)
+def test_the_findings_of_old_and_new_machines_have_the_same_keys(sent: dict[str, object], code: str) -> None:
+    key = Identity(bytes(32))
+    texts = {"check": "disk", "verdict": "wrong", "message": "full", "remedy": "see: kairos doctor"}
+    page = {"session": "s", "challenge": "c", "caller": str(key.peer_id), "items": [texts | sent], "done": True}
+    client = RemoteClient(SimpleNamespace(post=lambda *_: page, delete=lambda *_: None), key)
+    findings, _ = client.doctor(Machine(peer=key.peer_id, name="node"), with_bundle=False)
+    assert findings == [texts | {"code": code, "subject": "", "commands": ["kairos doctor"]}]

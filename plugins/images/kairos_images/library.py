@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import Finding, JobHost, KairosError, Metric, Severity, Stream
+from kairos_core.model import Command
 from kairos_images.catalog import CURRENT, Image, distinct, read_images
 from kairos_images.fetcher import Fetcher
 from kairos_images.masters import ask_masters, pull_findings
@@ -91,20 +92,41 @@ class Library:
     def findings(self) -> Iterator[Finding]:
         """Yield the problems of this node's registry, and of the cluster's tags."""
         if self._registry.problem:
-            yield Finding(NAME, Severity.WRONG, self._registry.problem, "ss -ltnp")
+            yield Finding(NAME, Severity.WRONG, self._registry.problem, Command("ss -ltnp"), code="registry-failed")
         yield from pull_findings(self._host, self._images)
         placement = self._placement()
         for image in (each for each in self._images if each.state == CURRENT):
             holders = placement.holders(image)
-            push = f"kairos image push {image.name}"
+            push = Command(f"kairos image push {image.name}")
             problems = _describe(image, placement)["problems"]
             if not any(image.id in node.held for node in placement.nodes):
-                yield Finding(NAME, Severity.WRONG, f"no node holds the image {image.name}", push)
+                yield Finding(
+                    NAME,
+                    Severity.WRONG,
+                    f"no node holds the image {image.name}",
+                    push,
+                    code="image-lost",
+                    subject=image.name,
+                )
             elif not holders:
-                yield Finding(NAME, Severity.NOTE, f"all nodes that hold the image {image.name} are offline", push)
+                yield Finding(
+                    NAME,
+                    Severity.NOTE,
+                    f"all nodes that hold the image {image.name} are offline",
+                    push,
+                    code="image-offline",
+                    subject=image.name,
+                )
             elif problems and len(holders) < COPIES:
                 message = f"only {holders[0].name} holds the image {image.name}. {problems[0]}"
-                yield Finding(NAME, Severity.NOTE, message, "free disk space on that node")
+                yield Finding(
+                    NAME,
+                    Severity.NOTE,
+                    message,
+                    "free disk space on that node",
+                    code="image-one-copy",
+                    subject=image.name,
+                )
 
     def metrics(self) -> Sequence[Metric]:
         """Return the gauges of the plugin."""

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 
 from kairos_core import Drop, Finding, JobHost, KairosError, PeerId, ProtocolError, Severity
+from kairos_core.model import Command
 from kairos_images.catalog import CURRENT, Image
 from kairos_images.settings import NAME, USES
 from kairos_images.unpullable import Served, Unpullable
@@ -67,7 +68,13 @@ def pull_findings(host: JobHost, images: Sequence[Image]) -> Iterator[Finding]:
                 yield from filter(None, map(served.finding, problems))
                 if count > MAX_REPORTED:
                     message = f"{count - MAX_REPORTED} more containers cannot pull a pushed image"
-                    yield Finding(NAME, Severity.NOTE, message, "kubectl get pods --all-namespaces")
+                    yield Finding(
+                        NAME,
+                        Severity.NOTE,
+                        message,
+                        Command("kubectl get pods --all-namespaces"),
+                        code="more-images-unpullable",
+                    )
                 return
 
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from kairos_core import ControlError, Finding, Severity
+from kairos_core.model import Command
 from kairos_images.catalog import CURRENT, REGISTRY, Image, Reference, parse_name, parse_reference
 from kairos_images.settings import NAME
 from kairos_images.uses import MAX_KIND, Workload, plain
@@ -77,11 +78,18 @@ class Served:
         elif reference and name.partition(":")[0] == reference.repository:
             reason = "it was not pushed, or was removed"
             image = reference.name if reference.tag else reference.repository
-            remedy = f"kairos image push {image}"
+            remedy = Command(f"kairos image push {image}")
         else:
             reason = "the name of a pushed image has no second registry, and no upper case"
             remedy = _change(problem, f"{REGISTRY}/{name or 'NAME:TAG'}")
-        return Finding(NAME, Severity.NOTE, f"{problem.workload} cannot pull {problem.image}: {reason}", remedy)
+        return Finding(
+            NAME,
+            Severity.NOTE,
+            f"{problem.workload} cannot pull {problem.image}: {reason}",
+            remedy,
+            code="image-unpullable",
+            subject=f"{problem.workload} {problem.container}".strip(),
+        )
 
 
 def _name_after_push(image: str) -> str:
@@ -99,4 +107,4 @@ def _change(problem: Unpullable, image: str) -> str:
         return f"write {image} into the values or the manifest that {problem.manager} applies"
     if kind not in _EDITABLE or not problem.container:
         return f"write {image} into its manifest, and create it again"
-    return f"kubectl set image -n {namespace} {kind.lower()}/{name} {problem.container}={image}"
+    return Command(f"kubectl set image -n {namespace} {kind.lower()}/{name} {problem.container}={image}")

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kairos_core import NetworkError
+from kairos_core.model import Command, Remedy
 from kairos_core.system.files import lock
 from kairos_names.block import MARK, with_block
 from kairos_sdk.host.files import replacing
@@ -53,9 +54,9 @@ class HostsFile:
     def _remedy(self, error: OSError) -> str:
         if error.errno == errno.EROFS and self.path.is_symlink():
             copy = shlex.join(["cp", "--remove-destination", str(self.path.resolve()), str(self.path)])
-            return f"replace the link by a copy: {copy}"
+            return Remedy("replace the link by a copy: ", Command(copy))
         if error.errno == errno.EPERM:
-            return f"if the file is immutable: chattr -i {self.path}"
+            return Remedy("if the file is immutable: ", Command(f"chattr -i {self.path}"))
         return f"make {self.path} writable, or set p2p.dns: false"
 
     def clear(self) -> bool:

@@ -15,6 +15,7 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from kairos_core import Address, ClusterObjects, Finding, JobHost, KairosError, Member, Severity, interface_addresses
+from kairos_core.model import Command, Remedy
 from kairos_names.applications import application_records
 from kairos_names.coredns import OWNER, configure, server_block
 from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError
@@ -144,7 +145,9 @@ class Publisher:
                 if check not in self._findings:
                     logger.info("%s: %s", check, error)
                 advice = error.remedy if isinstance(error, ReadOnlyHostsError) else remedy
-                self._findings[check] = Finding(check, Severity.NOTE, str(error), advice)
+                self._findings[check] = Finding(
+                    check, Severity.NOTE, str(error), advice, code="names-not-published", subject=check
+                )
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPAIR_INTERVAL):
                     await changed.wait()
@@ -153,8 +156,10 @@ class Publisher:
         faults = [*self._zone.faults, *self._patterns.faults]
         if faults:
             more = [f"and {len(faults) - MAX_FAULTS} more"] if len(faults) > MAX_FAULTS else []
-            remedy = "rename the machine, or remove the record: kairos name remove NAME"
-            self._findings["names"] = Finding("names", Severity.NOTE, "; ".join(faults[:MAX_FAULTS] + more), remedy)
+            remedy = Remedy("rename the machine, or remove the record: ", Command("kairos name remove NAME"))
+            self._findings["names"] = Finding(
+                "names", Severity.NOTE, "; ".join(faults[:MAX_FAULTS] + more), remedy, code="names-conflict"
+            )
         else:
             self._findings["names"] = Finding("names", Severity.OK, f"names below .{DOMAIN}: {len(self._zone.names)}")
 

@@ -44,9 +44,18 @@ def disagreements(claims: Mapping[PeerId, Mapping[str, Any]], own: PeerId) -> It
         theirs = {key: str(claim[key])[:_LONGEST] for key in ("eip", "interface") if key in claim}
         if peer != own and theirs.get("eip") != mine.get("eip"):
             message = f"node {peer.short} has kubevip.eip {theirs.get('eip')!r}, this one {mine.get('eip')!r}"
-            yield Finding("elastic IP", Severity.WRONG, message, "set the same kubevip.eip on all nodes")
+            yield Finding(
+                "elastic IP",
+                Severity.WRONG,
+                message,
+                "set the same kubevip.eip on all nodes",
+                code="elastic-ip-differs",
+                subject=peer.short,
+            )
         elif peer != own and {"interface"} <= theirs.keys() & mine.keys() and theirs["interface"] != mine["interface"]:
             there, here = (repr(each["interface"] or "the default route's") for each in (theirs, mine))
             message = f"kube-vip needs interface {there} on node {peer.short} but {here} here; a DaemonSet allows one"
             remedy = "if both can be masters, set kubevip.static_pod: true on all nodes"
-            yield Finding("elastic IP", Severity.NOTE, message, remedy)
+            yield Finding(
+                "elastic IP", Severity.NOTE, message, remedy, code="elastic-ip-interface-differs", subject=peer.short
+            )

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kairos_core import Finding, Severity, VpnSettings, is_lan_interface, netlink
+from kairos_core.model import Command, Remedy
 from kairos_net_vpn.wireguard.spec import OVERHEAD
 from kairos_sdk.overlay.attachment import check_net_admin, check_pool, check_vpn_port
 from kairos_sdk.overlay.lan import Lan
@@ -34,10 +35,16 @@ def _device(clone: Path) -> Finding:
         is_device = False
     if not is_device:
         message = "/dev/net/tun does not exist, so the tunnel cannot be created"
-        remedy = "modprobe tun (in a container: pass the device in), or set p2p.vpn.create: false"
-        return Finding("tunnel device", Severity.WRONG, message, remedy)
+        remedy = Remedy(Command("modprobe tun"), " (in a container: pass the device in), or set p2p.vpn.create: false")
+        return Finding("tunnel device", Severity.WRONG, message, remedy, code="tun-missing")
     if not os.access(clone, os.R_OK | os.W_OK):
-        return Finding("tunnel device", Severity.WRONG, "/dev/net/tun cannot be opened for writing", "run as root")
+        return Finding(
+            "tunnel device",
+            Severity.WRONG,
+            "/dev/net/tun cannot be opened for writing",
+            "run as root",
+            code="tun-denied",
+        )
     return Finding("tunnel device", Severity.OK, "/dev/net/tun exists")
 
 
@@ -47,5 +54,7 @@ def _mtu(lan: Lan) -> Finding:
         message = f"the MTU of the LAN is {lan.mtu}: below {needed}, VPN packets are fragmented"
         small = (each.name for each in netlink.interfaces() if each.mtu < needed and is_lan_interface(each.name))
         commands = "; ".join(f"ip link set dev {name} mtu {needed}" for name in list(small) or ["INTERFACE"])
-        return Finding("MTU", Severity.WRONG, message, f"{commands}  # if the LAN allows it")
+        return Finding(
+            "MTU", Severity.WRONG, message, Remedy(Command(commands), "  # if the LAN allows it"), code="mtu-too-small"
+        )
     return Finding("MTU", Severity.OK, f"the MTU of the LAN is {lan.mtu}")

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kairos_core import Finding, Severity, VpnSettings
+from kairos_core.model import Command, Remedy
 from kairos_sdk.engine.kernel_checks import installed_modules
 from kairos_sdk.overlay.attachment import check_net_admin, check_vpn_port
 
@@ -33,6 +34,12 @@ def _module(root: Path) -> Finding:
     if not modules:
         message = f"cannot determine whether Linux {release} has WireGuard"
         return Finding(
-            "WireGuard", Severity.NOTE, message, f"run modprobe {_MODULE} on the host; if that fails, {remedy}"
+            "WireGuard",
+            Severity.NOTE,
+            message,
+            Remedy("run ", Command(f"modprobe {_MODULE}"), f" on the host; if that fails, {remedy}"),
+            code="wireguard-unknown",
         )
-    return Finding("WireGuard", Severity.WRONG, f"Linux {release} has no kernel module {_MODULE}", remedy)
+    return Finding(
+        "WireGuard", Severity.WRONG, f"Linux {release} has no kernel module {_MODULE}", remedy, code="wireguard-missing"
+    )

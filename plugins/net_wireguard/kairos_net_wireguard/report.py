@@ -95,6 +95,7 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
             Severity.WRONG,
             message,
             "the agent repairs the interface automatically; if the problem stays, see the agent's log",
+            code="vpn-down",
         )
         return
     yield Finding(
@@ -110,11 +111,17 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
     ]
     if silent:
         message = f"no handshake with {', '.join(silent)}, although gossip reports them alive"
-        yield Finding("VPN peers", Severity.WRONG, message, f"allow {port} in the firewalls between the nodes")
+        yield Finding(
+            "VPN peers",
+            Severity.WRONG,
+            message,
+            f"allow {port} in the firewalls between the nodes",
+            code="vpn-peers-unreachable",
+        )
     else:
         yield Finding(
             "VPN peers", Severity.OK, f"{state['sessions']} of {state['peers']} peers have a WireGuard session"
         )
     if condition.trouble:
         verdict = Severity.NOTE if condition.has_fallback else Severity.WRONG
-        yield Finding("VPN", verdict, condition.trouble, "see the agent's log")
+        yield Finding("VPN", verdict, condition.trouble, "see the agent's log", code="pods-not-routed")

@@ -69,7 +69,7 @@ class RoleStages(Job):
         if not self._running:
             return ()
         message = f"the cloud-config stage {self._running} is still running; its output is in {paths.STAGE_LOG}"
-        return (Finding("stage", Severity.NOTE, message),)
+        return (Finding("stage", Severity.NOTE, message, code="stage-running", subject=self._running),)
 
     def remove(self) -> Sequence[str]:
         if not paths.STATE.is_dir():

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from kairos_core import EngineError, Finding, Severity, has_fields
+from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_shares import manifests
 from kairos_shares.catalogue import MAX_CLUSTERS, MAX_PORTS, MAX_SERVICES, TOPIC, Share
@@ -52,7 +53,9 @@ class Convergence:
     async def _export(self, service: Object) -> None:
         key = Key.of(service)
         if obstacle := self._obstacle(service):
-            self._note(f"the {key} is not shared: {obstacle[0]}", obstacle[1])
+            self._note(
+                f"the {key} is not shared: {obstacle[0]}", obstacle[1], code="service-not-shared", subject=str(key)
+            )
             return
         exposed = service if _has_node_ports(service) else await self._ensure(manifests.node_port_service(service))
         if exposed is not None and _has_node_ports(exposed):
@@ -76,8 +79,14 @@ class Convergence:
     async def _import(self, share: Share) -> None:
         if why := self._namespace_obstacle(name := share.cluster):
             label = f"app.kubernetes.io/managed-by={manifests.OWNER}"
-            remedy = f"If it is yours: kubectl create namespace {name}; kubectl label namespace {name} {label}"
-            self._note(f"the cluster {name} gets no namespace for its shares: {why}", remedy)
+            create = Command(f"kubectl create namespace {name}")
+            remedy = Remedy("If it is yours: ", create, "; ", Command(f"kubectl label namespace {name} {label}"))
+            self._note(
+                f"the cluster {name} gets no namespace for its shares: {why}",
+                remedy,
+                code="share-namespace-refused",
+                subject=name,
+            )
             return
         # The order matters: an EndpointSlice for a Service that we do not own would divert its connections.
         for make in (manifests.namespace, manifests.imported_service, manifests.endpoint_slice):
@@ -103,17 +112,27 @@ class Convergence:
         try:
             if not await self._cluster.apply(wanted):
                 remedy = "Delete it, or rename the shared Service or its cluster"
-                self._note(f"a share needs the {key}, which already exists and is not managed by Kairos", remedy)
+                self._note(
+                    f"a share needs the {key}, which already exists and is not managed by Kairos",
+                    remedy,
+                    code="share-name-taken",
+                    subject=str(key),
+                )
                 return None
             if found := await self._cluster.get(*key):
                 self._owned[key] = found
         except EngineError as error:
             self.has_failed = True
-            self._note(f"cannot write the {key}: {error}", "Fix this error; Kairos retries automatically")
+            self._note(
+                f"cannot write the {key}: {error}",
+                "Fix this error; Kairos retries automatically",
+                code="share-not-written",
+                subject=str(key),
+            )
         return self._owned.get(key)
 
-    def _note(self, message: str, remedy: str) -> None:
-        finding = Finding(TOPIC, Severity.NOTE, message, remedy)
+    def _note(self, message: str, remedy: str, *, code: str, subject: str) -> None:
+        finding = Finding(TOPIC, Severity.NOTE, message, remedy, code=code, subject=subject)
         if finding not in self.findings:
             self.findings.append(finding)
 

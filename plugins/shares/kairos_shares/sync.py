@@ -8,6 +8,7 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from kairos_core import EngineError, Finding, JobHost, Member, Severity
+from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_shares.catalogue import TOPIC, is_namespace, read_shares
 from kairos_shares.convergence import Convergence
@@ -39,7 +40,15 @@ class ShareSync:
             return await self._converge(KubernetesClient(kubeconfig.get_secret_value(), OWNER))
         except EngineError as error:
             self._mark_outdated()
-            return [Finding(TOPIC, Severity.NOTE, f"cannot update the shared Services: {error}", "kairos engine logs")]
+            return [
+                Finding(
+                    TOPIC,
+                    Severity.NOTE,
+                    f"cannot update the shared Services: {error}",
+                    Command("kairos engine logs"),
+                    code="shares-not-updated",
+                )
+            ]
 
     async def _converge(self, cluster: KubernetesClient) -> Sequence[Finding]:
         labelled = await cluster.list("Service", LABEL)
@@ -84,11 +93,14 @@ def _obstacles(me: Member) -> list[Finding]:
                 Severity.NOTE,
                 "no Service is shared between clusters: there is no VPN",
                 "Set p2p.vpn.create: true",
+                code="shares-need-vpn",
             )
         ]
     if not is_namespace(me.cluster):
         message = f"nothing is shared: the network id {me.cluster!a} cannot name a namespace in other clusters"
         command = "kairos forward NODE:PORT --config FILE --manifest --image IMAGE"
-        remedy = f"Remove the label {LABEL} from the Services, and forward their node ports instead: {command}"
-        return [Finding(TOPIC, Severity.NOTE, message, remedy)]
+        remedy = Remedy(
+            f"Remove the label {LABEL} from the Services, and forward their node ports instead: ", Command(command)
+        )
+        return [Finding(TOPIC, Severity.NOTE, message, remedy, code="shares-invalid-network-id")]
     return []

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
+from kairos_core.model import Command
 from kairos_volumes.settings import LOCAL_PATH, NAME, VolumeSettings
 from kairos_volumes.topics import HEALTH, HOLDERS, has_volumes, of_master
 
@@ -60,12 +61,10 @@ class VolumesJob(Job):
         return self._parts
 
     def examine(self) -> Sequence[Finding]:
-        findings = [
-            Finding("volumes", Severity.WRONG if is_wrong else Severity.NOTE, message, remedy)
-            for _, is_wrong, message, remedy in self._problems()
-        ]
+        findings = [finding for _, finding in self._problems()]
         if more := self._count("more"):
-            findings.append(Finding("volumes", Severity.NOTE, f"{more} more volumes have a problem", _LIST))
+            message = f"{more} more volumes have a problem"
+            findings.append(Finding("volumes", Severity.NOTE, message, _LIST, code="more-volume-problems"))
         if self._parts is not None:
             findings += self._parts.findings.values()
         return findings or [Finding(check, Severity.OK, text) for check, text in self.facts().items()]
@@ -85,8 +84,10 @@ class VolumesJob(Job):
             Metric("volumes", "Volumes that should have backups", count),
             Metric("volumes_without_backup", "Volumes without a recent backup", count - self._count("recent")),
             *(
-                Metric("volume_problem", problem, 1, labels={"claim": claim, "reason": _without_numbers(message)})
-                for claim, _, message, _ in self._problems()
+                Metric(
+                    "volume_problem", problem, 1, labels={"claim": claim, "reason": _without_numbers(finding.message)}
+                )
+                for claim, finding in self._problems()
                 if claim
             ),
         )
@@ -106,21 +107,30 @@ class VolumesJob(Job):
         value = self._health().get(name)
         return value if isinstance(value, int) else 0
 
-    def _problems(self) -> list[tuple[str, bool, str, str]]:
+    def _problems(self) -> list[tuple[str, Finding]]:
+        """Return each problem with its claim, which is empty for a problem with Kubernetes' objects."""
         problems = list(self._problems_of_master())
         if self._running and any("short" in entry for entry in self._running[0].published(HOLDERS).values()):
             from kairos_volumes.holding.shortages import shortages  # noqa: PLC0415 - most agents never need it
 
-            problems += shortages(self._running[0], {claim for claim, *_ in problems})
+            found = shortages(self._running[0], {claim for claim, _ in problems})
+            problems += [(each.subject, each) for each in found]
         return problems
 
-    def _problems_of_master(self) -> Iterator[tuple[str, bool, str, str]]:
+    def _problems_of_master(self) -> Iterator[tuple[str, Finding]]:
+        entry = self._health()
+        if not entry.get("problems"):
+            return
+        from kairos_sdk.findings import read_details, with_details  # noqa: PLC0415 - most agents never need it
+
         with suppress(TypeError, ValueError):
-            for claim, is_wrong, message, remedy in self._health().get("problems", ()):
-                yield str(claim), bool(is_wrong), str(message), str(remedy)
+            for (claim, is_wrong, message, remedy), reported in with_details(entry["problems"], entry.get("details")):
+                details = read_details(reported, str(remedy), code="volume-problem", subject=str(claim))
+                severity = Severity.WRONG if is_wrong else Severity.NOTE
+                yield str(claim), Finding("volumes", severity, str(message), str(remedy), **details)
 
 
-_LIST = "kairos volume list"
+_LIST = Command("kairos volume list")
 
 
 def _without_numbers(message: str) -> str:

@@ -3,7 +3,8 @@
 volumes         a master: {"version": changes with the list of volumes, "owners": the short IDs of their machines,
                 "versions": for each owner, changes with its own volumes}. It has no "versions" if they do not fit, and
                 no "version" while the master cannot list the volumes
-volume-health   a master: {"count", "recent", "problems": [[claim, is_wrong, message, remedy], …], "more"}
+volume-health   a master: {"count", "recent", "problems": [[claim, is_wrong, message, remedy], …], "more",
+                "details": [{"code", "subject", "commands"}, …] in the same order}. The subject defaults to the claim
 volume-backups  a node: for each of its claims, by `report_key`, the fields of a `Report`
 volume-holders  a holder: {"short": [[claim, kind of shortage, reason], …], "only": the claims that no other one holds}
 

@@ -1,5 +1,8 @@
 """The dashboard and the metrics name a volume without a backup, from the master's entry in the ledger."""
 
+from dataclasses import replace
+from functools import partial
+
 from kairos_volumes.cluster.health import facts_of, summarize
 from kairos_volumes.job import VolumesJob
 from kairos_volumes.volume import Volume
@@ -35,3 +38,29 @@ def test_the_doctor_confirms_good_backups_and_is_silent_without_volumes(monkeypa
     assert not job.examine()
     monkeypatch.setattr(job, "_health", lambda: {"count": 2, "recent": 2, "problems": [], "more": 0})
     assert job.examine() == [Finding("volumes", Severity.OK, "2 of 2 have a recent backup")]
+
+
+def test_a_late_backup_keeps_its_code_and_subject_while_its_reason_changes(monkeypatch):
+    volume = Volume(claim="shop/db", uid="1", name="pv-1", node="two", machines="peer")
+    offline = facts_of(volume, None, None, members=(), is_enabled=True, has_key=True, known_for=999, unix_now=0)
+    job = VolumesJob()
+    found = []
+    for facts in (offline, replace(offline, is_online=True)):
+        monkeypatch.setattr(job, "_health", partial(summarize, [facts]))
+        found += job.examine()
+    assert {(each.code, each.subject) for each in found} == {("volume-backup-late", "shop/db")}
+    assert [each.commands for each in found] == [("kairos volume restore shop/db",), ("kairos upgrade agent ARCHIVE",)]
+
+
+def test_the_rows_of_the_entry_keep_their_length_and_count_without_details(monkeypatch):
+    volume = Volume(claim="shop/db", uid="1", name="pv-1", node="two", machines="gone", is_stranded=True)
+    entry = summarize(
+        [facts_of(volume, None, None, members=(), is_enabled=True, has_key=True, known_for=0, unix_now=0)]
+    )
+    [(_, _, _, remedy)] = entry["problems"]
+    assert "`kubectl annotate pv pv-1 kairos.io/machines-`." in remedy, "the reader sees where the command ends"
+    job = VolumesJob()
+    monkeypatch.setattr(job, "_health", lambda: {"problems": entry["problems"]})
+    [finding] = job.examine()
+    assert (finding.code, finding.subject) == ("volume-problem", "shop/db")
+    assert finding.commands == ("kairos volume restore shop/db",)

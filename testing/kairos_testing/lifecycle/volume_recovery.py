@@ -50,7 +50,7 @@ async def repair_volumes(world: World) -> bool:
             options = ("--to", world.live[0].name, "--replace-existing", "--yes")
             await world.terminal.run("volume", "restore", claim, *source, *options)
             return True
-        if problem and problem["is_wrong"] and problem["remedy"].endswith(f"kairos volume backup {claim}"):
+        if problem and problem["is_wrong"] and problem["commands"][-1:] == [f"kairos volume backup {claim}"]:
             await world.terminal.attempt("volume", "backup", claim)
             return True
     return False

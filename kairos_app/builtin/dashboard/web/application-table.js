@@ -41,8 +41,8 @@ function showCounts(applications) {
     : [h("li", { "data-tone": "plain" }, "none matches")]));
 }
 
-/** Returns true if an application's problem with HTTPS is that of the whole cluster. Every other one names the host. */
-const lacksAuthority = ({ host, https_problem }) => Boolean(https_problem) && !https_problem.includes(host);
+/** Returns true if an application's problem with HTTPS is that of the whole cluster. */
+const lacksAuthority = ({ https_code }) => https_code === "https-unavailable";
 
 function showHttps(application) {
   const { https_problem, https_remedy } = application ?? {};

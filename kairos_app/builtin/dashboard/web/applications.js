@@ -18,7 +18,7 @@ export function showApplications(current) {
   overview = current;
   const down = overview.job_facts.find(([label]) => label === DOWN_FACT)?.[1];
   $("down").hidden = !down;
-  if (down) setText($("down-link"), `Down: ${down.replace(/ \(.*\)$/, "")}`);
+  if (down) setText($("down-link"), `Down: ${down}`);
   (applications.length > FEW ? refreshMany : refreshFew)();
   refreshVolumes();
   refreshImages();

@@ -14,7 +14,7 @@ const refresh = throttle(INTERVAL, async () => {
   showList();
 });
 
-/** Shows the agent's summary of the backups. Fetches the list if it is old, or if the summary reports other copies. */
+/** Shows the agent's summary of the backups. Fetches the list if it is old, or if the summary has changed. */
 export function showBackups({ job_facts, offers }) {
   $("do-backup").hidden = !offers.backup;
   $("do-restore").hidden = !offers.restore;
@@ -22,9 +22,8 @@ export function showBackups({ job_facts, offers }) {
   $("backup-box").hidden = !summary;
   if (!summary) return;
   setText($("backup-summary"), `Latest: ${summary}.`);
-  const withoutAge = summary.replace(/^\d[^,]*/, "");
-  refresh(withoutAge !== lastSummary);
-  lastSummary = withoutAge;
+  refresh(summary !== lastSummary); // its age changes at most once a minute
+  lastSummary = summary;
 }
 
 function showList() {

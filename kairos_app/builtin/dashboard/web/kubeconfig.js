@@ -10,7 +10,7 @@ export const openKubeconfig = () => attempt(async () => {
   const config = await text("kubeconfig").catch((error) => {
     if (error.code === "sign_in") return void open("Sign in first", h("p", null, sentence(error.message)), command("kairos dashboard"));
     if (error.code !== "no_kubeconfig") throw error;
-    open("No kubeconfig here yet", h("p", null, sentence(error.message)), error.message.includes("get-kubeconfig") && command(MERGE));
+    open("No kubeconfig here yet", h("p", null, sentence(error.message)), error.command && command(error.command));
   });
   if (!config) return;
   const server = config.match(/server: (\S+)/)?.[1];

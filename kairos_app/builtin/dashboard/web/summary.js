@@ -22,9 +22,10 @@ export function showSummary({ mood, headline, detail }, todo, overview) {
   render($("verdict"), text, () => text.split(/(\S+-\S+)/).map((part, index) => (index % 2 ? h("span", null, part) : part)));
   setText($("detail"), write(detail || (mood === "well" && masters.length ? `${masters.length > 1 ? "the masters are" : "the master is"} ${joinNames(masters)}` : "")));
   setText($("network"), network === "kairos" ? "" : network);
-  render($("todo"), todo, () => todo.map(({ verdict, message, advice, command }) => h("li", { "data-tone": verdict },
+  render($("todo"), todo, () => todo.map(({ verdict, message, advice, command, also = [] }) => h("li", { "data-tone": verdict },
     message && h("p", null, write(message)),
-    (advice || command) && h("p", { class: "remedy" }, write(advice), command && copyable(command)))));
+    (advice || command) && h("p", { class: "remedy" }, write(advice), command && copyable(command)),
+    also.length > 0 && h("p", { class: "remedy" }, "Commands in this advice:", ...also.map((each) => copyable(each))))));
   if (document.title === title) return;
   document.title = title;
   $("icon").href = `data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16'>${ICONS[mood]}</svg>`;

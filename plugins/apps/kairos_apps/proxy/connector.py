@@ -18,6 +18,7 @@ from ipaddress import ip_address, ip_network
 from typing import Any, TypeAlias
 
 from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_apps import older_agents
 from kairos_apps.report import Report, matching
 from kairos_core import Address, ControlError
 
@@ -91,6 +92,7 @@ class Forward:
 
     def __init__(self, client: ApiClient, remote: str) -> None:
         self.problem = f"{remote} does not answer"
+        self.reason = self.problem  # without the advice that is meant for users of `kairos forward`
         self.failed_at = 0.0
         self.is_over = False
         self._settled = asyncio.Event()
@@ -120,20 +122,27 @@ class Forward:
         with suppress(RuntimeError):  # the event loop has ended
             try:
                 for event in client.events(request, "forwards"):
-                    self._loop.call_soon_threadsafe(self._note, event["kind"], event["message"])
+                    self._loop.call_soon_threadsafe(self._note, event["kind"], event["message"], _reason_of(event))
             except ControlError as error:
-                self._loop.call_soon_threadsafe(self._note, "error", str(error))
+                self._loop.call_soon_threadsafe(self._note, "error", str(error), str(error))
 
-    def _note(self, kind: str, message: str) -> None:
+    def _note(self, kind: str, message: str, reason: str) -> None:
         if self.is_over:
             return
         if kind != "forwarding":
-            self.problem = message.removeprefix("Waiting for ")
+            self.problem = reason if kind == "waiting" else message
+            self.reason = reason
         if kind == "warning":
             self.failed_at = time.monotonic()
         if kind in ("forwarding", "error"):
             self.is_over = kind == "error"
             self._settled.set()
+
+
+def _reason_of(event: Mapping[str, str]) -> str:
+    if "reason" not in event:
+        return older_agents.reason_of_forward(event["message"])
+    return event["reason"] or event["message"]
 
 
 class Connector:
@@ -188,8 +197,7 @@ class Connector:
         latest = max(forwards, key=lambda each: each.failed_at, default=None)
         if latest is None or time.monotonic() - latest.failed_at > REFUSAL_AGE:
             return ""
-        # Except for a setting, the advice is meant for users of `kairos forward`.
-        return latest.problem if "p2p." in latest.problem else latest.problem.partition(". ")[0]
+        return latest.reason
 
     def service_forward(self, application: Report) -> Forward:
         """Return the forward to the Service of an application's shortest path. It connects once a pod is ready."""

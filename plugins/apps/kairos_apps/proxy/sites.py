@@ -39,6 +39,10 @@ _NO_ROUTE = ("text/plain; charset=utf-8", str(len("404 page not found\n")))  # T
 _NO_BACKEND = (500, 502, 503, 504)  # the Gateway API prescribes 500 for a backend that is not valid
 
 
+class AdvisedError(ControlError):
+    """An error whose message ends with its own advice."""
+
+
 class UnreachableError(ControlError):
     """The ingress controller does not answer."""
 
@@ -134,7 +138,7 @@ class Sites:
 
     async def _find(self, host: str) -> Report:
         if (application := await self.connector.find(host)) is None:
-            raise ControlError(f"the cluster has no application {host}. See: kairos open")
+            raise AdvisedError(f"the cluster has no application {host}. See: kairos open")
         return application
 
     def _remember(self, application: Report, host: str, site: Site) -> None:
@@ -279,7 +283,7 @@ def _describe(certificate: bytes | None) -> tuple[str, list[str]]:
 
 
 def _invalid(host: str, error: ssl.SSLCertVerificationError) -> ControlError:
-    return ControlError(f"the certificate of {host} is not valid: {error.verify_message}. See: kairos doctor")
+    return AdvisedError(f"the certificate of {host} is not valid: {error.verify_message}. See: kairos doctor")
 
 
 def _context(root: str) -> ssl.SSLContext:

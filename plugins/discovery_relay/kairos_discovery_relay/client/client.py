@@ -205,4 +205,11 @@ def _finding(link: RelayLink) -> Finding:
         there = f"{len(link.members)} other nodes are connected, {reached} of them reached through it"
         return Finding("relay", Severity.OK, f"{link.relay} answers{delay}; {there}")
     advice = "check that the relay is running, and that the firewall allows outbound TCP to its port"
-    return Finding("relay", Severity.NOTE, f"{link.relay} is unreachable: {link.error}", advice)
+    return Finding(
+        "relay",
+        Severity.NOTE,
+        f"{link.relay} is unreachable: {link.error}",
+        advice,
+        code="relay-unreachable",
+        subject=str(link.relay),
+    )

@@ -197,7 +197,15 @@ class Backups:
         if (newest is not None and newest.rank > record.rank) or self.blobs.store.has(record.blob):
             return []
         remedy = "make room, or set p2p.backup.hold to false on this machine"
-        return [Finding("backup copy", Severity.NOTE, f"this machine cannot hold the newest backup: {reason}", remedy)]
+        return [
+            Finding(
+                "backup copy",
+                Severity.NOTE,
+                f"this machine cannot hold the newest backup: {reason}",
+                remedy,
+                code="backup-no-room",
+            )
+        ]
 
     def _master_duties(self) -> MasterDuties:
         if self._duties is None:

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from kairos_core import Finding, Metric, Severity
+from kairos_core.model import Command, Remedy
 from kairos_fleet.backup.record import Record
 from kairos_sdk.text import format_age
 
@@ -88,30 +89,42 @@ class Health:
                 CHECK,
                 severity,
                 f"backups fail on the master {self.error}",
-                "fix the cause of the failed backups, then run: kairos backup create",
+                Remedy("fix the cause of the failed backups, then run: ", Command("kairos backup create")),
+                code="backup-failing",
             )
         if newest is None:
             return
         if newest.omitted:
             remedy = "keep your own copy, because a restore on another machine needs it"
-            yield Finding(CHECK, Severity.NOTE, f"the newest backup does not include {newest.omitted}", remedy)
+            yield Finding(
+                CHECK,
+                Severity.NOTE,
+                f"the newest backup does not include {newest.omitted}",
+                remedy,
+                code="backup-incomplete",
+            )
         if self.is_old and not self.is_starting:
             message = f"the newest backup is too old: it was taken {self._age(newest)}"
-            yield Finding(CHECK, Severity.WRONG, message, "kairos backup create")
+            yield Finding(CHECK, Severity.WRONG, message, Command("kairos backup create"), code="backup-too-old")
         if self.copies or self.is_starting or (abs(self.now - newest.time) < GRACE and not self.copy_error):
             return
         message = "the newest backup has no copy off the master"
         if not self.has_other_machines:
-            remedy = "add a machine, or regularly save a copy elsewhere: kairos backup download"
-            yield Finding(CHECK, Severity.NOTE, f"{message}, and no other machine can store a copy", remedy)
+            remedy = Remedy("add a machine, or regularly save a copy elsewhere: ", Command("kairos backup download"))
+            yield Finding(
+                CHECK, Severity.NOTE, f"{message}, and no other machine can store a copy", remedy, code="backup-no-copy"
+            )
         else:
             message += f": {self.copy_error}" if self.copy_error else ""
             yield Finding(
                 CHECK,
                 Severity.WRONG,
                 message,
-                "check why the other machines store no copy of the backup. Until then, save a copy with: kairos "
-                "backup download",
+                Remedy(
+                    "check why the other machines store no copy of the backup. Until then, save a copy with: ",
+                    Command("kairos backup download"),
+                ),
+                code="backup-no-copy",
             )
 
     def _age(self, record: Record) -> str:

@@ -62,7 +62,16 @@ def mirror_findings(host: JobHost) -> list[Finding]:
         name = safe_name(each.name, each.peer)
         error = clean(entries[each.peer].get("error"), MAX_ERROR)
         remedy = f"repair the directory of p2p.backup.mirror on {name}. It tries again every minute"
-        findings.append(Finding("backup mirror", Severity.WRONG, f"{name} cannot mirror the backups: {error}", remedy))
+        findings.append(
+            Finding(
+                "backup mirror",
+                Severity.WRONG,
+                f"{name} cannot mirror the backups: {error}",
+                remedy,
+                code="backup-mirror-failing",
+                subject=name,
+            )
+        )
     return findings
 
 

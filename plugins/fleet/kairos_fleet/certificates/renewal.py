@@ -83,7 +83,7 @@ class Renewal:
         if self._error:
             message = f"cannot renew the certificates of Kubernetes: {self._error}"
             remedy = "fix the cause; Kairos tries again within a day, and when the agent restarts"
-            found.append(Finding("certificates", Severity.WRONG, message, remedy))
+            found.append(Finding("certificates", Severity.WRONG, message, remedy, code="certificate-renewal-failed"))
         return found
 
     def metrics(self) -> Sequence[Metric]:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 
 from kairos_core import Certificate, Finding, Metric, Severity, keep_old_names
+from kairos_core.model import Command, Remedy
 from kairos_fleet.inventory.certificate_expiry import LATEST, Expiry
 
 DAY = 86400
@@ -42,7 +43,14 @@ def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
         name = min(names, key=lambda name: (machines[name].ends, name))
         others = f" (and {len(names) - 1} more)" if len(names) > 1 else ""
         message = f"the Kubernetes certificates of {name}{others} {_expire(machines[name].ends, now)}"
-        yield Finding("certificates", found[name], message, _remedy(name, machines[name], now))
+        yield Finding(
+            "certificates",
+            found[name],
+            message,
+            _remedy(name, machines[name], now),
+            code="certificates-expiring",
+            subject=name,
+        )
     authority = min((each.authority for each in machines.values() if each.authority), default=LATEST)
     if authority - now < AUTHORITY_NOTE:
         name = min(name for name, each in machines.items() if each.authority == authority)
@@ -51,6 +59,7 @@ def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
             Severity.WRONG if authority - now < AUTHORITY_WRONG else Severity.NOTE,
             f"the cluster's CA certificates on {name} {_expire(authority, now)}, and Kairos does not renew them",
             "back up the cluster, then replace them as the manual of your Kubernetes distribution describes",
+            code="ca-expiring",
         )
 
 
@@ -67,7 +76,7 @@ def _remedy(name: str, machine: Expiry, now: float) -> str:
         )
     if machine.is_renewal_planned(now):
         return f"wait: {name} will renew them at {datetime.fromtimestamp(machine.planned, UTC):%H:%M} UTC"
-    return f"run `kairos doctor` on {name} to see why they were not renewed"
+    return Remedy("run `", Command("kairos doctor"), f"` on {name} to see why they were not renewed")
 
 
 def facts(machines: Mapping[str, Expiry], now: float) -> Mapping[str, str]:

@@ -36,6 +36,7 @@ from kairos_fleet.definition.record import KUBERNETES, Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.rollout.summary import Status
+from kairos_sdk.findings import read_details
 
 SHOWN = 8
 """Machines that the heading of a difference names."""
@@ -221,9 +222,8 @@ def _grouped(changes: Mapping[Machine, tuple[str, ...]]) -> list[str]:
 
 def _differing_machines(client: RolloutClient, kind: str) -> dict[Machine, str]:
     """Return the machines that a rollout of this kind can repair, each with its problem."""
-    problems = {
-        each["peer"]: each["problem"] for each in client.differences if (each["kind"], each["remedy"]) == (kind, REPAIR)
-    }
+    repairable = (each for each in client.differences if REPAIR in read_details(each, each["remedy"])["commands"])
+    problems = {each["peer"]: each["problem"] for each in repairable if each["kind"] == kind}
     return {each: problems[str(each.peer)] for each in client.machines() if str(each.peer) in problems}
 
 

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, nullcontext, suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import BinaryIO
 
@@ -19,7 +20,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
-from kairos_core import ControlError
+from kairos_core import ControlError, Finding, Severity
 from kairos_fleet.cli.remote_client import RemoteClient
 from kairos_fleet.cli.rollout_client import RolloutClient
 from kairos_fleet.errors import FleetError, disk_errors
@@ -87,7 +88,8 @@ def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict
         except ControlError as error:
             if node is not None:
                 raise FleetError(f"cannot check the machine {machine.name}: {error}") from None
-            return [{"check": "remote", "verdict": "wrong", "message": f"not checked: {error}", "remedy": ""}], b""
+            finding = Finding("remote", Severity.WRONG, f"not checked: {error}", code="not-checked")
+            return [{**asdict(finding), "commands": []}], b""
 
     with (
         _new_file(bundle) if bundle else nullcontext() as file,

@@ -15,6 +15,7 @@ from kairos_core import ControlError, Identity, PeerId
 from kairos_fleet.errors import FleetError
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query, to_sign
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.findings import read_details
 
 LONGEST_WAIT = 600.0
 """Seconds that a whole answer may take, unless it follows a log."""
@@ -36,9 +37,9 @@ class RemoteClient:
             for item in islice(items, None if query.follow else query.lines):
                 yield str(item)[:MAX_LINE]
 
-    def doctor(self, machine: Machine, *, with_bundle: bool) -> tuple[list[dict[str, str]], bytes]:
+    def doctor(self, machine: Machine, *, with_bundle: bool) -> tuple[list[dict[str, Any]], bytes]:
         """Return a machine's findings, and its support bundle if requested."""
-        findings: list[dict[str, str]] = []
+        findings: list[dict[str, Any]] = []
         bundle = bytearray()
         with closing(self._items(machine, Query(subject="bundle" if with_bundle else "doctor"))) as items:
             for item in items:
@@ -46,7 +47,7 @@ class RemoteClient:
                     if "bundle" in item:
                         bundle += b64decode(item["bundle"], validate=True)
                     else:
-                        findings.append({name: str(item[name])[:MAX_LINE] for name in _FIELDS})
+                        findings.append(_finding(item))
                 except (KeyError, TypeError, ValueError):
                     raise FleetError("the remote machine's answer is not valid") from None
                 if len(findings) > MAX_FINDINGS or len(bundle) > MAX_BUNDLE * with_bundle:
@@ -85,3 +86,10 @@ class RemoteClient:
         finally:
             with suppress(ControlError):
                 self._api.delete("remote", opened["session"])
+
+
+def _finding(item: Any) -> dict[str, Any]:
+    """Return a machine's finding as bounded text. Raises KeyError or TypeError."""
+    texts = {name: str(item[name])[:MAX_LINE] for name in _FIELDS}
+    details = read_details(item, texts["remedy"])
+    return {**texts, **details, "commands": list(details["commands"])}

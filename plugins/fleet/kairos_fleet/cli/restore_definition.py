@@ -16,13 +16,12 @@ from kairos_core import ControlError, PeerId
 from kairos_fleet.apply.layers import with_successors
 from kairos_fleet.cli.apply_files import SettingsFile, open_layers
 from kairos_fleet.cli.restore_choices import Machine
-from kairos_fleet.cli.restore_session import Session, Source
+from kairos_fleet.cli.restore_session import MissingReleaseError, Session, Source
 from kairos_fleet.cli.rollout_client import POLL, Proposal, RolloutClient, order_for
 from kairos_fleet.cli.upgrade_kubernetes import send_release
 from kairos_fleet.definition.kubernetes_target import Target, minor_of
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
-from kairos_fleet.restore_requests import NEEDS_RELEASE
 from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches
@@ -82,8 +81,8 @@ class Rollback:
         release = self._release
         try:
             origin = self._session.stage(target, source, release.to_json() if release else None)
-        except ControlError as error:
-            if self._known is None or NEEDS_RELEASE not in str(error):
+        except MissingReleaseError:
+            if self._known is None:
                 raise
             return None
         if release and self._needs_version and self._session.staged_version != release.version:

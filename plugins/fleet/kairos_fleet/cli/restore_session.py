@@ -15,10 +15,12 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.progress import Reminder
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
+from kairos_fleet import older_agents
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.cli.backup_client import BackupClient
 from kairos_fleet.cli.restore_choices import Cluster, Machine
-from kairos_fleet.restore_requests import PREFIX, Progress, Request, State, Task
+from kairos_fleet.restore_requests import NO_RELEASE, PREFIX, Progress, Request, State, Task
+from kairos_fleet.restore_requests import Progress as NodeProgress
 from kairos_sdk.blobs.store import Blob
 
 POLL = 0.25
@@ -45,6 +47,15 @@ class Source:
     holders: Sequence[PeerId]
     snapshot: Snapshot | None = field(default=None, kw_only=True)
     targets: Mapping[str, Any] | None = field(default=None, kw_only=True, hash=False)
+
+
+def needs_release(progress: NodeProgress) -> bool:
+    """Return True if a node's task has failed only because the node lacks the release of the backup."""
+    return progress.code == NO_RELEASE if progress.code else older_agents.needs_release(progress.message)
+
+
+class MissingReleaseError(ControlError):
+    """A node has answered that it needs the files of the backup's release."""
 
 
 class Session:
@@ -223,6 +234,8 @@ class Session:
             state = node.progress.state if node.progress.request == request.id else ""
             if state == State.DONE:
                 return node.progress.message
+            if state == State.FAILED and needs_release(node.progress):
+                raise MissingReleaseError(f"{failure}: {node.progress.message}")
             if state == State.FAILED:
                 raise ControlError(f"{failure}: {node.progress.message}")
             if timeout is not None and time.monotonic() - started >= timeout:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, fields
 from functools import cached_property
 from typing import Any, TypeVar
 
@@ -17,6 +17,7 @@ from kairos_app.cli.output import print_json
 from kairos_app.cli.progress import Progress, Reminder, confirm, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, unknown_name_message
+from kairos_fleet import older_agents
 from kairos_fleet.cli.rollout_waiting import waiting_options
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
@@ -133,7 +134,8 @@ class RolloutClient:
 
     def summaries(self) -> list[Summary]:
         """Return the last rollout of each kind, oldest first."""
-        return [Summary(**each | {"status": Status(each["status"])}) for each in self.api.get("rollouts")["rollouts"]]
+        document = self.api.get("rollouts")
+        return [_summary(each, document.get("waiting")) for each in document["rollouts"]]
 
     def orders(self) -> Mapping[str, Order]:
         """Return the verified rollout orders that this command is based on, keyed by kind, oldest first."""
@@ -212,13 +214,12 @@ class RolloutClient:
         began = time.monotonic()
         shown = dict[object, str]()
         for summary in self._changes(order, timeout):
-            lines: dict[object, str] = {row["name"]: f"{row['name']}: {row['step']}" for row in summary.machines}
-            if summary.status is Status.RUNNING and summary.message.startswith(
-                ("waiting for a", "waiting until", "taking")
-            ):
+            begun = (row for row in summary.machines if row["step"] != "waiting")
+            lines: dict[object, str] = {row["name"]: f"{row['name']}: {row['step']}" for row in begun}
+            if summary.is_waiting:
                 lines[None] = summary.message
             for key, line in lines.items():
-                if shown.get(key) != line and not line.endswith(": waiting"):
+                if shown.get(key) != line:
                     click.echo(f"{time.monotonic() - began:5.0f} s  {line}")
                     self._reminder.postpone()
             shown = lines
@@ -338,6 +339,17 @@ def _print_plan(proposal: Proposal, batches: Sequence[Sequence[Machine]], losses
         steps.append(", ".join(map("".join, notes)))
     for number, step in enumerate(steps, 1):
         click.echo(f"{number:3}. {step}")
+
+
+def _summary(rollout: Mapping[str, Any], waiting: Collection[str] | None) -> Summary:
+    """Parse a rollout of the API. `waiting` has the ids of those that wait, or is None if the agent is too old."""
+    status = Status(rollout["status"])
+    if waiting is None:
+        is_waiting = status is Status.RUNNING and older_agents.is_waiting(rollout["message"])
+    else:
+        is_waiting = rollout["id"] in waiting
+    known = {each.name: rollout[each.name] for each in fields(Summary) if each.name in rollout}
+    return Summary(**known | {"status": status, "is_waiting": is_waiting})
 
 
 def _require_complete(summary: Summary) -> None:

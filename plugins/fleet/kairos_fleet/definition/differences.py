@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, field
 from itertools import groupby
+from typing import Any
 
 from kairos_core import Finding, PeerId, Severity
+from kairos_core.model import Command, Remedy
 from kairos_fleet.definition.kubernetes_target import sort_key
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared, may_be_same
 from kairos_fleet.rollout.order import Mode
@@ -17,7 +19,7 @@ from kairos_fleet.rollout.view import View
 AGENT = "agent"
 DATA = "data"
 
-REPAIR = "kairos apply"
+REPAIR = Command("kairos apply")
 
 SHOWN = 5
 """Findings in a status, and machines that one finding names."""
@@ -53,6 +55,11 @@ class Difference:
     problem: str
     remedy: str = REPAIR
     severity: Severity = Severity.WRONG
+    setting: str = field(default="", kw_only=True)  # the name of one of the masters' shared settings
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fields, and the `commands` of the remedy."""
+        return {**asdict(self), "commands": list(Remedy(self.remedy).commands)}
 
 
 def differences(definition: Definition, view: View, reports: Mapping[PeerId, Report]) -> list[Difference]:
@@ -72,11 +79,13 @@ def findings(found: Sequence[Difference], view: View) -> list[Finding]:
 
     result = []
     for (_, problem, remedy, severity), group in groupby(sorted(found, key=key), key):
-        names = sorted(view.name(PeerId.parse(each.peer)) for each in group)
+        same = list(group)
+        names = sorted(view.name(PeerId.parse(each.peer)) for each in same)
+        subject = f"{names[0]} {same[0].setting or same[0].kind}"
         listed = ", ".join(names[:SHOWN]) + (f" and {len(names) - SHOWN} more" if len(names) > SHOWN else "")
         verb = "differs" if len(names) == 1 else "differ"
         message = f"{listed} {verb} from the cluster's definition: {problem}"
-        result.append(Finding("definition", severity, message, remedy))
+        result.append(Finding("definition", severity, message, remedy, code="definition-differs", subject=subject))
     return result[:SHOWN]
 
 
@@ -88,18 +97,18 @@ def _compare(definition: Definition, peer: str, report: Report, *, is_master: bo
         and all(map(_RELEASE.fullmatch, (report.kubernetes, release.version)))
     ):
         problem = f"Kubernetes is {report.kubernetes}, not {release.version}"
-        remedy = REPAIR if release.files else f"kairos upgrade kubernetes {release.version}"
+        remedy: str = REPAIR if release.files else Command(f"kairos upgrade kubernetes {release.version}")
         if is_master and sort_key(report.kubernetes) > sort_key(release.version):  # an upgrade has not been finished
-            remedy = f"kairos upgrade kubernetes {report.kubernetes}"
+            remedy = Command(f"kairos upgrade kubernetes {report.kubernetes}")
         yield Difference(peer, KUBERNETES, problem, remedy)
     if definition.agent and report.agent not in ("", definition.agent):
         problem = f"Kairos is {report.agent}, not {definition.agent}"
-        remedy = "kairos upgrade agent ARCHIVE"
+        remedy = Command("kairos upgrade agent ARCHIVE")
         yield Difference(peer, AGENT, problem, remedy, Severity.NOTE)
     if report.settings_problem and report.settings == definition.settings.get("sha256", ""):
         yield Difference(peer, SETTINGS, report.settings_problem)
     if report.uid not in ("", definition.uid):
-        remedy = "undo the change to its datastore, or restore a backup from: kairos backup list"
+        remedy = Remedy("undo the change to its datastore, or restore a backup from: ", Command("kairos backup list"))
         yield Difference(peer, DATA, "the API server has the data of another cluster", remedy)
     if definition.shared is not None and report.shared is not None:
         for name in sorted({*definition.shared, *report.shared}):
@@ -111,9 +120,9 @@ def _compare(definition: Definition, peer: str, report: Report, *, is_master: bo
             problem = f"{name} is {actual}, but {wanted} for the cluster"
             if name in report.own:
                 remedy = f"give {name} the same value in the files of all masters"
-                yield Difference(peer, SETTINGS, problem, remedy, Severity.NOTE)
+                yield Difference(peer, SETTINGS, problem, remedy, Severity.NOTE, setting=name)
             else:
-                yield Difference(peer, SETTINGS, problem)
+                yield Difference(peer, SETTINGS, problem, setting=name)
 
 
 def _is_changing(view: View, peer: PeerId, kind: str) -> bool:

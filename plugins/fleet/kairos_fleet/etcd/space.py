@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kairos_core import Finding, Metric, Severity
+from kairos_core.model import Command
 from kairos_sdk.text import format_size
 
 LOW = 0.8
@@ -62,4 +63,4 @@ def examine(masters: Mapping[str, Space]) -> Iterator[Finding]:
         message = f"etcd is full (NOSPACE), so Kubernetes refuses every change: on {name} it uses {masters[name]}"
     else:
         message = f"etcd on {name} uses {masters[name]}; at the quota, Kubernetes refuses every change"
-    yield Finding("etcd space", Severity.WRONG, message, COMMAND)
+    yield Finding("etcd space", Severity.WRONG, message, Command(COMMAND), code="etcd-full")

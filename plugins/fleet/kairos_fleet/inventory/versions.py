@@ -85,15 +85,29 @@ def examine_skew(machines: Mapping[PeerId, Machine], masters: Collection[PeerId]
     newest = max(servers)
     workers = {peer: minor for peer, minor in minors.items() if peer not in masters}
 
-    def finding(peers: list[PeerId], problem: str, remedy: str) -> Finding:
+    def finding(peers: list[PeerId], problem: str, remedy: str, *, code: str) -> Finding:
         names = _names([machines[peer].name for peer in peers])
-        return Finding("versions", Severity.WRONG, f"unsupported version skew: Kubernetes on {names} {problem}", remedy)
+        return Finding(
+            "versions", Severity.WRONG, f"unsupported version skew: Kubernetes on {names} {problem}", remedy, code=code
+        )
 
     if behind := [peer for peer in masters if minors.get(peer, newest) < newest - 1]:
         problem = f"is more than one minor version older than on another master (1.{newest})"
-        yield finding(behind, problem, "upgrade the older masters, one minor version at a time")
+        yield finding(
+            behind, problem, "upgrade the older masters, one minor version at a time", code="master-version-behind"
+        )
     if ahead := [peer for peer, minor in workers.items() if minor > oldest]:
         problem = f"is newer than on a master (1.{oldest})"
-        yield finding(ahead, problem, f"upgrade the masters first, or install 1.{oldest} on the workers")
+        yield finding(
+            ahead,
+            problem,
+            f"upgrade the masters first, or install 1.{oldest} on the workers",
+            code="worker-version-ahead",
+        )
     if old := [peer for peer, minor in workers.items() if newest - minor > MAX_KUBELET_LAG - (minor < 25)]:
-        yield finding(old, f"is too old for a master (1.{newest})", f"upgrade these workers to 1.{oldest}")
+        yield finding(
+            old,
+            f"is too old for a master (1.{newest})",
+            f"upgrade these workers to 1.{oldest}",
+            code="worker-version-behind",
+        )

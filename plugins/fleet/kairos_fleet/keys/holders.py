@@ -59,7 +59,15 @@ class KeyHolders:
         findings = [Finding(CHECK, Severity.OK, f"not only the masters have had them: {listed}")] if listed else []
         if self._problem:
             message = f"this former master's old data is not encrypted: {self._problem}"
-            findings.append(Finding(CHECK, Severity.WRONG, message, "fix the cause, then restart the agent"))
+            findings.append(
+                Finding(
+                    CHECK,
+                    Severity.WRONG,
+                    message,
+                    "fix the cause, then restart the agent",
+                    code="old-data-not-encrypted",
+                )
+            )
         return findings
 
     async def _note_recipient(self) -> None:

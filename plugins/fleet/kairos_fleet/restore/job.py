@@ -7,7 +7,17 @@ import logging
 from dataclasses import asdict, replace
 
 from kairos_core import ClusterInfo, EngineState, Job, JobHost, KairosError
-from kairos_fleet.restore_requests import MAX_MESSAGE, PREFIX, TOPIC, Progress, Request, State, Task
+from kairos_fleet.restore_requests import (
+    MAX_MESSAGE,
+    NO_RELEASE,
+    PREFIX,
+    TOPIC,
+    NoReleaseError,
+    Progress,
+    Request,
+    State,
+    Task,
+)
 from kairos_fleet.staging import Staging
 
 logger = logging.getLogger(__name__)
@@ -74,15 +84,16 @@ class RestoreJob(Job):
     async def _carry_out(self, host: JobHost, staging: Staging, request: Request) -> None:
         from kairos_fleet.restore.tasks import carry_out  # noqa: PLC0415 - most nodes never get a request
 
-        self._publish(host, request=request.id, state=State.WORKING.value, message="")
+        self._publish(host, request=request.id, state=State.WORKING.value, message="", code="")
         try:
-            message = await carry_out(request, host, staging)
-            state = State.DONE
+            result = await carry_out(request, host, staging)
         except (KairosError, OSError) as error:
             logger.error("%s failed: %s", _TITLES[request.task], error)
+            code = NO_RELEASE if isinstance(error, NoReleaseError) else "other"
             message = str(error)[:MAX_MESSAGE]
-            state = State.FAILED
-        self._publish(host, request=request.id, state=state.value, message=message)
+            self._publish(host, request=request.id, state=State.FAILED.value, message=message, code=code)
+        else:
+            self._publish(host, request=request.id, state=State.DONE.value, message=result)
 
     async def _await_order(self, host: JobHost, staging: Staging, request: Request) -> None:
         """Delete a decrypted backup if its command has died. Decrypt it again if the order was only delayed."""

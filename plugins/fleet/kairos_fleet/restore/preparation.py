@@ -18,7 +18,8 @@ from kairos_fleet.definition.restoring import check_settings, read_backup, read_
 from kairos_fleet.errors import FleetError
 from kairos_fleet.files import file_digest, write_file
 from kairos_fleet.fleet import Fleet
-from kairos_fleet.restore_requests import NEEDS_RELEASE
+from kairos_fleet.older_agents import NEEDS_RELEASE
+from kairos_fleet.restore_requests import NoReleaseError
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.compatibility import check_restorable
 
@@ -61,7 +62,7 @@ async def prepare_restore(fleet: Fleet, directory: Path, snapshot: Snapshot, rel
             logger.warning("cannot get Kubernetes %s for the restore: %s", release.version, error)
             misfit = misfit and EngineError(f"{misfit} ({error})")
     if misfit and not version:
-        raise FleetError(f"{NEEDS_RELEASE}: {misfit}")
+        raise NoReleaseError(f"{NEEDS_RELEASE}: {misfit}")
     content = await asyncio.to_thread(read_content, directory) | {"version": version, "kubernetes": snapshot.version}
     await asyncio.to_thread(write_file, directory / DEFINITION, json.dumps(content).encode())
     return version or installed

@@ -150,7 +150,11 @@ class Rollouts:
     def examine(self) -> Sequence[Finding]:
         """Return a finding for each rollout that needs the operator."""
         remedy = "free space on that disk, or repair the disk. Until then, this machine takes no part in rollouts"
-        unsaved = [Finding("rollout", Severity.WRONG, self._save_error, remedy)] if self._save_error else []
+        unsaved = (
+            [Finding("rollout", Severity.WRONG, self._save_error, remedy, code="rollout-state-not-saved")]
+            if self._save_error
+            else []
+        )
         has_cordon_errors = any(state.cordon for state in self._states().values())
         return (*findings(self.summaries()), *(cordon_findings(self.view()) if has_cordon_errors else ()), *unsaved)
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import NamedTuple
 
 from kairos_core import Finding, PeerId, Severity
+from kairos_core.model import Command, Remedy
 from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import Phase, Progress, Step, Turn
 from kairos_fleet.rollout.view import (
@@ -38,6 +40,7 @@ class Summary:
     """A rollout as the API shows it. `machines` has the `name`, `step` and `reason` of each machine, in sequence.
 
     `has_completed` stays True if the operator aborts a complete rollout. `can_undo` is True if an undo is possible.
+    It `is_waiting` for a master or a backup if its `message` explains a delay that no machine's step shows.
     """
 
     kind: str
@@ -50,6 +53,13 @@ class Summary:
     machines: list[dict[str, str]]
     has_completed: bool = False
     can_undo: bool = False
+    is_waiting: bool = False
+
+
+class _State(NamedTuple):
+    status: Status
+    message: str
+    is_waiting: bool = False
 
 
 def exit_advice(summary: Summary) -> str:
@@ -58,8 +68,8 @@ def exit_advice(summary: Summary) -> str:
     Only an undo gives all machines the same state again.
     """
     if summary.can_undo:
-        return f"To undo the change: kairos rollout undo {summary.kind}"
-    return f"To give up: kairos rollout abort {summary.kind}"
+        return Remedy("To undo the change: ", Command(f"kairos rollout undo {summary.kind}"))
+    return Remedy("To give up: ", Command(f"kairos rollout abort {summary.kind}"))
 
 
 def summarize(view: View, order: Order) -> Summary:
@@ -67,7 +77,7 @@ def summarize(view: View, order: Order) -> Summary:
     turn = current_turn(view, order)
     late = sorted(peer for peer in view.names if order.applies_to(peer) and view.progress(peer, order))
     rows = [_row(view, order, peer, turn) for peer in dict.fromkeys((*view.planned(order), *late))]
-    status, message = _status(view, order, turn)
+    status, message, is_waiting = _status(view, order, turn)
     is_done = all(view.step(peer, order) is Step.DONE for peer in view.planned(order))
     return Summary(
         kind=order.kind,
@@ -80,6 +90,7 @@ def summarize(view: View, order: Order) -> Summary:
         machines=rows,
         has_completed=order.has_completed or status is Status.COMPLETE or (status is Status.ABORTED and is_done),
         can_undo=order.previous not in (None, order.target),
+        is_waiting=is_waiting,
     )
 
 
@@ -87,20 +98,36 @@ def findings(summaries: Sequence[Summary]) -> Iterator[Finding]:
     """Yield a finding for each halted rollout, and for each machine that failed to catch up with a rollout later."""
     for each in summaries:
         failed = [row for row in each.machines if row["step"] == Step.FAILED]
-        resume = f"fix the cause, then run: kairos rollout resume {each.kind}"
+        resume = Remedy("fix the cause, then run: ", Command(f"kairos rollout resume {each.kind}"))
         if each.status is Status.HALTED:
-            advice = f"{resume}. {exit_advice(each)}"
-            yield Finding("rollout", Severity.WRONG, f"the rollout '{each.title}' has halted: {each.message}", advice)
+            advice = Remedy(resume, ". ", exit_advice(each))
+            yield Finding(
+                "rollout",
+                Severity.WRONG,
+                f"the rollout '{each.title}' has halted: {each.message}",
+                advice,
+                code="rollout-halted",
+                subject=each.kind,
+            )
         elif failed and each.status is not Status.ABORTED:
             message = f"{failed[0]['name']} did not follow the rollout '{each.title}': {failed[0]['reason']}"
-            yield Finding("rollout", Severity.NOTE, message, resume)
+            yield Finding(
+                "rollout",
+                Severity.NOTE,
+                message,
+                resume,
+                code="rollout-not-followed",
+                subject=f"{failed[0]['name']} {each.kind}",
+            )
 
 
 def cordon_findings(view: View) -> Iterator[Finding]:
     """Yield a finding if a master has failed to uncordon a node after a rollout."""
     if cordons := _failed_uncordons(view):
         remedy = "fix the cause, such as an admission webhook that is down. The master tries again by itself"
-        yield Finding("rollout", Severity.WRONG, f"after a rollout, {cordons[0].reason}", remedy)
+        yield Finding(
+            "rollout", Severity.WRONG, f"after a rollout, {cordons[0].reason}", remedy, code="uncordon-failed"
+        )
 
 
 def _failed_uncordons(view: View) -> list[Progress]:
@@ -119,26 +146,26 @@ def _row(view: View, order: Order, peer: PeerId, turn: Turn | None) -> dict[str,
     return {"name": view.name(peer), "step": step, "reason": progress.reason if progress else ""}
 
 
-def _status(view: View, order: Order, turn: Turn | None) -> tuple[Status, str]:
+def _status(view: View, order: Order, turn: Turn | None) -> _State:
     if order.mode is Mode.ABORTED:
         busy = list_names(view, changing(view, order))
-        return Status.ABORTED, "no further machine will change" + (f"; still finishing: {busy}" if busy else "")
+        return _State(Status.ABORTED, "no further machine will change" + (f"; still finishing: {busy}" if busy else ""))
     if turn is not None:  # a pause or a halt takes effect after the turn
-        return Status.RUNNING, _activity(view, order, turn)
+        return _activity(view, order, turn)
     if reason := halt_reason(view, order):
-        return Status.HALTED, reason
+        return _State(Status.HALTED, reason)
     if not remaining(view, order):
         return _final_status(view, order)
     if order.mode is Mode.PAUSED:
-        return Status.PAUSED, "continue with: kairos rollout resume"
-    return Status.RUNNING, _obstacle(view, order)
+        return _State(Status.PAUSED, "continue with: kairos rollout resume")
+    return _obstacle(view, order)
 
 
-def _final_status(view: View, order: Order) -> tuple[Status, str]:
+def _final_status(view: View, order: Order) -> _State:
     if cordon := next((each for each in _failed_uncordons(view) if each.id == order.id), None):
-        return Status.RUNNING, f"waiting for a new attempt, because {cordon.reason}"
+        return _State(Status.RUNNING, f"waiting for a new attempt, because {cordon.reason}", is_waiting=True)
     offline = [peer for peer in view.planned(order) if view.step(peer, order) is not Step.DONE]
-    return Status.COMPLETE, f"offline, and so not changed yet: {list_names(view, offline)}" if offline else ""
+    return _State(Status.COMPLETE, f"offline, and so not changed yet: {list_names(view, offline)}" if offline else "")
 
 
 _ACTIVITY = {
@@ -151,7 +178,7 @@ _ACTIVITY = {
 }
 
 
-def _activity(view: View, order: Order, turn: Turn) -> str:
+def _activity(view: View, order: Order, turn: Turn) -> _State:
     away = (view.masters & view.states.keys()) - view.alive - set(turn.machines)
     if any(view.states[peer].turn is turn for peer in away):
         return _obstacle(view, order)
@@ -160,20 +187,25 @@ def _activity(view: View, order: Order, turn: Turn) -> str:
         is_unique = list(view.names.values()).count(view.name(lost[0])) == 1
         machine = view.name(lost[0]) if is_unique else lost[0].short
         command = f"kairos rollout resume --skip {machine}"
-        return f"changing {list_names(view, lost)} (offline). To go on without it: {command}"
-    return _ACTIVITY[turn.phase].format(list_names(view, turn.machines) or "the nodes")
+        return _State(Status.RUNNING, f"changing {list_names(view, lost)} (offline). To go on without it: {command}")
+    message = _ACTIVITY[turn.phase].format(list_names(view, turn.machines) or "the nodes")
+    return _State(Status.RUNNING, message, is_waiting=turn.phase is Phase.BACKUP)
 
 
-def _obstacle(view: View, order: Order) -> str:
+def _obstacle(view: View, order: Order) -> _State:
     masters = without_skipped_masters(view, order, remaining(view, order)[:1]).masters
     if offline := sorted(masters - view.alive):
-        return f"waiting for a master that is offline: {list_names(view, offline)}"
+        return _State(
+            Status.RUNNING, f"waiting for a master that is offline: {list_names(view, offline)}", is_waiting=True
+        )
     if waiting := unprepared(view, order):
-        return f"preparing {list_names(view, waiting)}"
+        return _State(Status.RUNNING, f"preparing {list_names(view, waiting)}")
     unready = [peer for peer in sorted(masters) if peer not in view.states or not view.states[peer].is_ready]
-    return (
-        f"waiting until Kubernetes is ready on {list_names(view, unready)}" if unready else "waiting for the next turn"
-    )
+    if unready:
+        return _State(
+            Status.RUNNING, f"waiting until Kubernetes is ready on {list_names(view, unready)}", is_waiting=True
+        )
+    return _State(Status.RUNNING, "waiting for the next turn")
 
 
 def list_names(view: View, peers: Sequence[PeerId]) -> str:

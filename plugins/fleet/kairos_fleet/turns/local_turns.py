@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from kairos_core import EngineState, Finding, JobHost, PeerId, Severity
+from kairos_core.model import Command, Remedy
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import Phase
@@ -110,9 +111,16 @@ class LocalTurns:
 
     def examine(self) -> Sequence[Finding]:
         """Return findings for a long wait to restart, and for machines whose Kubernetes has rejected new arguments."""
-        remedy = "fix that master first. To restart without a turn: kairos engine stop, then restart the agent"
-        long = (text for began, text in self._waits.values() if time.monotonic() - began > LONG_WAIT)
-        waits = (Finding("restart", Severity.WRONG, text, remedy) for text in long)
+        remedy = Remedy(
+            "fix that master first. To restart without a turn: ",
+            Command("kairos engine stop"),
+            ", then restart the agent",
+        )
+        long = {purpose: text for purpose, (began, text) in self._waits.items() if time.monotonic() - began > LONG_WAIT}
+        waits = (
+            Finding("restart", Severity.WRONG, text, remedy, code="restart-waiting", subject=purpose)
+            for purpose, text in long.items()
+        )
         return [*waits, *(_rejection(*each) for each in sorted(self._errors().values())[:MAX_FINDINGS])]
 
     def _errors(self) -> dict[PeerId, tuple[str, str]]:
@@ -168,7 +176,14 @@ def _active_master(view: View) -> PeerId | None:
 
 def _rejection(name: str, error: str) -> Finding:
     message = f"Kubernetes on {name} did not start with its new arguments, so it uses the previous ones: {error}"
-    return Finding("arguments", Severity.WRONG, message, f"correct the configuration of {name}, and restart its agent")
+    return Finding(
+        "arguments",
+        Severity.WRONG,
+        message,
+        f"correct the configuration of {name}, and restart its agent",
+        code="arguments-rejected",
+        subject=name,
+    )
 
 
 async def _cancel(task: asyncio.Task[None]) -> None:

@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import Any
 
 from kairos_core import Finding, Severity
+from kairos_core.model import Command, Remedy
 from kairos_net_vpn.records.drops import VpnDrop
 
 SESSION_GRACE = 15.0
@@ -86,14 +87,26 @@ def _tunnel(condition: Condition) -> Finding:
     if not condition.is_up:
         message = f"the interface {interface} is down or missing, so the VPN carries no traffic"
         return Finding(
-            "VPN tunnel", Severity.WRONG, message, f"ip link set dev {interface} up; if that fails, restart the agent"
+            "VPN tunnel",
+            Severity.WRONG,
+            message,
+            Remedy(Command(f"ip link set dev {interface} up"), "; if that fails, restart the agent"),
+            code="vpn-down",
         )
     if condition.ends > 1:  # a single exit is not reported: the supervisor has restarted the data plane
         message = f"the VPN's data plane has exited {condition.ends} times within a minute, so traffic is interrupted"
-        return Finding("VPN tunnel", Severity.WRONG, message, "see the agent's log: journalctl -u kairos")
+        return Finding(
+            "VPN tunnel",
+            Severity.WRONG,
+            message,
+            Remedy("see the agent's log: ", Command("journalctl -u kairos")),
+            code="vpn-crashing",
+        )
     if condition.age is not None and condition.age > STATISTICS_OVERDUE:
         message = f"the data plane has not responded for {condition.age:.0f} s"
-        return Finding("VPN tunnel", Severity.WRONG, message, "see the agent's log, and restart the agent")
+        return Finding(
+            "VPN tunnel", Severity.WRONG, message, "see the agent's log, and restart the agent", code="vpn-hung"
+        )
     return Finding("VPN tunnel", Severity.OK, f"the interface {interface} is up with the address {address}")
 
 
@@ -114,7 +127,7 @@ def _peers(condition: Condition) -> Finding:
         message = f"{names}, the only other live node, cannot be reached through the VPN"
     elif len(missing) < len(awaited):
         message = f"{names} cannot be reached through the VPN, {len(awaited) - len(missing)} others can"
-    return Finding("VPN peers", Severity.WRONG, message, _firewall_advice(condition))
+    return Finding("VPN peers", Severity.WRONG, message, _firewall_advice(condition), code="vpn-peers-unreachable")
 
 
 def _relayed(condition: Condition) -> Iterator[Finding]:
@@ -122,7 +135,7 @@ def _relayed(condition: Condition) -> Iterator[Finding]:
     relayed = [f"{name} through {path.removeprefix('relay ')}" for name, path in paths if path.startswith("relay ")]
     if relayed:
         message = f"relayed instead of direct, which is slower: {', '.join(sorted(relayed))}"
-        yield Finding("VPN paths", Severity.NOTE, message, _firewall_advice(condition))
+        yield Finding("VPN paths", Severity.NOTE, message, _firewall_advice(condition), code="vpn-relayed")
 
 
 def _pods(condition: Condition) -> Iterator[Finding]:
@@ -131,20 +144,33 @@ def _pods(condition: Condition) -> Iterator[Finding]:
     slow = sorted(name for name, path in paths.items() if path == "flannel")
     lost = sorted(name for name, path in paths.items() if path == "unreachable")
     if condition.pods_trouble and condition.has_fallback:
-        yield Finding("VPN pods", Severity.NOTE, condition.pods_trouble)
+        yield Finding("VPN pods", Severity.NOTE, condition.pods_trouble, code="pods-not-routed")
     elif condition.pods_trouble:
-        yield Finding("VPN pods", Severity.WRONG, condition.pods_trouble, "give the cluster another pod CIDR")
+        yield Finding(
+            "VPN pods",
+            Severity.WRONG,
+            condition.pods_trouble,
+            "give the cluster another pod CIDR",
+            code="pods-not-routed",
+        )
     elif lost:
         message = f"the pods on {', '.join(lost)} are unreachable: no matching pod network was announced"
         yield Finding(
             "VPN pods",
             Severity.WRONG,
             message,
-            "check the Kubernetes engine and the Kairos version on those nodes: kairos status",
+            Remedy("check the Kubernetes engine and the Kairos version on those nodes: ", Command("kairos status")),
+            code="pods-unreachable",
         )
     elif slow and "vpn" in paths.values():
         message = f"the pods on {', '.join(slow)} are reached through flannel, which is slower"
-        yield Finding("VPN pods", Severity.NOTE, message, "run the same version of Kairos on all nodes")
+        yield Finding(
+            "VPN pods",
+            Severity.NOTE,
+            message,
+            "run the same version of Kairos on all nodes",
+            code="pods-through-flannel",
+        )
     elif "vpn" in paths.values():
         detail = ", without flannel's tunnel" if condition.has_fallback else ""
         yield Finding("VPN pods", Severity.OK, f"the pods on other nodes are reached through the VPN{detail}")
@@ -159,7 +185,7 @@ def _drops(condition: Condition) -> Iterator[Finding]:
     if many:
         meanings = [f"{ACTIONABLE_DROPS[drop][0]} ({drop}: {count} in a minute)" for drop, count in many.items()]
         remedies = dict.fromkeys(ACTIONABLE_DROPS[drop][1].format_map(condition.report) for drop in many)
-        yield Finding("VPN drops", Severity.NOTE, "; ".join(meanings), "; ".join(remedies))
+        yield Finding("VPN drops", Severity.NOTE, "; ".join(meanings), "; ".join(remedies), code="vpn-drops")
 
 
 def _is_unreached(condition: Condition, member: Mapping[str, Any]) -> bool:
@@ -176,4 +202,5 @@ def _name(member: Mapping[str, Any]) -> str:
 
 
 def _firewall_advice(condition: Condition) -> str:
-    return f"allow inbound UDP port {condition.report['port']} here, and the other nodes' ports; see: kairos vpn peers"
+    advice = f"allow inbound UDP port {condition.report['port']} here, and the other nodes' ports; see: "
+    return Remedy(advice, Command("kairos vpn peers"))

@@ -23,6 +23,7 @@ from kairos_core import (
     netlink,
     unknown_name_message,
 )
+from kairos_core.model import Command, Remedy
 from kairos_net_vpn.host import exit_rules, masquerade
 from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
@@ -167,27 +168,47 @@ class Exits:
     def examine(self) -> Iterator[Finding]:
         """Yield health findings about this node's role as an exit node, and about the exit node that it uses."""
         if reason := self._kernel.table_failures.get(self.table):
-            yield Finding(_CHECK, Severity.WRONG, f"this node cannot act as an exit node: {reason}", "install nftables")
+            yield Finding(
+                _CHECK,
+                Severity.WRONG,
+                f"this node cannot act as an exit node: {reason}",
+                "install nftables",
+                code="exit-not-offered",
+            )
         if self._chosen is None:
             return
         name = ascii(self._name(self._chosen))
         if fault := self._fault(self._chosen):
             effect = "has no internet access" if self._is_routed else "accesses the internet directly"
-            yield Finding(_CHECK, Severity.WRONG, f"this machine {effect}: {name} {fault}", "kairos vpn exit off")
+            yield Finding(
+                _CHECK,
+                Severity.WRONG,
+                f"this machine {effect}: {name} {fault}",
+                Command("kairos vpn exit off"),
+                code="exit-unusable",
+            )
         elif self._route_error:
-            yield Finding(_CHECK, Severity.WRONG, self._route_error, "kairos vpn exit off")
+            yield Finding(
+                _CHECK, Severity.WRONG, self._route_error, Command("kairos vpn exit off"), code="exit-not-routed"
+            )
         elif self._is_routed:
             route = netlink.route_to(_INTERNET)
             if route is not None and route.interface == self._node.interface:
                 yield Finding(_CHECK, Severity.OK, f"this machine reaches the internet through the exit node {name}")
             else:
                 way = f"leaves through {route.interface}" if route else "has no route"
-                remedy = "stop the other VPN, or delete the rule or route that comes first: see ip rule and ip route"
+                remedy = Remedy(
+                    "stop the other VPN, or delete the rule or route that comes first: see ",
+                    Command("ip rule"),
+                    " and ",
+                    Command("ip route"),
+                )
                 yield Finding(
                     _CHECK,
                     Severity.WRONG,
                     f"internet traffic does not use the exit node {name}: the traffic {way}",
                     remedy,
+                    code="exit-bypassed",
                 )
 
     def _unroute(self) -> None:

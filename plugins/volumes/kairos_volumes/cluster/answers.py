@@ -103,7 +103,7 @@ class Answers:
             **asdict(it.volume),
             "is_online": it.is_online,
             "report": it.report and it.report._asdict(),
-            "problem": problem and problem._asdict(),
+            "problem": problem and problem.to_json(),
             "progress": self._progress(it.volume.uid),
         }
 

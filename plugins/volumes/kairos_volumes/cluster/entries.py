@@ -8,6 +8,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import Finding, JobHost, KairosError, Severity
+from kairos_sdk.findings import details_of
+from kairos_volumes.cluster.health import fitting_problems
 from kairos_volumes.topics import HEALTH, MAX_ENTRY, VOLUMES, is_online
 
 if TYPE_CHECKING:
@@ -61,14 +63,11 @@ def _listed(summary: Summary | None) -> Mapping[str, Any]:
 def _health(summary: Summary | None, findings: Sequence[Finding]) -> Mapping[str, Any] | None:
     totals: Mapping[str, int] = summary.totals if summary else {}
     first = sorted(findings, key=lambda each: each.verdict is not Severity.WRONG)[:MAX_FINDINGS]
-    general = [["", each.verdict is Severity.WRONG, each.message, each.remedy] for each in first]
-    rows: list[Any] = []
-    room = MAX_ENTRY
+    general = [["", each.verdict is Severity.WRONG, each.message, each.remedy, details_of(each)] for each in first]
     # The sort is stable, so a wrong volume comes before a note on an object.
-    for row in sorted([*general, *(summary.worst_problems() if summary else ())], key=lambda row: not row[1]):
-        if (room := room - len(json.dumps(row))) > 0:
-            rows.append(row)
-    if not rows and not totals.get("count"):
+    rows = sorted([*general, *(summary.worst_problems() if summary else ())], key=lambda row: not row[1])
+    listed = fitting_problems(rows)
+    if not listed["problems"] and not totals.get("count"):
         return None
-    more = totals.get("problems", 0) - sum(bool(claim) for claim, *_ in rows)
-    return {"count": totals.get("count", 0), "recent": totals.get("recent", 0), "problems": rows, "more": more}
+    more = totals.get("problems", 0) - sum(bool(claim) for claim, *_ in listed["problems"])
+    return {"count": totals.get("count", 0), "recent": totals.get("recent", 0), **listed, "more": more}

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from kairos_core import Member, safe_name
+from kairos_core.model import Command, Remedy
 from kairos_volumes.claims import BACKUP, MACHINES
 from kairos_volumes.topics import MAX_ENTRY
 from kairos_volumes.volume import Report, Volume
@@ -16,15 +17,26 @@ from kairos_volumes.volume import Report, Volume
 FIRST_REPORT = 120.0
 """Seconds in which a node reports on a new volume."""
 
-_AGAIN = "fix the cause, then run: kairos volume backup"
-
 
 class Problem(NamedTuple):
-    """`reason` continues the words "the volume NAME". If it `is_wrong`, the status of the cluster fails."""
+    """`reason` continues the words "the volume NAME". If it `is_wrong`, the status of the cluster fails.
+
+    `code` is that of its finding. It does not depend on the cause, which may change while the problem lasts.
+    """
 
     is_wrong: bool
     reason: str
     remedy: str
+    code: str = ""
+
+    @property
+    def commands(self) -> list[str]:
+        """The commands that the remedy names."""
+        return list(Remedy(self.remedy).commands)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fields and the commands."""
+        return {**self._asdict(), "remedy": str(self.remedy), "commands": self.commands}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,67 +75,84 @@ def facts_of(volume: Volume, owner: Member | None, report: object, **cluster: An
 def problem_of(it: Facts) -> Problem | None:
     """Return the most important problem of a volume."""
     volume = it.volume
-    (namespace, _, name) = it.volume.claim.partition("/")
-    hide = f"to hide this note: kubectl -n {namespace} annotate pvc {name} {BACKUP}=no"
     if volume.is_switching or volume.is_lost or volume.mode == "no":
         return _of_claim(volume)
     if volume.unsupported:
-        return Problem(False, f"has no backup, because {volume.unsupported}", f"use the tools of its storage; {hide}")
+        namespace, _, name = volume.claim.partition("/")
+        hide = Command(f"kubectl -n {namespace} annotate pvc {name} {BACKUP}=no")
+        remedy = Remedy("use the tools of its storage; to hide this note: ", hide)
+        return Problem(False, f"has no backup, because {volume.unsupported}", remedy, code="volume-unsupported")
     if not it.has_key:
-        return Problem(False, "has no backup, because the network has no operator key", "kairos operator create")
+        reason = "has no backup, because the network has no operator key"
+        return Problem(False, reason, Command("kairos operator create"), code="volume-needs-key")
     if volume.is_stranded:
-        remedy = (  # the dashboard offers the last command for copying
-            f"to go on with the directory that the node has now: kubectl annotate pv {volume.name} {MACHINES}- "
-            f"Otherwise, to get the data back: kairos volume restore {volume.claim}"
+        keep = Command(f"kubectl annotate pv {volume.name} {MACHINES}-")
+        remedy = _either(
+            "to go on with the directory that the node has now", keep, "to get the data back: ", _restore(volume)
         )
-        return Problem(it.is_enabled, f"is stranded: its data was on a machine that is no longer {volume.node}", remedy)
+        reason = f"is stranded: its data was on a machine that is no longer {volume.node}"
+        return Problem(it.is_enabled, reason, remedy, code="volume-stranded")
     if not it.is_enabled:
-        return Problem(False, "has no backup, because backups of volumes are off", "kairos volume enable")
+        reason = "has no backup, because backups of volumes are off"
+        return Problem(False, reason, Command("kairos volume enable"), code="volume-backups-off")
     return (_of_data(it) or _of_backups(it)) if volume.owner else _without_owner(it)
+
+
+def _either(condition: str, command: Command, *otherwise: str) -> Remedy:
+    """Return advice with two ways. The first command is quoted, because a period could be read as a part of it."""
+    return Remedy(f"{condition}, run `", command, "`. Otherwise, ", *otherwise)
+
+
+def _restore(volume: Volume) -> Command:
+    return Command(f"kairos volume restore {volume.claim}")
+
+
+def _back_up_again(volume: Volume) -> Remedy:
+    return Remedy("fix the cause, then run: ", Command(f"kairos volume backup {volume.claim}"))
 
 
 def _of_claim(volume: Volume) -> Problem | None:
     """Return a problem that keeps the pods from starting, whether the volume has backups or not."""
     if volume.is_switching:
-        return Problem(False, "is being restored or moved, so its pods are stopped", "kairos volume list")
+        reason = "is being restored or moved, so its pods are stopped"
+        return Problem(False, reason, Command("kairos volume list"), code="volume-switching")
     if volume.is_lost:
-        remedy = (
-            "Create that again. Or delete the claim and create it again, start its pod, and then run: "
-            f"kairos volume restore {volume.claim}"
-        )
-        return Problem(True, f"is Lost: its PersistentVolume {volume.name} was deleted", remedy)
+        advice = "Create that again. Or delete the claim and create it again, start its pod, and then run: "
+        reason = f"is Lost: its PersistentVolume {volume.name} was deleted"
+        return Problem(True, reason, Remedy(advice, _restore(volume)), code="volume-lost")
     if volume.is_stranded:
         reason = f"is stranded, and is excluded from backups: its data was on a machine that is no longer {volume.node}"
-        return Problem(False, reason, f"to go on with an empty directory: kairos volume restore {volume.claim}")
+        return Problem(
+            False, reason, Remedy("to go on with an empty directory: ", _restore(volume)), code="volume-stranded"
+        )
     return None
 
 
 def _of_data(it: Facts) -> Problem | None:
     """Return why a restore of the newest backup may not bring the application's data back."""
     report = it.report or Report()
-    claim = it.volume.claim
+    volume = it.volume
     if report.break_reason:
-        remedy = (
-            f"if the present data is right: kairos volume backup {claim} --accept "
-            f"Otherwise, to get the earlier data back: kairos volume restore {claim} {report.before_break}"
-        )
-        return Problem(True, f"has a break in its data: {report.break_reason}", remedy.strip())
+        accept = Command(f"kairos volume backup {volume.claim} --accept")
+        restore = Command(f"{_restore(volume)} {report.before_break}".strip())
+        remedy = _either("if the present data is right", accept, "to get the earlier data back: ", restore)
+        return Problem(True, f"has a break in its data: {report.break_reason}", remedy, code="volume-data-break")
     if report.missing:
-        remedy = f"if its disk is failing: kairos volume restore {claim} Otherwise, {_AGAIN} {claim}"
-        return Problem(True, f"has an incomplete backup: {report.missing}", remedy)
+        remedy = _either("if its disk is failing", _restore(volume), _back_up_again(volume))
+        return Problem(True, f"has an incomplete backup: {report.missing}", remedy, code="volume-backup-incomplete")
     return None
 
 
 def _without_owner(it: Facts) -> Problem | None:
     if not it.volume.node or it.known_for <= FIRST_REPORT:
         return None  # no pod has used it yet, or its Node is too new to have a record
-    return Problem(True, f"has no backup, because no machine of Kairos is the Node {it.volume.node}", "kairos doctor")
+    reason = f"has no backup, because no machine of Kairos is the Node {it.volume.node}"
+    return Problem(True, reason, Command("kairos doctor"), code="volume-no-machine")
 
 
 def _of_backups(it: Facts) -> Problem | None:
     report = it.report or Report()
-    claim = it.volume.claim
-    again = f"{_AGAIN} {claim}"
+    again = _back_up_again(it.volume)
     since = "since it has moved" if "," in it.volume.machines else "yet"
     if report.time:
         since = time.strftime("since %Y-%m-%d %H:%M UTC", time.gmtime(report.time))
@@ -132,24 +161,25 @@ def _of_backups(it: Facts) -> Problem | None:
         remedy = again
         if not it.is_online:
             reason = f"{it.owner} is offline"
-            remedy = f"if it is lost: kairos volume restore {claim}"
+            remedy = Remedy("if it is lost: ", _restore(it.volume))
         elif it.report is None and it.known_for > FIRST_REPORT:
             reason = f"{it.owner} does not run the plugin volumes"
-            remedy = "kairos upgrade agent ARCHIVE"
+            remedy = Command("kairos upgrade agent ARCHIVE")
         elif report.error or (report.time and not it.copies):
             reason = report.error or "its holders have left the cluster"
         elif it.report and it.unix_now > report.deadline:
             reason = f"{it.owner} is late, or has p2p.volumes.enable off"
-            remedy = f"kairos logs {it.owner}"
-        return Problem(True, f"has no backup {since}: {reason}", remedy) if reason else None
+            remedy = Command(f"kairos logs {it.owner}")
+        return Problem(True, f"has no backup {since}: {reason}", remedy, code="volume-backup-late") if reason else None
     if report.error:
-        return Problem(False, f"has a backup, but the last attempt had a problem: {report.error}", again)
+        reason = f"has a backup, but the last attempt had a problem: {report.error}"
+        return Problem(False, reason, again, code="volume-backup-failed")
     if report.live and it.volume.mode != "live":
-        return Problem(False, f"has a backup that may be inconsistent, because {report.live}", again)
+        reason = f"has a backup that may be inconsistent, because {report.live}"
+        return Problem(False, reason, again, code="volume-backup-inconsistent")
     if it.copies == [it.volume.owner[-8:]]:
-        return Problem(
-            False, "has backups only on its own machine", "add a machine, or run: kairos volume export DIRECTORY"
-        )
+        remedy = Remedy("add a machine, or run: ", Command("kairos volume export DIRECTORY"))
+        return Problem(False, "has backups only on its own machine", remedy, code="volume-no-copy")
     return None
 
 
@@ -157,13 +187,26 @@ def summarize(facts: Sequence[Facts]) -> Mapping[str, Any] | None:
     """Return the master's ledger entry on the health of the volumes. The worst problems come first."""
     wanted = [it for it in facts if it.volume.mode != "no"]
     found = [(it.volume.claim, problem) for it in facts if (problem := problem_of(it))]
-    rows: list[list[object]] = []
-    room = MAX_ENTRY
-    for claim, (is_wrong, reason, remedy) in sorted(found, key=lambda each: (not each[1].is_wrong, each[0])):
-        row: list[object] = [claim, is_wrong, f"the volume {claim} {reason}", remedy]
-        if (room := room - len(json.dumps(row))) > 0:
-            rows.append(row)
-    recent = sum(it.is_recent for it in wanted)
     if not (wanted or found):
         return None
-    return {"count": len(wanted), "recent": recent, "problems": rows, "more": len(found) - len(rows)}
+    found.sort(key=lambda each: (not each[1].is_wrong, each[0]))
+    listed = fitting_problems(_row(claim, problem) for claim, problem in found)
+    recent = sum(it.is_recent for it in wanted)
+    return {"count": len(wanted), "recent": recent, **listed, "more": len(found) - len(listed["problems"])}
+
+
+def _row(claim: str, problem: Problem) -> list[Any]:
+    details = {"code": problem.code, "commands": problem.commands}
+    return [claim, problem.is_wrong, f"the volume {claim} {problem.reason}", str(problem.remedy), details]
+
+
+def fitting_problems(rows: Iterable[Sequence[Any]]) -> dict[str, list[Any]]:
+    """Return the keys `problems` and `details` of the entry, for the rows that fit. A row ends with its details."""
+    problems = []
+    details = []
+    room = MAX_ENTRY
+    for row in rows:
+        if (room := room - len(json.dumps(row))) > 0:
+            problems.append(list(row[:-1]))
+            details.append(row[-1])
+    return {"problems": problems, "details": details} if problems else {"problems": []}

@@ -93,7 +93,7 @@ class Summary:
         return {owner[-8:]: self._version(digest) for owner, digest in sorted(self._digests.items()) if owner}
 
     def worst_problems(self) -> list[Any]:
-        """Return the first rows of the entry `volume-health`."""
+        """Return the first rows of the entry `volume-health`, each followed by its details."""
         if self._worst is None:
             rows = (row for rows in self._rows.values() for row in rows)
             self._worst = heapq.nsmallest(MAX_ROWS, rows, key=lambda row: (not row[1], row[0]))
@@ -132,7 +132,9 @@ class Summary:
 
     def _judge(self, claim: str) -> None:
         entry = (summarize([self.facts(claim)]) if claim in self._known else None) or {}
-        rows = entry.get("problems", [])
+        rows = [
+            [*row, details] for row, details in zip(entry.get("problems", ()), entry.get("details", ()), strict=True)
+        ]
         self.totals.subtract(self._counts.pop(claim, {}))
         if entry:
             self._counts[claim] = Counter(

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from kairos_core import ApiServerUnavailableError, EngineError, Finding, Severity
+from kairos_core.model import Command
 from kairos_sdk.kubernetes.applications import follow_applications
 from kairos_sdk.kubernetes.cache import FAILING_AFTER, Query, cache_of
 from kairos_sdk.kubernetes.client import KubernetesClient
@@ -84,13 +85,15 @@ class Tracker:
     def findings(self) -> list[Finding]:
         """Report the volumes that cannot be fully described, or recorded."""
         kinds = (
-            (Severity.WRONG, "describe", self.inventory.problems),
-            (Severity.WRONG, "record the machine of", self._refusals),
-            (Severity.NOTE, "follow the workloads of", self.inventory.crowded),
+            (Severity.WRONG, "volume-unreadable", "describe", self.inventory.problems),
+            (Severity.WRONG, "volume-not-recorded", "record the machine of", self._refusals),
+            (Severity.NOTE, "volume-crowded", "follow the workloads of", self.inventory.crowded),
         )
         return [
-            Finding("volumes", severity, f"cannot {doing} the volume {claim}: {why}", _show(claim))
-            for severity, doing, problems in kinds
+            Finding(
+                "volumes", severity, f"cannot {doing} the volume {claim}: {why}", _show(claim), code=code, subject=claim
+            )
+            for severity, code, doing, problems in kinds
             for claim, why in heapq.nsmallest(MAX_FINDINGS, problems.items())
         ]
 
@@ -129,7 +132,7 @@ class Tracker:
 
 def _show(claim: str) -> str:
     namespace, _, name = claim.partition("/")
-    return f"kubectl get pvc {name} -n {namespace} -o yaml"
+    return Command(f"kubectl get pvc {name} -n {namespace} -o yaml")
 
 
 @asynccontextmanager

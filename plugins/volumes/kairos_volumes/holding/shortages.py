@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from kairos_core import JobHost, safe_name
+from kairos_core import Finding, JobHost, Severity, safe_name
+from kairos_core.model import Command, Remedy
 from kairos_sdk.text import clean
 from kairos_volumes.record import CLAIM
 from kairos_volumes.topics import DAMAGED, FEW, HOLDERS, OWN_MACHINE, is_node, is_online
@@ -13,24 +14,33 @@ MAX_SHOWN = 20
 """Claims whose shortages are shown. Many claims usually have the same cause."""
 
 
-def shortages(host: JobHost, mentioned: Collection[str]) -> list[tuple[str, bool, str, str]]:
-    """Return the claim, whether the status fails, the message and the remedy. The master has `mentioned` some."""
-    found: dict[str, tuple[str, bool, str, str]] = {}
+def shortages(host: JobHost, mentioned: Collection[str]) -> list[Finding]:
+    """Return a finding for each claim that has a shortage. The master has `mentioned` some claims already."""
+    found: dict[str, Finding] = {}
     for claim, kind, reason, holder in sorted(_published(host), key=lambda each: each[1] != OWN_MACHINE):
-        fix = "fix the cause; the holders then copy them by themselves"
-        if kind == OWN_MACHINE and reason:
-            message = f"the volume {claim} has backups that are only on its own machine, {holder}. {reason}"
-            found.setdefault(claim, (claim, True, message, fix))
-        elif kind == OWN_MACHINE and claim not in mentioned:  # the cluster has no other machine
-            remedy = "add a machine, or run: kairos volume export DIRECTORY"
-            found.setdefault(claim, (claim, False, f"the volume {claim} has backups only on its own machine", remedy))
-        elif kind == FEW:
-            message = f"the volume {claim} has backups that lack their second copy. {reason}"
-            found.setdefault(claim, (claim, False, message, fix))
-        elif kind == DAMAGED:
-            message = f"the volume {claim} has backups that are damaged on {holder}, and no machine can repair them"
-            found.setdefault(claim, (claim, False, message, f"check that disk, and see: kairos logs {holder}"))
+        is_repeated = kind == OWN_MACHINE and not reason and claim in mentioned
+        if not is_repeated and (finding := _finding(claim, kind, reason, holder)):
+            found.setdefault(claim, finding)
     return list(found.values())[:MAX_SHOWN]
+
+
+def _finding(claim: str, kind: str, reason: str, holder: str) -> Finding | None:
+    remedy = "fix the cause; the holders then copy them by themselves"
+    if kind == OWN_MACHINE and reason:
+        message = f"the volume {claim} has backups that are only on its own machine, {holder}. {reason}"
+        return Finding("volumes", Severity.WRONG, message, remedy, code="volume-copy-failed", subject=claim)
+    if kind == OWN_MACHINE:  # the cluster has no other machine
+        message = f"the volume {claim} has backups only on its own machine"
+        remedy = Remedy("add a machine, or run: ", Command("kairos volume export DIRECTORY"))
+        return Finding("volumes", Severity.NOTE, message, remedy, code="volume-no-copy", subject=claim)
+    if kind == FEW:
+        message = f"the volume {claim} has backups that lack their second copy. {reason}"
+        return Finding("volumes", Severity.NOTE, message, remedy, code="volume-one-copy", subject=claim)
+    if kind == DAMAGED:
+        message = f"the volume {claim} has backups that are damaged on {holder}, and no machine can repair them"
+        remedy = Remedy("check that disk, and see: ", Command(f"kairos logs {holder}"))
+        return Finding("volumes", Severity.NOTE, message, remedy, code="volume-backup-damaged", subject=claim)
+    return None
 
 
 def _published(host: JobHost) -> Iterator[tuple[str, str, str, str]]:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import Finding, PeerId, Severity, sync_to_disk
+from kairos_core.model import Command, Remedy
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory
 from kairos_sdk.host.trees import delete_tree
@@ -48,8 +49,13 @@ class Directories:
             await asyncio.to_thread(_make_private)
         except OSError as error:
             message = f"other users of this machine can reach the volumes in {ROOT}: {error.strerror}"
-            remedy = f"use a writable file system with Unix permissions, then run: chown 0 {ROOT} && chmod 700 {ROOT}"
-            self._parts.findings["directories"] = Finding("volumes", Severity.WRONG, message, remedy)
+            remedy = Remedy(
+                "use a writable file system with Unix permissions, then run: ",
+                Command(f"chown 0 {ROOT} && chmod 700 {ROOT}"),
+            )
+            self._parts.findings["directories"] = Finding(
+                "volumes", Severity.WRONG, message, remedy, code="volumes-not-private"
+            )
         else:
             self._parts.findings.pop("directories", None)
 

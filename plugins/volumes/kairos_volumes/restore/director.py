@@ -32,6 +32,7 @@ from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
 from kairos_volumes import orders
 from kairos_volumes.claims import MACHINES, Object, path_of, successor_of, users_of, with_owner
+from kairos_volumes.older_agents import is_unknown_request
 from kairos_volumes.orders import Restore
 from kairos_volumes.record import Record
 from kairos_volumes.restore.switch import Switch
@@ -54,7 +55,6 @@ ROUNDS = 3
 """Attempts to keep the pods stopped while another program creates their PersistentVolume again."""
 
 _HOST_NAME = "kubernetes.io/hostname"
-_UNKNOWN_REQUEST = "does not know the request"
 
 
 class Refused(OperationError):
@@ -247,7 +247,7 @@ class Director:
         try:
             reply = await self._call(self._target, "check", order, **arguments)
         except OperationError as error:
-            if _UNKNOWN_REQUEST not in str(error):
+            if not is_unknown_request(error):
                 raise
             return False
         if reply.get("is_swapped"):

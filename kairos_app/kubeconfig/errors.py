@@ -1,0 +1,20 @@
+"""The reasons, for programs, why a kubeconfig was not merged."""
+
+from __future__ import annotations
+
+from kairos_core.errors import ConfigError
+
+
+class UnusableFileError(ConfigError):
+    """The file to merge into cannot be read, written or changed safely. Trying again will not help."""
+
+
+class NameTakenError(ConfigError):
+    """Another cluster has an entry with this name. A merge under another name would work."""
+
+
+def error_code(error: BaseException) -> str:
+    """Return the `code` that `kairos get-kubeconfig --merge --json` prints for an error."""
+    if isinstance(error, NameTakenError):
+        return "name_taken"
+    return "unusable_file" if isinstance(error, UnusableFileError) else "not_merged"

@@ -1,0 +1,17 @@
+"""Reads from the sentences of Kairos 0.3.0 what later versions send as fields. No I/O.
+
+This is the only module of the plugin that may depend on the wording of our messages.
+"""
+
+NEEDS_RELEASE = "it needs another version of Kubernetes"
+"""The start of a node's error if it lacks the release of a backup. The commands of 0.3.0 look for these words."""
+
+
+def needs_release(message: str) -> bool:
+    """Return True if a node's error says that it could restore a backup with the files of the backup's release."""
+    return message.startswith(NEEDS_RELEASE)
+
+
+def is_waiting(message: str) -> bool:
+    """Return True if a running rollout's message says that it waits for a master or a backup."""
+    return message.startswith(("waiting for a", "waiting until", "taking"))
