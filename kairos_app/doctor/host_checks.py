@@ -45,6 +45,7 @@ from kairos_sdk.firewall.guest_port import examine_guest_port
 from kairos_sdk.firewall.iptables import read_all_rules
 from kairos_sdk.firewall.port_filter import port_filter_of
 from kairos_sdk.firewall.required_ports import MDNS, examine_firewall, openings_of
+from kairos_sdk.firewall.reserved_ports import node_addresses
 from kairos_sdk.firewall.rules import examine_closed, examine_open, is_of_kairos
 from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_sdk.host.nftables import find_nft
@@ -191,7 +192,7 @@ def examine_reserved_ports(
     vpn = [each.own for each in interface_addresses() if each.interface == closed.interface]
     yield from examine_reserved(
         configured_ports(config, plugins, closed.inbound),
-        own=[each.host for each in machine.lan[:1]],
+        own=[each for each in node_addresses(closed.interface) if ":" not in each],
         vpn=[str(each.ip) for each in vpn if each.version == 4],
         has_nft=machine.has_nft,
     )

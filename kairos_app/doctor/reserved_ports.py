@@ -25,6 +25,7 @@ CHECK = "reserved ports"
 TIMEOUT = 2.0
 """Seconds for a connection to this machine. The kernel answers, however busy the program is."""
 
+_BLOCKED = "is blocked, although a program listens on it"
 _FIND = "kubectl get services --all-namespaces"
 
 
@@ -63,7 +64,13 @@ def examine_reserved(
             failed.setdefault((target.number, target.purpose, problem), []).append(target.address)
     for (number, purpose, problem), addresses in failed.items():
         message = f"TCP port {number} of {', '.join(addresses)}, which this node needs for {purpose}, {problem}"
+        if problem == _BLOCKED and has_nft and "127.0.0.1" in addresses:  # kube-proxy does not filter that address
+            advice = "let this machine's firewall accept all traffic on the loopback interface"
+            yield Finding(CHECK, Severity.NOTE, message, advice, code="reserved-port-taken", subject=str(number))
+            continue
         remedy = Remedy(f"change the Service or the host port that has port {number}. See: ", Command(_FIND))
+        if problem == _BLOCKED:
+            remedy = Remedy("check this machine's firewall, or ", remedy)
         if not has_nft:
             remedy = Remedy(INSTALL_NFT, ", or ", remedy)
         yield Finding(CHECK, Severity.WRONG, message, remedy, code="reserved-port-taken", subject=str(number))
@@ -86,4 +93,4 @@ def _probe(target: Target) -> str:
             return "" if is_accepted_here(connection) else "leads to a pod"
     except OSError:
         # kube-proxy refuses connections to a Service that has no ready pod.
-        return "is blocked, although a program listens on it" if is_listening(target.address, target.number) else ""
+        return _BLOCKED if is_listening(target.address, target.number) else ""

@@ -59,6 +59,12 @@ def is_lan_interface(name: str) -> bool:
     return (kind not in (*_INTERNAL, "tun") and has_lan_name(name)) or name in _uplinks()
 
 
+def is_hardware(name: str) -> bool:
+    """Return True for a network card, a VLAN or bond on one, or a bridge that has one. No pod is behind it."""
+    kind = _kind(name)
+    return name != "lo" and (kind in _PHYSICAL or (kind == "bridge" and name in _uplinks()))
+
+
 def is_tunnel(name: str) -> bool:
     """Return True if an interface is a tunnel, such as that of another VPN."""
     return _kind(name) in _TUNNELS and not is_lan_interface(name)

@@ -11,14 +11,15 @@ from pathlib import Path
 from kairos_core.agent.plan_preview import closed_ports_of
 from kairos_core.config import Config
 from kairos_core.errors import NetworkError
-from kairos_core.host.netlink import interface_addresses
+from kairos_core.host.lan_interfaces import is_hardware
+from kairos_core.host.netlink import interfaces
 from kairos_core.model import NodePlan, Preview
 from kairos_core.registry.registry import PluginRegistry
 from kairos_sdk.firewall.rules import TABLE, PortFilter
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import delete_table
 
-__all__ = ["CHECK_INTERVAL", "MARKER", "remove_port_filter", "with_vpn_addresses"]
+__all__ = ["CHECK_INTERVAL", "MARKER", "check_interval", "remove_port_filter", "with_interfaces"]
 
 logger = logging.getLogger(__name__)
 
@@ -28,17 +29,32 @@ MARKER = "firewall"
 CHECK_INTERVAL = 30.0
 """Seconds between two reads of the interfaces and addresses that the rules name."""
 
+STARTING_INTERVAL = 2.0
+"""The same while the VPN has no address. After a boot, its IPv6 subnet is open until the next read."""
+
 
 def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]) -> PortFilter:
     """Return the filter for Kubernetes' ports, even if `p2p.vpn.firewall` is off. Raises KairosError."""
     return PortFilter.of(closed_ports_of(config, plugins, previews))
 
 
-def with_vpn_addresses(ports: PortFilter) -> PortFilter:
-    """Add the VPN's IPv6 subnet. It is derived from the token, so only the interface has it."""
-    own = (each.own for each in interface_addresses() if each.interface == ports.interface)
-    found = [str(each.network) for each in own if each.version == 6 and not each.is_link_local]
-    return replace(ports, vpn_networks=(*ports.vpn_networks, *found))
+def with_interfaces(ports: PortFilter) -> PortFilter:
+    """Add what only the kernel knows: the VPN's IPv6 subnet, and the hardware that has no address yet."""
+    subnets = []
+    waiting = []
+    for interface in interfaces():
+        own = [each.own for each in interface.addresses if not each.own.is_link_local]
+        if interface.name == ports.interface:
+            subnets = [str(each.network) for each in own if each.version == 6]
+        elif not own and is_hardware(interface.name):
+            waiting.append(interface.name)
+    return replace(ports, vpn_networks=(*ports.vpn_networks, *subnets), waiting_interfaces=tuple(waiting))
+
+
+def check_interval(ports: PortFilter) -> float:
+    """Return the seconds after which `with_interfaces` should be called again."""
+    is_starting = ports.interface and not any(each.name == ports.interface and each.addresses for each in interfaces())
+    return STARTING_INTERVAL if is_starting else CHECK_INTERVAL
 
 
 async def remove_port_filter(state: Path) -> list[str]:

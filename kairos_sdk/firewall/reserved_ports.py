@@ -6,11 +6,15 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
+from kairos_core.host.lan_addresses import lan_addresses
+from kairos_core.host.lan_interfaces import is_lan_interface, is_tunnel
+from kairos_core.host.netlink import interface_addresses
 from kairos_core.interfaces.job import ReservedPort
 from kairos_core.model import API_PORT, Inbound
+from kairos_sdk.firewall.rules import POD_INTERFACES
 from kairos_sdk.host.files import read_or_empty
 
-__all__ = ["purposes_of", "reserved_ports"]
+__all__ = ["node_addresses", "purposes_of", "reserved_ports"]
 
 SSH_PORT = 22
 
@@ -21,7 +25,10 @@ An engine lists only the ports that other nodes reach, and only for this node's 
 Source: kubernetes.io, reference/networking/ports-and-protocols; docs.k3s.io, installation/requirements.
 """
 
+_POD_PREFIXES = tuple(name.removesuffix("*") for name in POD_INTERFACES)
+
 _SSH_PORT = re.compile(r"^\s*Port[\s=]+\"?(\d{1,5})\b", re.IGNORECASE | re.MULTILINE)
+_SOCKET_PORT = re.compile(r"^\s*ListenStream\s*=\s*(?:\S*:)?(\d{1,5})\s*$", re.MULTILINE)
 _SSH_ADDRESS = re.compile(r"^\s*ListenAddress[\s=]+(?:\[\S+\]|[^\s:]+):(\d{1,5})\b", re.IGNORECASE | re.MULTILINE)
 
 
@@ -30,6 +37,20 @@ def reserved_ports(of_agent: Iterable[ReservedPort], inbound: Inbound, root: Pat
     ssh = [ReservedPort(f"{number}/tcp", "SSH") for number in ssh_ports(root)]
     kubernetes = [ReservedPort(port, "Kubernetes") for port in (*_KUBERNETES, *inbound.ports, *inbound.api)]
     return list(dict.fromkeys((*ssh, *of_agent, *kubernetes)))
+
+
+def node_addresses(vpn_interface: str) -> list[str]:
+    """Return this node's own addresses outside the VPN: in its LANs, and in other VPNs such as Tailscale.
+
+    A further /32 address of a LAN interface is left out, because kube-vip adds such addresses for Services.
+    """
+    found = [each.host for each in lan_addresses()]
+    for each in interface_addresses():
+        if each.interface == vpn_interface or each.own.is_link_local or each.interface.startswith(_POD_PREFIXES):
+            continue
+        if is_tunnel(each.interface) or (is_lan_interface(each.interface) and not each.is_lone):
+            found.append(str(each.own.ip))
+    return list(dict.fromkeys(found))
 
 
 def purposes_of(ports: Iterable[ReservedPort]) -> dict[tuple[str, int], str]:
@@ -44,7 +65,9 @@ def purposes_of(ports: Iterable[ReservedPort]) -> dict[tuple[str, int], str]:
 
 
 def ssh_ports(root: Path) -> list[int]:
-    """Return the ports in sshd's configuration, or else 22. Source: sshd_config(5).
+    """Return the ports in sshd's configuration, or else 22, and those of its socket unit.
+
+    Source: sshd_config(5), systemd.socket(5).
 
     Sockets would not tell: the agent may start before sshd, and systemd may listen in its place.
     """
@@ -53,4 +76,6 @@ def ssh_ports(root: Path) -> list[int]:
     text = "\n".join(read_or_empty(file) for file in files)
     ports = [int(each) for each in _SSH_PORT.findall(text)] or [SSH_PORT]
     ports += [int(each) for each in _SSH_ADDRESS.findall(text)]
+    for file in root.glob("etc/systemd/system/ssh*.socket.d/*.conf"):
+        ports += [int(each) for each in _SOCKET_PORT.findall(read_or_empty(file))]
     return sorted({port for port in ports if 0 < port < 65536})

@@ -36,6 +36,9 @@ _OUTSIDE = "203.0.113.1"
 class PortFilter(ClosedPorts):
     """The nftables rules that close some ports."""
 
+    waiting_interfaces: tuple[str, ...] = ()
+    """Hardware without an address. It may get one at any moment, and a neighbor can send packets to it even now."""
+
     @classmethod
     def of(cls, ports: ClosedPorts) -> PortFilter:
         return cls(**{each.name: getattr(ports, each.name) for each in fields(ClosedPorts)})
@@ -71,6 +74,7 @@ class PortFilter(ClosedPorts):
     def uplinks(self, lan: Sequence[LanAddress], default_interface: str | None) -> list[str]:
         """Return the interfaces that lead to the LAN or the Internet."""
         names = {each.interface for each in lan if _is_outside(each.host, self.networks)}
+        names.update(self.waiting_interfaces)
         if default_interface not in (None, self.interface):
             names.add(str(default_interface))
         return sorted(names)

@@ -6,6 +6,7 @@ Only root can see the sockets of other users' processes. Sources: proc(5), get_t
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import socket
 import sys
@@ -79,9 +80,22 @@ def check_ports(
 
 
 def is_listening(address: str, port: int) -> bool:
-    """Return True if a TCP socket of this network namespace listens on a port of an address, or of all addresses."""
-    wanted = {(address, port), ("0.0.0.0", port), ("::", port)}  # noqa: S104 - nothing is bound
-    return any(row[3] == _LISTENS and _endpoint(row[1]) in wanted for row in _tcp_rows())
+    """Return True if a TCP socket of this network namespace listens on a port of an IPv4 address."""
+    listeners = {_endpoint(row[1]) for row in _tcp_rows() if row[3] == _LISTENS}
+    if listeners & {(address, port), ("0.0.0.0", port)}:  # noqa: S104 - nothing is bound
+        return True
+    return ("::", port) in listeners and _is_in_use(address, port)
+
+
+def _is_in_use(address: str, port: int) -> bool:
+    """Return True if a port of an IPv4 address cannot be bound. /proc does not tell whether a socket is IPv6-only."""
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # then only a listener is in the way
+        try:
+            probe.bind((address, port))
+        except OSError as error:
+            return error.errno == errno.EADDRINUSE
+    return False
 
 
 def is_accepted_here(connection: socket.socket) -> bool:

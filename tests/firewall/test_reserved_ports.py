@@ -62,3 +62,10 @@ def test_the_list_follows_the_settings_and_the_plugins():
     other = purposes(transport={"port": 7400}, plugins={"jobs": []})
     assert other["udp", 7400] == "gossip"
     assert not other.keys() & {("udp", 53), ("tcp", 376), ("tcp", 7373), ("tcp", 7375)}
+
+
+def test_the_port_of_a_socket_activated_sshd_is_reserved(tmp_path):
+    file = tmp_path / "etc/systemd/system/ssh.socket.d/listen.conf"
+    file.parent.mkdir(parents=True)
+    file.write_text("[Socket]\nListenStream=\nListenStream=2222\nListenStream=[::]:2200\n#ListenStream=23\n")
+    assert ssh_ports(tmp_path) == [22, 2200, 2222]

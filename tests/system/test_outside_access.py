@@ -52,6 +52,7 @@ chain services {
     fib daddr type local tcp dport 5432 dnat ip6 to [fd42::2]:8000
     fib daddr type local tcp dport 5433 dnat ip to 10.99.0.2:8000
     fib daddr type local tcp dport 5434 dnat ip to 10.1.0.1:8000
+    fib daddr type local tcp dport 5435 meta mark set 0x4000 dnat ip to 172.17.0.2:8000
     fib daddr type local tcp dport 8080 dnat ip to 172.17.0.2:8000
 }
 chain prerouting { type nat hook prerouting priority dstnat; jump services; }
@@ -63,6 +64,13 @@ CLUSTER = PortFilter(
     vpn_networks=("10.1.0.0/24",),
 )
 LINKS = {"kairos0": "10.1.0", "other-cni": "10.42.0", "cni0": "10.99.0", "docker0": "172.17.0"}
+RULES = """
+from kairos_core import Inbound
+from kairos_sdk.firewall.port_filter import with_interfaces
+from kairos_sdk.firewall.rules import PortFilter
+cluster = PortFilter(interface="kairos0", inbound=Inbound(("6443/tcp",), ("10.42.0.0/16",)))
+print(with_interfaces(cluster).script([], "eth0"))
+"""
 ROUTED = ("10.42.0.2:8000", "fd42::2:8000", "10.43.0.7:5432", "10.1.0.1:8000", "10.1.0.2:8000", "10.1.0.2:5432")
 
 
@@ -148,7 +156,7 @@ async def test_a_route_to_the_clusters_networks_leads_nowhere(node, neighbor, ta
 
 
 async def test_private_closes_all_that_kubernetes_forwards_except_the_listed_node_ports(node, neighbor):
-    closed = [*(f"{node.ipv4}:{port}" for port in (5432, 5433, 5434, 32000)), "fd77::1:5432", "198.51.100.9:5432"]
+    closed = [*(f"{node.ipv4}:{port}" for port in (5432, 5433, 5434, 5435, 32000)), "fd77::1:5432", "198.51.100.9:5432"]
     kept = [f"{node.ipv4}:{port}" for port in (31000, 8080, 8000)]
     await node.run("nft", firewall(CLUSTER, node))
     assert await reached(neighbor, *closed, *kept) == closed + kept
@@ -160,6 +168,26 @@ async def test_private_closes_all_that_kubernetes_forwards_except_the_listed_nod
     assert await reached(neighbor, *closed, *kept) == kept[1:]
     await node.run("nft", private(CLUSTER, node, None))  # a master of 0.3.0
     assert await reached(neighbor, *closed, *kept) == [f"{node.ipv4}:32000", *kept]
+
+
+async def test_private_keeps_other_containers_ports_and_replies_through_a_second_subnet_router(node, neighbor):
+    await node.run("nft", private(replace(CLUSTER, offered_networks=(f"{neighbor.ipv4}/32",)), node))
+    for old, new in (("docker0", "cni-podman0"), ("cni-podman0", "lxcbr0")):
+        await shell(node, f"ip link set {old} down; ip link set {old} name {new} up")
+        assert await answers(neighbor, f"{node.ipv4}:8080") == ["docker0"]
+
+    # This node does not track the requests, as if they had taken the other router.
+    hook = "type filter hook prerouting priority raw"
+    await node.run("nft", f"table ip other {{ chain first {{ {hook}; iifname kairos0 notrack; }}; }}")
+    assert await answers(node.inside("kairos0"), f"{neighbor.ipv4}:8000") == ["neighbor"]
+
+
+async def test_a_card_that_gets_its_address_after_the_rules_is_closed_too(node, neighbor):
+    await shell(node, "ip link add eth1 link eth0 up type macvlan")
+    await node.run("nft", (await node.run(sys.executable, "-c", RULES)).stdout)
+    await shell(node, "ip address add 203.0.113.1/24 dev eth1", "sysctl -qw net.ipv4.conf.all.arp_ignore=1")
+    await shell(neighbor, "ip address add 203.0.113.2/24 dev eth0", "ip route replace 10.42.0.0/16 via 203.0.113.1")
+    assert await answers(neighbor, "203.0.113.1:22", "10.42.0.2:8000") == ["node", "-"]
 
 
 async def test_a_lan_inside_the_pod_range_stays_reachable(node, neighbor):
@@ -176,6 +204,7 @@ chain output {{ type nat hook output priority -100; jump services; }}
 chain postrouting {{ type nat hook postrouting priority 100; ct status dnat masquerade; }}
 }}"""
 REJECT = "table ip proxy { chain input { type filter hook input priority 0; tcp dport 2222 reject; }; }"
+ONLY_IPV6 = "import signal, socket; kept = socket.create_server(('::', 10248), family=socket.AF_INET6); signal.pause()"
 RESOLVE = """
 import sys, dns.message, dns.query
 print(dns.query.udp(dns.message.make_query("node.kairos", "A"), sys.argv[1], 5).answer[0][0])
@@ -187,6 +216,10 @@ async def test_no_service_takes_a_port_of_the_node_and_the_doctor_finds_one_that
     node, neighbor = await asyncio.gather(lab.add("node"), lab.add("neighbor"))
     node.path("/etc/ssh/sshd_config.d").mkdir(parents=True, exist_ok=True)
     node.path("/etc/ssh/sshd_config.d/port.conf").write_text("Port 2222\n")
+    await shell(node, "ip address add 203.0.113.7/24 dev eth0", "ip tuntap add tailscale0 mode tun")
+    await shell(node, "ip address add 100.64.0.7/32 dev tailscale0")
+    await shell(neighbor, *(f"ip route add {each} via {node.ipv4}" for each in ("203.0.113.7", "100.64.0.7")))
+    await node.start(sys.executable, "-ISc", ONLY_IPV6, log="only-ipv6")
     (agent,) = await launch([node], Network.new(1), dns=True)
     address = (await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", 120, "a node"))[0]["me"]["address"]
     await eventually(lambda: node.run("nft", "list", "table", "inet", "kairos_reserved"), 60)
@@ -204,6 +237,7 @@ async def test_no_service_takes_a_port_of_the_node_and_the_doctor_finds_one_that
     assert await answers(node, "127.0.0.1:376", f"{address}:2222") == ["node", "node"]
     lan = (f"{node.ipv4}:2222", f"{node.ipv4}:22", f"{node.ipv4}:53", "198.51.100.7:2222")
     assert await answers(neighbor, *lan) == ["node", "pod", "pod", "pod"]
+    assert await answers(neighbor, "203.0.113.7:2222", "100.64.0.7:2222") == ["node", "node"]
     resolved = await eventually(lambda: pod.run(sys.executable, "-c", RESOLVE, address), 60)
     assert resolved.stdout.strip() == address
     assert await problems() == []
@@ -211,6 +245,10 @@ async def test_no_service_takes_a_port_of_the_node_and_the_doctor_finds_one_that
     await node.run("nft", REJECT)
     (finding,) = await problems()
     assert finding["message"].endswith("for SSH, is blocked, although a program listens on it")
+    assert finding["verdict"] == "note"  # only a firewall blocks 127.0.0.1 too
+    await node.run("nft", "flush table ip proxy;", REJECT.replace("tcp", f"ip daddr {address} tcp"))
+    (finding,) = await problems()
+    assert "change the Service" in finding["remedy"]
     await agent.stop(signal.SIGKILL)
     assert "inet kairos_reserved" in (await node.run("kairos", "uninstall")).stdout
     assert await answers(node, "127.0.0.1:376") == ["pod"]
@@ -231,3 +269,20 @@ async def test_without_nft_the_doctor_names_a_port_that_a_pod_has(lab):
     assert done.code == 1
     assert "which this node needs for pushed images, leads to a pod" in done.stdout
     assert "install the package nftables" in done.stdout
+
+
+@pytest.mark.thorough
+async def test_a_restart_opens_no_node_port_and_leaves_nothing_in_the_way_of_an_older_agent(lab):
+    install_engine(lab)
+    node = await lab.add("node")
+    (agent,) = await launch([node], Network.new(1), dns=True, apps={"private": True})
+    await eventually(lambda: node.run("nft", "list", "table", "inet", "kairos_reserved_vpn"), 120)
+    await eventually(lambda: node.run("grep", "-qF", "[]", "/var/lib/kairos/private-ports"), 120)
+    await agent.stop(signal.SIGTERM)
+    assert "dport 53 " not in (await node.run("nft", "list", "ruleset")).stdout
+
+    await shell(node, "nft flush ruleset", "rm -r /var/lib/kairos/ledger")  # so that no master's list is known
+    await node.start("sh", "-c", "stdbuf -oL nft monitor rules > /run/rules")
+    await agent.start()
+    await eventually(lambda: node.run("grep", "-q", "kairos_apps restrict.*drop", "/run/rules"), 120)
+    assert "proto-dst" not in node.path("/run/rules").read_text()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from kairos_core import Finding, Job, JobHost, NetworkError, Role
 from kairos_core.host.lan_addresses import default_interface, lan_addresses
-from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, MARKER, remove_port_filter, with_vpn_addresses
+from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, MARKER, check_interval, remove_port_filter, with_interfaces
 from kairos_sdk.firewall.rules import INSTALL_NFT, TABLE, PortFilter
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import run_nft
@@ -52,20 +52,21 @@ class PortFilterJob(Job):
         if host.me.role is None and (previous := await _loaded_table()):
             while host.me.role is None:
                 await self._load(previous, host.state_directory)
-                await _wait_for_role_change(host, None)
+                await _wait_for_role_change(host, None, CHECK_INTERVAL)
         while True:
             role = host.me.role
             wanted = PortFilter.of(await host.closed_ports())
             while host.me.role == role:
+                interval = check_interval(wanted)
                 await self._ensure(wanted, host.state_directory)
-                await _wait_for_role_change(host, role)
+                await _wait_for_role_change(host, role, interval)
 
     async def _ensure(self, wanted: PortFilter, state: Path) -> None:
         if not wanted.is_effective:
             self._kernel.want("firewall", DesiredState())
             await self._kernel.load_tables()
             await remove_port_filter(state)
-        elif await self._load(with_vpn_addresses(wanted).script(lan_addresses(), default_interface()), state):
+        elif await self._load(with_interfaces(wanted).script(lan_addresses(), default_interface()), state):
             logger.info("firewall: %s", wanted)
 
     async def _load(self, script: str, state: Path) -> bool:
@@ -88,10 +89,10 @@ class PortFilterJob(Job):
         return self._kernel.has_table(TABLE)
 
 
-async def _wait_for_role_change(host: JobHost, role: Role | None) -> None:
-    """Wait until this node's role changes, for at most CHECK_INTERVAL seconds."""
+async def _wait_for_role_change(host: JobHost, role: Role | None, seconds: float) -> None:
+    """Wait until this node's role changes, for at most this many seconds."""
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(CHECK_INTERVAL):
+        async with asyncio.timeout(seconds):
             async for _ in host.changes():
                 if host.me.role != role:
                     return

@@ -40,6 +40,9 @@ class Controller(ABC):
     async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
         """Change the cluster where it differs from the wanted state. Raises EngineError."""
 
+    def mark_stale(self) -> None:  # noqa: B027 - few controllers publish anything
+        """Tell other nodes that what this master has published may be outdated."""
+
     def adapt(self, kubeconfig: str) -> str:
         """Return the kubeconfig to use, given the master's."""
         return kubeconfig
@@ -52,9 +55,14 @@ class Controller(ABC):
                 self._changed.clear()
                 self._must_retry = False
                 try:
-                    self.findings = await self.reconcile(self._connect()) if self.is_responsible() else ()
+                    if self.is_responsible():
+                        self.findings = await self.reconcile(self._connect())
+                    else:
+                        self.findings = ()
+                        self.mark_stale()
                 except EngineError as error:
                     logger.debug("%s: %s", type(self).__name__, error)
+                    self.mark_stale()
                     self.retry_soon()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(self._pause()):  # Python 3.11's wait_for can lose a cancellation

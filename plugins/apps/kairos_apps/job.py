@@ -170,7 +170,7 @@ class PrivatePortsJob(Job):
             from kairos_apps.private_ports import keep_ports_closed
 
             marker.touch()
-            await keep_ports_closed(host)
+            await keep_ports_closed(host, marker)
         elif marker.exists():
             self.remove()
             marker.unlink()
@@ -194,6 +194,8 @@ def _exposed(host: JobHost, address: str) -> Iterator[Finding]:
         message = f"the applications may be open to the Internet, on ports 80 and 443 of {address}"
         yield Finding("web ports", Severity.NOTE, message, remedy, code="applications-public")
     entry = responsible_master(host, SERVICE_PORTS)[1]
+    if ":" in address and not entry.get("has_ipv6"):  # many homes have public IPv6 addresses, but few clusters use them
+        return
     with suppress(TypeError, ValueError):
         for name, numbers in entry.get("balancers", ()):
             ports = clean(", ".join(map(str, numbers)), 100)

@@ -8,14 +8,17 @@ its first packet, and also while no master runs. Source: nft(8).
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from kairos_apps.listing import SERVICE_PORTS, WEB_PORTS, responsible_master
 from kairos_core import Inbound, JobHost, NetworkError
 from kairos_core.host.lan_addresses import LanAddress, default_interface, lan_addresses
-from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, with_vpn_addresses
+from kairos_sdk.firewall.port_filter import check_interval, with_interfaces
 from kairos_sdk.firewall.rules import POD_INTERFACES, PortFilter, format_chains
+from kairos_sdk.host.files import read_or_empty, write_file
 from kairos_sdk.kernel.nft import remove_table
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
@@ -23,7 +26,13 @@ from kairos_sdk.kernel.state import DesiredState
 TABLE = "inet kairos_apps"
 
 ALL_NODE_PORTS = "30000-32767"
-"""Kubernetes' default range. It stays open while no master lists the Services of the type NodePort: 0.3.0 does not."""
+"""Kubernetes' default range. It stays open until a master lists the Services of the type NodePort: 0.3.0 does not."""
+
+_NOT_OF_PODS = ("cni-podman*", "lxcbr*")
+"""The bridges of Podman 3 and LXC, whose names look like those of a CNI plugin."""
+
+KUBE_PROXY_MARK = 0x4000
+"""The bit with which kube-proxy marks a connection from outside. Source: its option --iptables-masquerade-bit."""
 
 
 def format_table(  # noqa: PLR0913 - the keyword arguments are optional
@@ -64,10 +73,13 @@ def format_table(  # noqa: PLR0913 - the keyword arguments are optional
 def _translated(cluster: PortFilter) -> Iterator[str]:
     """Yield a chain for connections that now lead to a pod, or to a node's VPN address. Docker's lead elsewhere."""
     yield "type filter hook prerouting priority dstnat + 10; policy accept;"
+    yield "ct state invalid,untracked accept"  # such as a reply that returns through a subnet's second router
     yield "ct status & dnat == 0 accept"
+    yield f"meta mark & {KUBE_PROXY_MARK} != 0 jump restrict"  # a Service without a selector can lead anywhere
     for network in (*cluster.inbound.networks, *cluster.vpn_networks):
         family = "ip6" if ":" in network else "ip"
         yield f"{family} daddr {network} jump restrict"
+    yield from (f'fib daddr oifname "{name}" accept' for name in _NOT_OF_PODS)
     for name in (cluster.interface, *POD_INTERFACES):  # a CNI plugin may have its own pod range
         yield f'fib daddr oifname "{name}" jump restrict'
 
@@ -77,8 +89,11 @@ def _port_set(ports: Iterable[object]) -> str:
     return ", ".join(map(str, sorted({port for port in ports if type(port) is int and 0 < port < 65536})))
 
 
-async def keep_ports_closed(host: JobHost) -> None:
-    """Keep the table loaded until cancelled. It stays while Kubernetes runs without the agent. Raises NetworkError."""
+async def keep_ports_closed(host: JobHost, record: Path) -> None:
+    """Keep the table loaded until cancelled. It stays while Kubernetes runs without the agent. Raises NetworkError.
+
+    The file `record` keeps the node ports that stay open.
+    """
     cluster = PortFilter.of(await host.closed_ports())
     if not cluster.interface:
         raise NetworkError("p2p.apps.private is on, but Kubernetes does not use the VPN. Remove the setting")
@@ -86,13 +101,14 @@ async def keep_ports_closed(host: JobHost) -> None:
     try:
         async with kernel.running():
             while True:
+                interval = check_interval(cluster)
                 listed = _listed_ports(host)
                 web_ports, node_ports = listed
                 table = format_table(
                     cluster.interface,
                     web_ports or (),
-                    open_ports=node_ports,
-                    cluster=with_vpn_addresses(cluster),
+                    open_ports=_last_listed(node_ports, record),
+                    cluster=with_interfaces(cluster),
                     lan=lan_addresses(),
                     default=default_interface(),
                 )
@@ -100,7 +116,7 @@ async def keep_ports_closed(host: JobHost) -> None:
                 await kernel.load_tables()
                 if reason := kernel.table_failures.get(TABLE):
                     raise NetworkError(f"p2p.apps.private is on, but the ports are open: {reason}. Install nftables")
-                await _wait_for_other_ports(host, listed)
+                await _wait_for_other_ports(host, listed, interval)
     finally:
         if not host.is_needed:
             open_ports()
@@ -112,10 +128,25 @@ def _listed_ports(host: JobHost) -> list[Sequence[object] | None]:
     return [each if isinstance(each, list | tuple) else None for each in lists]
 
 
-async def _wait_for_other_ports(host: JobHost, listed: object) -> None:
+def _last_listed(node_ports: Sequence[object] | None, record: Path) -> Sequence[object] | None:
+    """Save a master's list, or else return the saved one. An agent that has just started knows no master yet."""
+    saved = read_or_empty(record)
+    if node_ports is not None:
+        text = f"[{_port_set(node_ports)}]"
+        if text != saved:
+            with suppress(OSError):  # a full disk must not leave the ports open
+                write_file(record, text.encode())
+        return node_ports
+    with suppress(ValueError):
+        if isinstance(ports := json.loads(saved), list):
+            return ports
+    return None
+
+
+async def _wait_for_other_ports(host: JobHost, listed: object, seconds: float) -> None:
     """Wait until the masters list other ports, or until it is time to read the LAN's addresses again."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(CHECK_INTERVAL):
+        async with asyncio.timeout(seconds):
             await host.wait_until(lambda: _listed_ports(host) != listed)
 
 

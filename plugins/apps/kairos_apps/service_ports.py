@@ -43,6 +43,7 @@ class Service(NamedTuple):
     ports: tuple[tuple[str, int, int], ...]
     addresses: tuple[str, ...]
     source_ranges: tuple[IPv4Network, ...]
+    has_ipv6: bool
 
 
 def read_service(item: Object) -> Service | None:
@@ -63,6 +64,7 @@ def read_service(item: Object) -> Service | None:
         ports=ports,
         addresses=addresses[:MAX_OPEN],
         source_ranges=tuple(IPv4Network(each.strip(), strict=False) for each in ranges[:MAX_OPEN] if ":" not in each),
+        has_ipv6="IPv6" in (spec.get("ipFamilies") or ()),
     )
 
 
@@ -79,6 +81,10 @@ class ServicePorts(Controller):
 
     def is_responsible(self) -> bool:
         return self.host.kubeconfig is not None
+
+    def mark_stale(self) -> None:
+        if entry := self.host.published(SERVICE_PORTS).get(self.host.me.peer):
+            self.host.publish(SERVICE_PORTS, {**entry, "is_stale": True})
 
     async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
         services = self.watched("Service", read_service)
@@ -167,11 +173,14 @@ def entry_for(services: Mapping[str, Service], *, has_host_ports: bool) -> dict[
             ports += [node_port for _, _, node_port in service.ports if node_port]
             if ports:
                 balancers.append([key, list(dict.fromkeys(ports))[:MAX_SHOWN]])
-    return {
+    entry: dict[str, Any] = {
         "open": sorted(open_ports - {0})[:MAX_OPEN],
         "balancers": balancers[:MAX_BALANCERS],
         "more": len(balancers[MAX_BALANCERS:]),
     }
+    if any(each.type == "LoadBalancer" and each.has_ipv6 for each in services.values()):
+        entry["has_ipv6"] = True
+    return entry
 
 
 def _is_balancer(service: Service) -> bool:

@@ -74,10 +74,14 @@ def test_the_largest_list_fits_into_a_ledger_entry():
     assert len(msgpack.packb(largest)) < 16_000
 
 
-@pytest.mark.parametrize(("address", "count"), [("1.2.3.4", 3), ("2a01::1", 3), ("192.168.1.7", 0)])
-async def test_each_load_balancer_is_reported_on_a_public_address(host, monkeypatch, address, count):
+@pytest.mark.parametrize(
+    ("address", "family", "count"),
+    [("1.2.3.4", "IPv4", 3), ("2a01::1", "IPv6", 3), ("2a01::1", "IPv4", 0), ("192.168.1.7", "IPv4", 0)],
+)
+async def test_each_load_balancer_is_reported_on_a_public_address(host, monkeypatch, address, family, count):
     monkeypatch.setattr(job, "lan_addresses", lambda: [LanAddress("eth0", address)])
-    host.publish(SERVICE_PORTS, entry(*SERVICES, has_host_ports=True))
+    services = [{**each, "spec": {**each["spec"], "ipFamilies": [family]}} for each in SERVICES]
+    host.publish(SERVICE_PORTS, entry(*services, has_host_ports=True))
     ports = PrivatePortsJob(AppSettings())
     await ports.run(host)
     messages = [each.message for each in ports.examine()]
@@ -126,6 +130,12 @@ async def test_a_master_names_the_services_that_list_a_port_of_the_nodes(host, t
             reserved = (await api.get(POLICY, "", "kairos-host-ports"))["spec"]["variables"][0]["expression"]
             assert '"TCP port 376"' in reserved
             assert '"TCP port 53"' not in reserved
+
+            # The nodes prefer the list of a master that can still read the Services.
+            assert "is_stale" not in host.published(SERVICE_PORTS)[host.me.peer]
+            host.kubeconfig = None
+            await api.create(service("default/game", "NodePort", {25565: 31003}))
+            await until(lambda: "is_stale" in host.published(SERVICE_PORTS)[host.me.peer])
         finally:
             task.cancel()
             with suppress(asyncio.CancelledError):
