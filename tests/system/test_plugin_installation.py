@@ -131,7 +131,9 @@ def test_the_advice_for_a_missing_plugin_installs_it(outside_venv: Path) -> None
 def test_the_core_without_plugins_reports_what_is_missing(outside_venv: Path) -> None:
     every = listed(outside_venv).keys() - {"kairos-core"}
     assert run(outside_venv, "python", "-m", "pip", "uninstall", "-qy", "kairos-testing", *every).returncode == 0
-    assert listed(outside_venv).keys() == {"kairos-core"}  # the built-in plugins
+    left = run(outside_venv, "kairos", "plugins", "list", "--json")
+    assert {row["distribution"] for row in json.loads(left.stdout)} == {"kairos-core"}  # the built-in plugins
+    assert "Warning: no transport plugin is installed" in left.stderr
     file = outside_venv / "config.yaml"
     file.write_text(run(outside_venv, "kairos", "create-config").stdout)
     started = run(
