@@ -81,8 +81,8 @@ async def test_an_offline_holder_is_replaced_only_after_a_long_time(site, node):
 
 async def test_a_lone_machine_copies_its_own_backups_to_one_that_joins(site, node):
     digests = await history(site, node, [node])
-    [(_, is_wrong, message, _)] = node.findings()
-    assert (is_wrong, message) == (False, "the volume default/db has backups only on its own machine")
+    [finding] = node.findings()
+    assert (finding.verdict, finding.message) == ("note", "the volume default/db has backups only on its own machine")
     new = site.add()
     await site.settle()
     await site.settle(2 * LASTING)
@@ -95,9 +95,9 @@ async def test_a_move_onto_the_only_holder_is_reported_until_another_machine_has
     node.set_online(False)
     site.assign(holder)
     await site.settle()
-    [(claim, is_wrong, message, _)] = site.master.findings()
-    assert (claim, is_wrong) == ("default/db", True)
-    assert f"only on its own machine, {holder.me.name}. No other machine is online" in message
+    [finding] = site.master.findings()
+    assert (finding.code, finding.subject, finding.verdict) == ("volume-copy-failed", "default/db", "wrong")
+    assert f"only on its own machine, {holder.me.name}. No other machine is online" in finding.message
     node.set_online(True)
     await site.settle()
     assert (node.held(), site.master.findings()) == (digests, [])
@@ -110,9 +110,9 @@ async def test_a_lasting_lack_of_a_second_copy_is_reported_with_its_reason(site,
     await site.settle(HOUR)
     assert not node.findings()
     await site.settle(LASTING)
-    [(_, is_wrong, message, _)] = node.findings()
-    assert not is_wrong
-    assert f"lack their second copy. {full.me.name}: the volume is too large" in message
+    [finding] = node.findings()
+    assert finding.verdict == "note"
+    assert f"lack their second copy. {full.me.name}: the volume is too large" in finding.message
     assert not list(full.file(b"").parent.iterdir())
 
 
@@ -206,7 +206,7 @@ async def test_a_backup_that_is_damaged_everywhere_is_reported(site, node):
     holder.file(b"data").unlink()
     await holder.holder.verify(0)
     await site.settle()
-    assert f"damaged on {holder.me.name}" in node.findings()[0][2]
+    assert f"damaged on {holder.me.name}" in node.findings()[0].message
 
 
 async def test_a_holder_that_has_missed_an_order_to_forget_brings_nothing_back(site, node):

@@ -39,6 +39,14 @@ class Problem(NamedTuple):
         return {**self._asdict(), "remedy": str(self.remedy), "commands": self.commands}
 
 
+_NO_KEY = Problem(
+    False,
+    "has no backup, because the network has no operator key",
+    Command("kairos operator create"),
+    code="volume-needs-key",
+)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     """A master's facts about one volume. `members` are short peer IDs, and `known_for` is in seconds."""
@@ -73,29 +81,52 @@ def facts_of(volume: Volume, owner: Member | None, report: object, **cluster: An
 
 
 def problem_of(it: Facts) -> Problem | None:
-    """Return the most important problem of a volume."""
+    """Return the most important problem of a volume. Those that keep its pods from starting come first."""
     volume = it.volume
-    if volume.is_switching or volume.is_lost or volume.mode == "no":
-        return _of_claim(volume)
+    if volume.is_switching:
+        reason = "is being restored or moved, so its pods are stopped"
+        return Problem(False, reason, Command("kairos volume list"), code="volume-switching")
+    if volume.is_stranded:
+        return _of_stranded(it)
+    if volume.is_lost:
+        advice = "Create that again. Or delete the claim and create it again, start its pod, and then run: "
+        reason = f"is Lost: its PersistentVolume {volume.name} was deleted"
+        return Problem(True, reason, Remedy(advice, _restore(volume)), code="volume-lost")
+    if volume.mode == "no":
+        return None
+    if problem := _of_setup(it):
+        return problem
+    return (_of_data(it) or _of_backups(it)) if volume.owner else _without_owner(it)
+
+
+def _of_stranded(it: Facts) -> Problem:
+    volume = it.volume
+    cause = f"its data was on a machine that is no longer {volume.node}"
+    if volume.mode == "no":
+        remedy = Remedy("to go on with an empty directory: ", _restore(volume))
+        return Problem(False, f"is stranded, and is excluded from backups: {cause}", remedy, code="volume-stranded")
+    if not it.has_key:
+        return _NO_KEY
+    keep = Command(f"kubectl annotate pv {volume.name} {MACHINES}-")
+    condition = "to go on with the directory that the node has now"
+    remedy = _either(condition, keep, "to get the data back: ", _restore(volume))
+    return Problem(it.is_enabled, f"is stranded: {cause}", remedy, code="volume-stranded")
+
+
+def _of_setup(it: Facts) -> Problem | None:
+    """Return why no backup of a volume is even attempted."""
+    volume = it.volume
     if volume.unsupported:
         namespace, _, name = volume.claim.partition("/")
         hide = Command(f"kubectl -n {namespace} annotate pvc {name} {BACKUP}=no")
         remedy = Remedy("use the tools of its storage; to hide this note: ", hide)
         return Problem(False, f"has no backup, because {volume.unsupported}", remedy, code="volume-unsupported")
     if not it.has_key:
-        reason = "has no backup, because the network has no operator key"
-        return Problem(False, reason, Command("kairos operator create"), code="volume-needs-key")
-    if volume.is_stranded:
-        keep = Command(f"kubectl annotate pv {volume.name} {MACHINES}-")
-        remedy = _either(
-            "to go on with the directory that the node has now", keep, "to get the data back: ", _restore(volume)
-        )
-        reason = f"is stranded: its data was on a machine that is no longer {volume.node}"
-        return Problem(it.is_enabled, reason, remedy, code="volume-stranded")
+        return _NO_KEY
     if not it.is_enabled:
         reason = "has no backup, because backups of volumes are off"
         return Problem(False, reason, Command("kairos volume enable"), code="volume-backups-off")
-    return (_of_data(it) or _of_backups(it)) if volume.owner else _without_owner(it)
+    return None
 
 
 def _either(condition: str, command: Command, *otherwise: str) -> Remedy:
@@ -109,23 +140,6 @@ def _restore(volume: Volume) -> Command:
 
 def _back_up_again(volume: Volume) -> Remedy:
     return Remedy("fix the cause, then run: ", Command(f"kairos volume backup {volume.claim}"))
-
-
-def _of_claim(volume: Volume) -> Problem | None:
-    """Return a problem that keeps the pods from starting, whether the volume has backups or not."""
-    if volume.is_switching:
-        reason = "is being restored or moved, so its pods are stopped"
-        return Problem(False, reason, Command("kairos volume list"), code="volume-switching")
-    if volume.is_lost:
-        advice = "Create that again. Or delete the claim and create it again, start its pod, and then run: "
-        reason = f"is Lost: its PersistentVolume {volume.name} was deleted"
-        return Problem(True, reason, Remedy(advice, _restore(volume)), code="volume-lost")
-    if volume.is_stranded:
-        reason = f"is stranded, and is excluded from backups: its data was on a machine that is no longer {volume.node}"
-        return Problem(
-            False, reason, Remedy("to go on with an empty directory: ", _restore(volume)), code="volume-stranded"
-        )
-    return None
 
 
 def _of_data(it: Facts) -> Problem | None:
