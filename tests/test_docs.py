@@ -134,6 +134,8 @@ def command_lines(text: str) -> Iterator[list[str]]:
         for part in re.split(r"[;|&\n]|\$\(|\)", re.sub(r"(^|\s)#.*", "", line)):
             # What may come before a command: a prompt, sudo, variables.
             command = re.sub(r"^\s*(?:[$#] )?(?:sudo )?(?:\w+=\S* )*", "", part).partition(">")[0]
+            if "kairos" not in command:
+                continue  # such as a piece of a jq filter, whose quotes the split at | has separated
             words = shlex.split(command)
             if len(words) > 1 and (words[0] == "kairos" or words[0].endswith("/bin/kairos")):
                 yield words[1:]
