@@ -77,9 +77,16 @@ async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, 
             ) from None
         data = await asyncio.to_thread(_read_bundle, bundle) if with_bundle else b""
     for finding in findings[:MAX_FINDINGS]:
-        yield {name: host.redact(text)[:MAX_LINE] for name, text in finding.items()}
+        yield {name: _redacted(host, value) for name, value in finding.items()}
     for offset in range(0, len(data), PIECE):
         yield {"bundle": b64encode(data[offset : offset + PIECE]).decode()}
+
+
+def _redacted(host: JobHost, value: str | list[str]) -> str | list[str]:
+    """Return a field of a finding without secrets. `commands` is a list."""
+    if isinstance(value, list):
+        return [host.redact(each)[:MAX_LINE] for each in value]
+    return host.redact(value)[:MAX_LINE]
 
 
 def _read_bundle(path: Path) -> bytes:
