@@ -74,7 +74,7 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
         nonlocal is_approved
         if (status := await host.get("status")) is None:
             return False
-        if "pending approval" in status["verdict"]["message"] and not is_approved:
+        if status["verdict"]["code"] == "pending-approval" and not is_approved:
             await world.terminal.run("admit", status["me"]["peer"], "--yes")
             is_approved = True
         return any(each["peer"] == status["me"]["peer"] and each["alive"] for each in await world.members())

@@ -233,8 +233,7 @@ def held(node: SimulatedNode) -> bool:
     """Return True if a node is a master of a replaced cluster and is waiting for `kairos cluster adopt`."""
     decision = node.actions.decision
     served = node.durable.served
-    is_replaced = node.actions.message.startswith("replaced")
-    return decision is not None and bool(served) and (served != decision.cluster_id or is_replaced)
+    return decision is not None and bool(served) and (served != decision.cluster_id or node.actions.is_held)
 
 
 def _unsettled_role(node: SimulatedNode, decision: Decision) -> Iterator[str]:
