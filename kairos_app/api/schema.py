@@ -7,9 +7,10 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Literal, TypeVar, cast, dataclass_transform
 
 from kairos_app.control.interface import MachineStatus, NodeStatus
+from kairos_core.interfaces.job import Activity
 from kairos_core.model import Finding, Role
 
-__all__ = ["machine_document"]
+__all__ = ["activity_document", "machine_document"]
 
 Shape = TypeVar("Shape")
 
@@ -64,6 +65,19 @@ class FindingShape:
     commands: list[str] = field(default_factory=list, kw_only=True)
 
 
+@shape(title="Activity")
+class ActivityShape:
+    """An operation in progress. `machines` are peer ids, and `state` is running, waiting, paused or halted."""
+
+    kind: str
+    title: str
+    machines: list[str]
+    state: str
+    message: str
+    follow_command: str
+    stop_command: str
+
+
 @shape(title="Status")
 class StatusShape:
     """A `NodeStatus`."""
@@ -90,6 +104,7 @@ class StatusShape:
     facts: dict[str, str] = field(default_factory=dict, kw_only=True)
     needed: int = field(default=0, kw_only=True)
     findings: list[FindingShape] = field(default_factory=list, kw_only=True)
+    activities: list[ActivityShape] = field(default_factory=list, kw_only=True)
 
 
 @shape(title="Entry")
@@ -172,7 +187,13 @@ def status_document(status: NodeStatus) -> dict[str, Any]:
         "networks": {name: dict(figures) for name, figures in status.networks.items()},
         "verdict": finding_document(status.verdict),
         "findings": [finding_document(finding) for finding in status.findings],
+        "activities": [activity_document(activity) for activity in status.activities],
     }
+
+
+def activity_document(activity: Activity) -> dict[str, Any]:
+    """Return an operation in progress as JSON types."""
+    return {**_fields_of(activity, ActivityShape), "machines": [str(peer) for peer in activity.machines]}
 
 
 def finding_document(finding: Finding) -> dict[str, Any]:

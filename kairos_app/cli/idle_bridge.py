@@ -89,7 +89,8 @@ class IdleBridge:
         request = self._directory / "stop"
         users = self._directory / "users.lock"
         seen = (0, 0)
-        parts = (self._failover, *self._node.parts.jobs.values(), *self._node.parts.peer_services.values())
+        jobs = self._node.parts.jobs.values()
+        services = self._node.parts.peer_services.values()
         while not self._timer.is_over:
             if await wait_until_set(stop, TICK):
                 return "it has received a signal"
@@ -99,7 +100,8 @@ class IdleBridge:
             except OSError:
                 return "its directory was deleted, as at a logout"
             has_client = bool(self._api.connections) or is_held(users)
-            is_busy = has_client or any(getattr(part, "is_in_use", False) for part in parts)
+            has_work = any(job.is_in_use for job in jobs) or any(service.is_in_use for service in services)
+            is_busy = has_client or has_work or self._failover.is_in_use
             self._timer.tick(is_used=is_busy or seen != before, has_contact=self._has_contact())
             with suppress(OSError):
                 if (when := request.read_text()) == "now" or (when and not is_busy and not self._timer.undelivered):

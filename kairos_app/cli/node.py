@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.key_holders import key_holder_reason
@@ -74,6 +75,7 @@ def remove(  # noqa: PLR0913 - one parameter for each option
         with text_beside_json(as_json):
             click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal)))))
             run_before_loss(api, removal["peer"], dry_run=True, wait=wait if will_save else 0)
+        warn_of_activities(client, [removal["peer"]])
         if not dry_run:
             confirm(f"Remove {_label(removal)}?", yes=yes)
             if will_save:
@@ -219,6 +221,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
         with text_beside_json(as_json):
             click.echo("\n".join(map(printable, _replacement_plan(client, plan))))
             run_before_loss(api, plan["peer"], dry_run=True, wait=0)
+        warn_of_activities(client, [plan["peer"], plan["successor"]])
         if not dry_run:
             confirm(f"Replace {_label(plan)}?", yes=yes)
             _request_replacement(client, signer, plan)

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from kairos_app.cli.activities import format_activities
 from kairos_app.cli.output import VERDICT_COLORS, Colored, format_columns, format_table, printable
 from kairos_app.health.words import machine_words
 from kairos_core import older_agents
@@ -20,7 +21,10 @@ CABLE = "cable"
 """The `check` name of the summary when this machine is disconnected."""
 
 ACTIVITIES = ("rollout", "restart", "reboot")
-"""The labels of `Job.facts` that describe work in progress, or due. The short status shows these facts."""
+"""The labels of `Job.facts` that the short status shows, unless an activity of that kind says the same.
+
+A reboot that is due is no activity. Older agents and plugins report their work in progress with the other two.
+"""
 
 DOWN = "down"
 """The label of `Job.facts` that names the applications that are down. The short status shows it too."""
@@ -39,13 +43,20 @@ _STATE_COLORS = {
 def format_status(status: Document) -> str:
     """Return the health summary and the table of machines. Problems and work in progress add their own lines."""
     facts = status.get("facts", {})
-    activities = (printable(f"{label.capitalize()}: {facts[label]}") for label in ACTIVITIES if label in facts)
+    kinds = {each["kind"] for each in status.get("activities", ())}
+    labels = [label for label in ACTIVITIES if label in facts and label not in kinds]
+    work = [*(printable(f"{label.capitalize()}: {facts[label]}") for label in labels), *_in_progress(status)]
     down = (
         [Colored(f"Down: {facts[DOWN]} (for the reasons, run: kairos open)", "red").render()] if DOWN in facts else []
     )
     messages = list(_machine_messages(status))
     table = format_machines(status)
-    return "\n".join([*_findings(status), *down, *activities, table, *([""] if messages else []), *messages])
+    return "\n".join([*_findings(status), *down, *work, table, *([""] if messages else []), *messages])
+
+
+def _in_progress(status: Document) -> list[str]:
+    activities = status.get("activities")
+    return ["In progress:", *format_activities(activities, status), ""] if activities else []
 
 
 def _findings(status: Document) -> Iterator[str]:
@@ -224,7 +235,8 @@ def format_verbose_status(status: Document) -> str:
         ("dropped", ", ".join(f"{name} {count}" for name, count in sorted(status["drops"].items()) if count)),
         *(("warning", warning) for warning in status["warnings"]),
     ]
-    return "\n".join([_labelled(facts), "", format_machines(status, verbose=True), *_path_reasons(status)])
+    table = format_machines(status, verbose=True)
+    return "\n".join([_labelled(facts), "", *_in_progress(status), table, *_path_reasons(status)])
 
 
 def _path_reasons(status: Document) -> list[str]:

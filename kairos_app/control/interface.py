@@ -13,7 +13,7 @@ from kairos_core.errors import ControlError
 from kairos_core.health.connectivity import Connectivity
 from kairos_core.health.events import Event
 from kairos_core.interfaces import Stream
-from kairos_core.interfaces.job import Job, JobHost, Metric
+from kairos_core.interfaces.job import Activity, Job, JobHost, Metric
 from kairos_core.ledger import buckets
 from kairos_core.model import Finding, PeerId, Role, Severity
 
@@ -89,6 +89,7 @@ class NodeStatus:
     facts: Mapping[str, str] = field(default_factory=dict, kw_only=True)  # the lines of `Job.facts`, by label
     needed: int = field(default=0, kw_only=True)  # machines that must be online before the election starts
     findings: tuple[Finding, ...] = field(default=(), kw_only=True)  # the problems that the status shows
+    activities: tuple[Activity, ...] = field(default=(), kw_only=True)  # the work in progress in the cluster
 
 
 class NotGrantedError(ControlError):

@@ -25,7 +25,7 @@ from kairos_core.health.connectivity import examine_reach
 from kairos_core.health.situation import Situation
 from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network
-from kairos_core.interfaces.job import Job, Metric
+from kairos_core.interfaces.job import Activity, Job, Metric
 from kairos_core.model import Finding, Severity
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
@@ -80,7 +80,16 @@ class NodeReport:
             expected=self._reconciler.spec.rules.expected or 0,
             nat=next((each.message for each in _findings_of(self._node.parts.discoveries) if each.check == _NAT), ""),
             facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},
+            activities=self._activities(facts.situation),
         )
+
+    def _activities(self, situation: Situation) -> tuple[Activity, ...]:
+        view = situation.view
+        is_leaving = view.leave_requests or any(report.phase == "leaving" for report in view.reports.values())
+        found = [_bounded(_membership_activities(situation))] if is_leaving else []
+        found += self._ask_jobs(lambda job: _bounded(job.activities()))
+        insert = self._driver.replica.names.insert
+        return tuple(replace(each, message=insert(each.message)) for activities in found for each in activities)
 
     @property
     def networks(self) -> Mapping[str, Network]:
@@ -229,6 +238,20 @@ class NodeReport:
 
 def _error(message: str | None, *, code: str, subject: str = "") -> Finding:
     return Finding("warnings", Severity.WRONG, message or "", code=code, subject=subject)
+
+
+def _membership_activities(situation: Situation) -> list[Activity]:
+    from kairos_app.control.activities import membership_activities  # noqa: PLC0415 - an idle agent never needs it
+
+    return list(membership_activities(situation))
+
+
+def _bounded(activities: Sequence[Activity]) -> list[Activity]:
+    if not activities:
+        return []
+    from kairos_app.control.activities import bounded  # noqa: PLC0415 - an idle agent never needs it
+
+    return bounded(activities)
 
 
 def _findings_of(providers: Mapping[str, Network | Discovery | Job]) -> Iterator[Finding]:

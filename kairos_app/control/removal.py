@@ -83,7 +83,7 @@ def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, 
             check_removal(view, decision, machine, has_etcd=has_etcd)
         except ControlError as error:
             refusal = str(error)
-    pending = _pending_step(view, decision, machine) if is_requested else ""
+    pending = pending_step(view, decision, machine) if is_requested else ""
     # Older versions ignore a signed request to leave the network, and most of them obey an unsigned one.
     is_old = peer in view.nodes and peer in view.alive and leave_requests.FEATURE not in machine.reads
     state = "removing" if pending else "removed"
@@ -102,7 +102,7 @@ def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, 
     }
 
 
-def _pending_step(view: View, decision: Decision | None, machine: NodeEntry) -> str:
+def pending_step(view: View, decision: Decision | None, machine: NodeEntry) -> str:
     """Return the step that a requested removal is waiting for, or "" if the removal is complete."""
     peer = machine.peer
     if peer in view.nodes and peer in view.alive:

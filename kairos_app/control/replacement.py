@@ -100,7 +100,7 @@ def describe_replacement(
     is_in_place = decision is not None and succession.is_only_master(view, decision, heir.peer)
     is_master = dead.peer in it.masters or (decision is not None and dead.serves == decision.cluster_id)
     request = {"successor": str(heir.peer), "name": dead.name, "node": dead.node, "address": address}
-    pending = _pending_step(it, dead, heir) if is_requested else ""
+    pending = pending_step(it, dead, heir) if is_requested else ""
     state = "replacing" if pending else "replaced"
     return {
         "peer": str(dead.peer),
@@ -116,7 +116,8 @@ def describe_replacement(
     }
 
 
-def _pending_step(it: Situation, dead: NodeEntry, heir: NodeEntry) -> str:
+def pending_step(it: Situation, dead: NodeEntry, heir: NodeEntry) -> str:
+    """Return the step that a requested replacement is waiting for, or "" if it is complete."""
     report = it.view.reports.get(heir.peer, Report())
     if heir.peer not in it.view.alive:
         return "the new machine does not answer"

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
+from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from kairos_core.interfaces import Engine
     from kairos_core.interfaces.datastore import Snapshot
 
-__all__ = ["ClosedPorts", "ReservedPort"]
+__all__ = ["Activity", "ActivityState", "ClosedPorts", "ReservedPort"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +104,46 @@ class ReservedPort:
     port: str
     purpose: str
     is_only_in_vpn: bool = field(default=False, kw_only=True)
+
+
+class ActivityState(StrEnum):
+    """Whether an operation advances, and if not, what it needs."""
+
+    RUNNING = "running"
+    WAITING = "waiting"  # for a machine that is offline or not ready; it continues by itself
+    PAUSED = "paused"  # by the operator
+    HALTED = "halted"  # by a failure, until the operator acts
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Activity:
+    """A long operation that has begun and not ended. Users see it under "In progress".
+
+    `kind` is a stable name for programs, such as "volume-move", and `title` is for people. A command that touches one
+    of the `machines` warns of the operation. `message` describes the current step. The user copies the two commands
+    into a shell, so they must contain no text from a peer. Leave `stop_command` empty if nothing can stop it now.
+    """
+
+    kind: str
+    title: str
+    machines: tuple[PeerId, ...] = ()
+    state: ActivityState = ActivityState.RUNNING
+    message: str = ""
+    follow_command: str = ""
+    stop_command: str = ""
+
+
+class _UnusedByDefault:
+    """Declares `is_in_use` so that a subclass may either assign it, or define it as a property."""
+
+    if TYPE_CHECKING:
+
+        @property
+        def is_in_use(self) -> bool:
+            """True while a bridge that was started on demand must keep running for this part. Must be cheap."""
+
+    else:
+        is_in_use = False  # a real property would refuse the assignment
 
 
 class JobHost(ABC):
@@ -290,8 +331,11 @@ class JobHost(ABC):
         """Increment the named counter of refused requests, which the status and the metrics show."""
 
 
-class Job(ABC):
-    """A task in the node's event loop. The node waits for a job only in `before_kubernetes` and `restart_turn`."""
+class Job(_UnusedByDefault, ABC):
+    """A task in the node's event loop. The node waits for a job only in `before_kubernetes` and `restart_turn`.
+
+    A bridge that was started on demand keeps running while the attribute or property `is_in_use` is true.
+    """
 
     @abstractmethod
     async def run(self, host: JobHost) -> None:
@@ -300,7 +344,7 @@ class Job(ABC):
         Raises KairosError on failure; the node reports the error and calls `run` again after five seconds.
         """
 
-    async def before_kubernetes(self, plan: NodePlan) -> None:  # noqa: B027 - optional
+    async def before_kubernetes(self, plan: NodePlan) -> None:
         """Prepare this machine. The node awaits this each time before its engine applies a Kubernetes configuration.
 
         Raises EngineError to keep the engine from applying it; the node reports the error and tries again later.
@@ -324,10 +368,18 @@ class Job(ABC):
     def facts(self) -> Mapping[str, str]:
         """Return lines for `kairos status --verbose` and the dashboard, by label (one lower-case word). Must be cheap.
 
-        The labels "rollout" and "restart" describe work in progress, and also appear without `--verbose`. So does
-        "down", which names what does not work in the cluster. It does not change the summary.
+        The label "down" names what does not work in the cluster, and also appears without `--verbose`. It does not
+        change the summary. Report work in progress with `activities`.
         """
         return {}
+
+    def activities(self) -> Sequence[Activity]:
+        """Return the job's operations in the whole cluster that have not ended. Must be cheap and send nothing.
+
+        Derive them from the ledger, so that every member returns the same ones. An operation that needs an offline
+        machine is `ActivityState.WAITING`.
+        """
+        return ()
 
     def machine_details(self) -> Mapping[PeerId, Mapping[str, str | int]]:
         """Return values that rarely change, such as versions, for each machine's `details` field. Must be cheap."""

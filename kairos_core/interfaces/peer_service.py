@@ -2,12 +2,15 @@
 
 from abc import ABC, abstractmethod
 
-from kairos_core.interfaces.job import JobHost
+from kairos_core.interfaces.job import JobHost, _UnusedByDefault
 from kairos_core.interfaces.transport import Stream
 
 
-class PeerService(ABC):
-    """Serves the streams that members open with `JobHost.open_stream` or `Control.open_stream`."""
+class PeerService(_UnusedByDefault, ABC):
+    """Serves the streams that members open with `JobHost.open_stream` or `Control.open_stream`.
+
+    A bridge that was started on demand keeps running while the attribute or property `is_in_use` is true.
+    """
 
     @abstractmethod
     async def serve(self, stream: Stream, host: JobHost) -> None:

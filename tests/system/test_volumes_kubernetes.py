@@ -199,3 +199,26 @@ async def test_postgresql_survives_a_dead_disk_and_then_the_loss_of_all_machines
         await cluster.connect()
         await kairos(cluster.laptop, "volume", "restore", "pg", "--from", str(export), "--yes")
         assert await audit_postgres(cluster, await until_running(cluster, "pg")) >= restored
+
+
+async def test_the_pod_of_a_cancelled_move_runs_again_with_its_data(forks):
+    async with cluster_of(forks, 2, elects=False, p2p=await settings()) as cluster:
+        [worker] = cluster.workers
+        master = next(each for each in cluster.agents if each is not worker)
+        ignores_sigterm = ["/bin/sh", "-c", "echo started >>/data/log; while :; do sleep 1; done"]
+        before = await deploy(cluster, "db", worker, ignores_sigterm)
+        await kairos(cluster.laptop, "volume", "move", "db", master.name, "--yes", "--no-wait", "--force")
+
+        async def is_stopping():
+            if "stopping the pods" not in await kairos(cluster.laptop, "status"):
+                raise LabError("the move has not reached the pods")
+
+        await eventually(is_stopping, TIMEOUT)
+        printed = await kairos(cluster.laptop, "volume", "cancel", "db")
+        assert "The move of default/db is cancelled" in printed
+        assert "are ready" in printed
+        [pod] = (await cluster.kubectl.get("pods", "--selector=app=db"))["items"]
+        assert pod["metadata"]["uid"] != before["metadata"]["uid"]
+        assert (pod["spec"]["nodeName"], pod["status"]["phase"]) == (worker.name, "Running")
+        assert worker.machine.path(f"{path_of('db')}/log").read_text() == "started\n" * 2
+        assert not list(master.machine.path(path_of("db")).parent.iterdir())

@@ -80,3 +80,10 @@ async def test_an_image_survives_a_rotation_restores_and_the_removal_of_machines
     life = "backup:0 image-push:1 rotate:0 add:0 remove:0 new-laptop:0 restore-elsewhere:0 restore-on-new:1"
     result = await play(1, moves(life), FakeK3s(), forks)
     assert not result.failure, result.describe()
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(2400)
+async def test_a_cancelled_move_keeps_the_invariants(forks):
+    result = await play(1, moves("volume-cancel:1 volume-cancel:2+power-cut volume-move:1"), FakeK3s(), forks)
+    assert not result.failure, result.describe()

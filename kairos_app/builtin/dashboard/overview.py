@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from kairos_app.api.schema import machine_document
+from kairos_app.api.schema import activity_document, machine_document
 from kairos_app.control.interface import Control, MachineStatus, NodeStatus
 from kairos_app.health.words import machine_words
 from kairos_core import Finding, Severity, keep_old_names
@@ -46,6 +46,7 @@ def overview(control: Control) -> Document:
         "offers": _offers(status, nodes, findings),
         "counts": _counts(status, nodes, [each["tunnel"] for each in machines.values() if each["tunnel"]]),
         "machines": machines,
+        "activities": [activity_document(each) for each in status.activities],
         "guests": list(_guests(members)),
         "history": [asdict(event) for event in control.history()],
         "facts": {name: getattr(status, name) for name in ("network_id", "cluster_id", "guarantee", "nat")},

@@ -14,6 +14,7 @@ from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
 if TYPE_CHECKING:
     from kairos_app.control.interface import Control
     from kairos_core import PeerId
+    from kairos_core.interfaces.job import Activity
     from kairos_fleet.fleet import Fleet
 
 LONGEST_WAIT = 10
@@ -108,6 +109,11 @@ class FleetJob(Job):
             return notes
         local = {**fleet.renewal.facts(), **fleet.turns.facts(), **notes}
         return {**fleet.inventory.facts(), **fleet.backups.health().facts(), **fleet.rollouts.facts(), **local}
+
+    def activities(self) -> Sequence[Activity]:
+        if (fleet := self._fleet) is None:
+            return ()
+        return (*fleet.rollouts.activities(), *fleet.turns.activities())
 
     def machine_details(self) -> Mapping[PeerId, Mapping[str, str | int]]:
         return {peer: each.details for peer, each in self._fleet.inventory.machines().items()} if self._fleet else {}

@@ -36,6 +36,22 @@ class Task(StrEnum):
     PREPARE_GROWTH = "prepare-growth"
 
 
+WORK = {
+    Task.STAGE: "fetch and check the backup",
+    Task.FINAL_BACKUP: "stop its API server and back up its data",
+    Task.PREPARE_GROWTH: "back up its data and prepare its datastore",
+}
+"""What a node does for each task, for messages."""
+
+
+class Operation(StrEnum):
+    """The command that has sent a request. Only the list of the work in progress depends on it."""
+
+    RESTORE = "restore"
+    MOVE_MASTER = "move-master"
+    GROW = "grow"
+
+
 class State(StrEnum):
     """A node's progress with a request from a restore, move or grow command."""
 
@@ -65,9 +81,11 @@ class Request:
     sealed_key: str = field(default="", repr=False)
     release: Mapping[str, Any] | None = field(default=None, hash=False)
     is_test: bool = False
+    operation: Operation = Operation.RESTORE
 
     def to_json(self) -> dict[str, Any]:
-        return asdict(self) | {"task": self.task.value, "sources": list(self.sources)}
+        names = {"task": self.task.value, "operation": self.operation.value}
+        return asdict(self) | names | {"sources": list(self.sources)}
 
     @classmethod
     def from_json(cls, value: object) -> Request | None:
@@ -96,6 +114,7 @@ class Request:
                     sealed_key=key,
                     release=release if isinstance(release, dict) else None,
                     is_test=rest.get("is_test") is True,
+                    operation=next((each for each in Operation if each == rest.get("operation")), Operation.RESTORE),
                 )
         return None
 
@@ -111,6 +130,7 @@ class Progress:
 
     `message` is the reason of a failure, or the result of a task that is done. `code` tells programs the
     reason: `NO_RELEASE`, or "other". It is empty without a failure, and from 0.3.0.
+    A master `is_starting` until its Kubernetes is ready for the first time in this generation.
     """
 
     generation: int = 0
@@ -120,6 +140,7 @@ class Progress:
     state: str = ""
     message: str = ""
     code: str = ""
+    is_starting: bool = False
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Progress:

@@ -241,3 +241,14 @@ def test_an_expiring_certificate_authority_gives_a_warning(days, verdicts):
 @pytest.mark.parametrize("ends", [None, "1", -1, 1e3, 10**20, True])
 def test_an_invalid_certificate_expiry_date_from_a_peer_is_ignored(ends):
     assert read_expiry({"ends": ends, "due": 1, "authority": 1}) is None
+
+
+async def test_every_member_lists_the_restart_of_a_master_until_it_has_ended(network):
+    first, second = await masters(network, 2)
+
+    def listed():
+        return [(each.kind, each.machines, each.state) for each in second.jobs["fleet"].activities()]
+
+    async with first.jobs["fleet"].restart_turn():
+        await network.until(lambda: listed() == [("restart", (first.peer,), "running")])
+    await network.until(lambda: listed() == [])

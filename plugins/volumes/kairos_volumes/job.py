@@ -11,12 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
+from kairos_core import ControlError, Finding, Job, JobHost, KairosError, Metric, PeerService, Severity, Stream
 from kairos_core.model import Command
 from kairos_volumes.settings import LOCAL_PATH, NAME, VolumeSettings
-from kairos_volumes.topics import HEALTH, HOLDERS, has_volumes, of_master
+from kairos_volumes.topics import HEALTH, HOLDERS, RESTORES, has_volumes, of_master
 
 if TYPE_CHECKING:
+    from kairos_core.interfaces.job import Activity
     from kairos_volumes.parts import Parts
 
 DEFAULT_STATE = Path("/var/lib/kairos")
@@ -42,6 +43,8 @@ class VolumesJob(Job):
                 async for _ in host.changes():
                     if host.kubeconfig is not None and host.cluster is not None:
                         self.parts().start("master")
+                    else:
+                        _mark_as_waiting(host)
                     if has_volumes(host, host.me.peer):
                         self.parts().start("owner")
                     is_provisioned = host.engine is not None and host.engine.needs_storage_class
@@ -75,6 +78,16 @@ class VolumesJob(Job):
         recent = self._count("recent")
         names = ", ".join(dict.fromkeys(claim for claim, *_ in self._problems() if claim))
         return {"volumes": f"{recent} of {count} have a recent backup" + (f"; check {names}" if names else "")}
+
+    def activities(self) -> Sequence[Activity]:
+        if self._running is None:
+            return ()
+        host = self._running[0]
+        if not (host.published(RESTORES) or any("/move/" in key for key in host.signed_values(f"{NAME}/"))):
+            return ()
+        from kairos_volumes.activities import volume_activities  # noqa: PLC0415 - most agents never need it
+
+        return list(volume_activities(host))
 
     def metrics(self) -> Sequence[Metric]:
         if not (count := self._count("count")):
@@ -131,6 +144,16 @@ class VolumesJob(Job):
 
 
 _LIST = Command("kairos volume list")
+
+
+def _mark_as_waiting(host: JobHost) -> None:
+    """Say that this master's restores do not advance without Kubernetes. Its entry may be from before a restart."""
+    entries = host.published(RESTORES)
+    if entry := entries and entries.get(host.me.peer):
+        waiting = {"step": "waiting for Kubernetes on the master", "is_waiting": True}
+        if (changed := {name: {**row, **waiting} for name, row in entry.items()}) != entry:
+            with suppress(KairosError):  # the ledger is full, which the status shows
+                host.publish(RESTORES, changed)
 
 
 def _without_numbers(message: str) -> str:

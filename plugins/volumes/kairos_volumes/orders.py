@@ -4,6 +4,8 @@ volumes/CLUSTER/enable          true or false
 volumes/CLUSTER/backup/CLAIM    [ID-UID-TIME or ID-UID-TIME-accept, peer ID]: that machine takes one backup
 volumes/CLUSTER/forget/CLAIM    a Unix time: holders delete the backups from before it
 volumes/CLUSTER/restore/CLAIM   the fields of `Restore`
+volumes/CLUSTER/move/CLAIM      the fields of `PlannedMove`, while a move takes its first backup
+volumes/CLUSTER/cancel/CLAIM    the ID of a `Restore`, which is cancelled with the others of its group
 
 CLUSTER and CLAIM are hashes of the network ID and of NAMESPACE/NAME, because a key has at most 128 characters.
 """
@@ -12,7 +14,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any
@@ -31,6 +33,7 @@ KEEP = "keep"
 # The second word of `Volume.restore`. The last two say why the operator must decide.
 DONE = "done"
 FAILED = "failed"
+CANCELLED = "cancelled"
 WOULD_REPLACE = "would-replace"
 WOULD_LEAVE = "would-leave"
 
@@ -126,6 +129,41 @@ class Restore:
         return Restore(**{**value, "record": record}, group=group, action=action)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlannedMove:
+    """A move whose command takes the first backups. No machine acts on it, but it can be listed and cancelled.
+
+    `id` becomes that of its first `Restore`, so a cancellation also counts if the orders are sent at the same moment.
+    """
+
+    id: str
+    time: int
+    claims: tuple[str, ...]
+    target: str
+    backups: tuple[str, ...]
+    """For each claim, the ID of its `BackupOrder`."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the signed value."""
+        return {**asdict(self), "claims": list(self.claims), "backups": list(self.backups)}
+
+    @staticmethod
+    def from_json(value: object) -> PlannedMove | None:
+        """Parse a signed value, or return None."""
+        match value:
+            case {
+                "id": str(name),
+                "time": int(time),
+                "claims": [_, *_] as claims,
+                "target": str(target),
+                "backups": [*backups],
+            }:
+                return PlannedMove(
+                    id=name, time=time, claims=tuple(map(str, claims)), target=target, backups=tuple(map(str, backups))
+                )
+        return None
+
+
 def key(network_id: str, kind: str, claim: str = "") -> str:
     """Return the key of an order."""
     return f"volumes/{_short(network_id)}/{kind}" + (f"/{_short(claim)}" if claim else "")
@@ -143,6 +181,22 @@ def restores(host: JobHost) -> dict[str, Restore]:
         with suppress(TypeError, ValueError, LookupError):
             found[value["id"]] = Restore.from_json(value)
     return found
+
+
+def planned_moves(signed_values: Callable[[str], Mapping[str, Any]], network_id: str) -> list[PlannedMove]:
+    """Return the moves that take their first backup. `signed_values` returns the values whose keys have a prefix."""
+    moves = map(PlannedMove.from_json, signed_values(key(network_id, "move/")).values())
+    return [each for each in moves if each is not None]
+
+
+def cancellations(host: JobHost) -> set[str]:
+    """Return the IDs of the orders that the operator has cancelled."""
+    return {str(value) for value in host.signed_values(key(host.me.cluster, "cancel/")).values()}
+
+
+def is_cancelled(host: JobHost, order: Restore) -> bool:
+    """Return True if the operator has cancelled an order, or another one of its group. That may have been too late."""
+    return not cancellations(host).isdisjoint((order.id, *order.group))
 
 
 def _short(text: str) -> str:

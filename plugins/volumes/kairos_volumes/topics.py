@@ -7,6 +7,8 @@ volume-health   a master: {"count", "recent", "problems": [[claim, is_wrong, mes
                 "details": [{"code", "subject", "commands"}, …] in the same order}. The subject defaults to the claim
 volume-backups  a node: for each of its claims, by `report_key`, the fields of a `Report`
 volume-holders  a holder: {"short": [[claim, kind of shortage, reason], …], "only": the claims that no other one holds}
+volume-restores a master: for each restore or move that it directs, by the ID of its first order, {"step",
+                "is_swapping", "is_waiting"}
 
 The list of volumes itself could exceed a ledger entry, so nodes ask the master for it.
 """
@@ -22,6 +24,10 @@ VOLUMES = "volumes"
 HEALTH = "volume-health"
 REPORTS = "volume-backups"
 HOLDERS = "volume-holders"
+RESTORES = "volume-restores"
+
+MAX_STEP = 200
+"""Characters of the description of a step, so that an entry has room for about 50 restores."""
 
 OWN_MACHINE = "own-machine"
 """The shortage of a claim that has backups only on the machine with its volume."""

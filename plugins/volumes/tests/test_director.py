@@ -47,6 +47,7 @@ class World(KubernetesClient):
         self.store, self.directory = Store(directory / "state.json", shared=False), directory
         self.step, self.fault, self.steps, self.failing = -1, PowerCut(), itertools.count(), ()
         self.orders, self.manifests, self.last_backups = {}, {}, []
+        self.cancelled = set()
         self.volume_of = lambda uid: None
         self.on_request = lambda request: asyncio.sleep(0)
         host = SimpleNamespace(members=lambda: [OLD, NEW], cluster=SimpleNamespace(generation=2), identity=identity(2))
@@ -57,6 +58,7 @@ class World(KubernetesClient):
         self.target = Target(self.parts)
         monkeypatch.setattr(self.target, "_restore_files", self._restore_files)
         monkeypatch.setattr(orders, "restores", lambda host: self.orders)
+        monkeypatch.setattr(orders, "cancellations", lambda host: self.cancelled)
         monkeypatch.setattr(steps, "writers", lambda directory: set())
         monkeypatch.setattr(director, "PAUSE", 0)
         monkeypatch.setattr(switch, "BIND_TIME", 0)
@@ -353,3 +355,82 @@ async def test_a_repeated_move_does_not_wait_for_the_node_of_a_removed_machine(w
     world.parts.host.is_member = lambda peer: peer == OLD.peer
     await asyncio.wait_for(world.direct(), director.PATIENCE / 2)
     assert (await world.outcomes(), await world.owner()) == ({UNCHANGED}, str(NEW.peer))
+
+
+CANCELLED = (OLD.node, orders.CANCELLED, "stale")
+
+
+async def test_a_cancellation_at_each_step_leaves_all_claims_on_one_node(tmp_path, monkeypatch):
+    results = []
+    for step in itertools.count():
+        world = await World(tmp_path / str(step), monkeypatch).start()
+
+        def cancel_when_due(world=world, step=step):
+            if next(world.steps) == step:
+                world.cancelled.add("wal")
+
+        world._count = cancel_when_due
+        await world.direct()
+        if not world.cancelled:
+            break
+        [outcome] = await world.outcomes()
+        assert len(world.usable()) == len(NAMES)
+        results.append(outcome)
+    in_time = results.count(CANCELLED)
+    assert results == [CANCELLED] * in_time + [MOVED] * (len(results) - in_time)
+    assert 20 < in_time < len(results)
+
+
+@pytest.mark.parametrize("silent", ["stage", "last_backup"], ids=["the new node", "the old node"])
+async def test_a_move_can_be_cancelled_while_a_machine_does_not_answer(world, silent):
+    async def cancel_and_fail(request):
+        if request["request"] == silent:
+            world.cancelled.add("db")
+            raise TransportError("no answer")
+
+    world.on_request = cancel_and_fail
+    await asyncio.wait_for(world.direct(), director.PATIENCE / 2)
+    assert await world.outcomes() == {CANCELLED}
+
+
+@pytest.mark.parametrize(("last", "outcome"), [("last_backup", CANCELLED), ("swap", MOVED)])
+async def test_the_next_master_obeys_a_cancellation_only_before_the_swap(world, last, outcome):
+    async def cut_power(request):
+        if request["request"] == last and not world.cancelled:
+            world.cancelled.add("db")
+            raise PowerCut
+
+    world.on_request = cut_power
+    with pytest.raises(PowerCut):
+        await world.direct()
+    await world.direct()
+    assert await world.outcomes() == {outcome}
+
+
+@pytest.mark.parametrize("is_in_time", [True, False])
+async def test_after_a_restore_of_the_cluster_a_cancellation_has_the_effect_that_it_had(world, is_in_time):
+    before = world.store.copy()["records"]
+    if is_in_time:
+        world.cancelled.add("db")
+    await world.direct()
+    world.cancelled.add("db")
+    world.change(generation=1)
+    with world.store.records() as records:
+        records.update(before)
+    await world.direct()
+    assert await world.outcomes() == {CANCELLED if is_in_time else MOVED}
+
+
+async def test_a_cancellation_does_not_apply_to_a_later_move(world):
+    world.cancelled.add("earlier")
+    await world.direct()
+    assert await world.outcomes() == {MOVED}
+
+
+async def test_a_target_deletes_half_restored_files_of_a_cancelled_order_by_itself(world):
+    for name, state in zip(NAMES, (target.STAGING, target.STAGED), strict=True):
+        await world._restore_files(world.orders[name], FIRST, [])
+        await world.target._save(name, state=state, path=world.orders[name].path)
+    world.cancelled.add("db")
+    await world.target._abort_cancelled()
+    assert [each.name for each in world.directory.glob(".kairos-*")] == [".kairos-restore-wal"], "a swap may need it"

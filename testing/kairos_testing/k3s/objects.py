@@ -138,7 +138,8 @@ class _Objects:
         if method == "PATCH":
             return self._put(key, _patched(present, body))
         if method == "DELETE":
-            self._put(key, None if key.startswith("pods/") else _patched(present, {"metadata": {_DELETED: _now()}}))
+            is_gone = key.startswith("pods/") and not present["metadata"].get("finalizers")
+            self._put(key, None if is_gone else _patched(present, {"metadata": {_DELETED: _now()}}))
         elif method != "GET":
             raise ErrorAnswer(HTTPStatus.METHOD_NOT_ALLOWED)
         return present

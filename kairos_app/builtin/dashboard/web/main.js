@@ -1,4 +1,5 @@
 // Stores and renders the agent's overview. The agent evaluates the health (health/summary.py); the dashboard only displays it.
+import { showActivities } from "./activities.js";
 import { follow, throttle } from "./api.js";
 import { showApplications } from "./applications.js";
 import { showBackups } from "./backups.js";
@@ -56,6 +57,7 @@ function applyChanges(changed, isFirst) {
   setConnection("live");
   showSummary(overview.verdict, overview.todo, overview);
   showLayers(overview);
+  showActivities(overview);
   showDetails(overview, (guest) => openGuest(overview, guest));
   if (changed.machines || changed.counts || changed.facts) {
     diagram.show(overview);

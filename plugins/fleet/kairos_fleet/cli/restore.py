@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.plugin_commands import run_after_loss
@@ -25,6 +26,7 @@ from kairos_fleet.cli.restore_session import START, Session, Source
 from kairos_fleet.cli.rollout_client import Options, RolloutClient
 from kairos_fleet.definition.kubernetes_target import KIND, minor_of
 from kairos_fleet.errors import FleetError
+from kairos_fleet.restore_requests import Operation
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.text import clean, format_age
 
@@ -178,7 +180,7 @@ def _restore_backup(session: Session, choice: _Choice, target: Machine, options:
         )
     elif backup is None and newest and newest.record.id != name:
         lines.append(f"- The backup {newest.record.id} is newer, but no machine that holds it answers.")
-    _confirm(lines, "Restore the cluster?", options)
+    _confirm(session, lines, "Restore the cluster?", options)
     if path is not None:
         with session.waiting(f"the upload of {path}"):
             source = replace(source, holders=[backups.upload(path, source.blob)])
@@ -192,7 +194,7 @@ def _rebuild(session: Session, survivor: Machine, target: Machine, options: Opti
         f"- Changes that {survivor.name} had not received from other masters are lost. Workers keep their pods.",
         *_side_effects(session, target),
     ]
-    _confirm(lines, "Restore the cluster?", options)
+    _confirm(session, lines, "Restore the cluster?", options)
     with session.paused():
         _say(f"Backing up the data of {survivor.name}.")
         try:
@@ -223,7 +225,7 @@ def move_master(  # noqa: PLR0913 - one parameter for each option
     """Move the only master to another node. No write is lost: the API pauses meanwhile. Workers keep their pods."""
     if cancel == (node is not None):
         raise click.UsageError("give either NODE or --cancel.")
-    session = Session(ApiClient(api), "move the master", _say)
+    session = Session(ApiClient(api), "move the master", _say, Operation.MOVE_MASTER)
     cluster = session.cluster
     if node is None:
         if not cluster.is_paused:
@@ -259,7 +261,7 @@ def _move(session: Session, target: Machine, place: str | None, *, yes: bool) ->
         f"- No write is lost, and workers keep their pods. Volumes on {masters[0].name} do not move.",
         *_side_effects(session, target),
     ]
-    _confirm(lines, "Move the master?", Options(yes=yes))
+    _confirm(session, lines, "Move the master?", Options(yes=yes))
     checked = None
     if not cluster.is_paused:
         _say(f"Checking with a backup that {target.name} can take over.")
@@ -289,7 +291,7 @@ def grow(  # noqa: PLR0913 - one parameter for each option
         raise click.UsageError(
             f"{masters} masters tolerate no more failures than {masters - 1} masters. Use an odd number."
         )
-    session = Session(ApiClient(api), "add masters", _say)
+    session = Session(ApiClient(api), "add masters", _say, Operation.GROW)
     cluster = session.cluster
     if len(cluster.master_peers) > masters:
         raise ControlError(
@@ -306,7 +308,7 @@ def grow(  # noqa: PLR0913 - one parameter for each option
             "- A backup is made first, unless the data is in an external database.",
             "- A SQLite datastore is converted to etcd, permanently; the API pauses meanwhile.",
         ]
-        _confirm(lines, "Add the masters?", Options(yes=yes))
+        _confirm(session, lines, "Add the masters?", Options(yes=yes))
         _say(f"Preparing {first.name} for more masters.")
         session.prepare_growth(first)
         session.order(add=[machine.peer for machine in added])
@@ -342,10 +344,11 @@ def _finish(session: Session, result: str, timeout: float) -> None:
     click.echo(f"{result} on {clean(names, 500)}.")
 
 
-def _confirm(lines: list[str], question: str, options: Options) -> None:
+def _confirm(session: Session, lines: list[str], question: str, options: Options) -> None:
     """Print a plan, and return if the user accepts it. A dry run exits here. Raises ControlError."""
     for line in lines:
         _say(line)
+    warn_of_activities(session.client)  # all machines lose the API server for a while
     if options.dry_run:
         click.get_current_context().exit()
     confirm(question, yes=options.yes)

@@ -19,7 +19,7 @@ from kairos_fleet import older_agents
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.cli.backup_client import BackupClient
 from kairos_fleet.cli.restore_choices import Cluster, Machine
-from kairos_fleet.restore_requests import NO_RELEASE, PREFIX, Progress, Request, State, Task
+from kairos_fleet.restore_requests import NO_RELEASE, PREFIX, WORK, Operation, Progress, Request, State, Task
 from kairos_fleet.restore_requests import Progress as NodeProgress
 from kairos_sdk.blobs.store import Blob
 
@@ -30,12 +30,6 @@ SILENCE = 60.0
 
 START = 600.0
 """Seconds that a command waits for new masters. They continue without the command."""
-
-_WORK = {
-    Task.STAGE: "fetch and check the backup",
-    Task.FINAL_BACKUP: "stop its API server and back up its data",
-    Task.PREPARE_GROWTH: "back up its data and prepare its datastore",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +55,10 @@ class MissingReleaseError(ControlError):
 class Session:
     """One run of a restore, move or grow command. `cluster` is the last state read. All methods raise KairosError."""
 
-    def __init__(self, client: ApiClient, purpose: str, say: Callable[[str], None]) -> None:
+    def __init__(
+        self, client: ApiClient, purpose: str, say: Callable[[str], None], operation: Operation = Operation.RESTORE
+    ) -> None:
+        self._operation = operation
         self.client = client
         self.backups = BackupClient(client)
         self.say = say
@@ -206,13 +203,14 @@ class Session:
         return f"Kubernetes on {', '.join(states) or 'the masters'}"
 
     def _request(self, task: Task, node: Machine) -> Request:
-        return Request(id=secrets.token_hex(8), task=task, node=node.peer, generation=self._generation)
+        name = secrets.token_hex(8)
+        return Request(id=name, task=task, node=node.peer, generation=self._generation, operation=self._operation)
 
     def _send(self, request: Request, failure: str, timeout: float | None = None) -> str:
         """Send a request, and return the node's result. A request that fails or is interrupted is withdrawn."""
         self._set(request.to_json())
         try:
-            with self.waiting(f"{self.cluster.find(request.node).name} to {_WORK[request.task]}"):
+            with self.waiting(f"{self.cluster.find(request.node).name} to {WORK[request.task]}"):
                 return self._answer(request, failure, timeout)
         except BaseException:
             self.withdraw()

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
@@ -16,6 +17,7 @@ from kairos_fleet.cli.restore import undo_by_restore
 from kairos_fleet.cli.rollout_client import PRIORITY, Options, RolloutClient, rollout_options
 from kairos_fleet.cli.rollout_waiting import RolloutCommand, rollout_timeout_option, waiting_options
 from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.activities import KIND as ROLLOUT
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
 from kairos_sdk.text import format_age
@@ -108,6 +110,8 @@ def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None,
     resumed = replace(order, mode=Mode.RUNNING, attempt=attempt, skipped=skipped)
     if absent:
         _require_only_workers(client, resumed, summary, absent[0].name)
+    planned = [each.peer for each in client.machines() if resumed.is_planned(each.peer)]
+    warn_of_activities(client.api, planned, except_kind=ROLLOUT)
     client.amend(resumed, PRIORITY[Mode.RUNNING])
     if wait:
         client.follow(order, timeout)

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.output import print_json
 from kairos_app.cli.progress import Progress, Reminder, confirm, yes_option
 from kairos_app.cli.signing import Signer
@@ -158,6 +159,7 @@ class RolloutClient:
         batches = plan_batches(self._followers(proposal), canary=proposal.canary, size=options.batch_size)
         drained = [each for batch in batches for each in batch if each in proposal.drained]
         _print_plan(proposal, batches, self._drain_losses(drained) if drained else ())
+        warn_of_activities(self.api, (each.peer for batch in batches for each in batch))
         if signer is None:
             return
         confirm("Start this rollout?", yes=options.yes)

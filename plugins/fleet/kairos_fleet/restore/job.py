@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from dataclasses import asdict, replace
 
 from kairos_core import ClusterInfo, EngineState, Job, JobHost, KairosError
+from kairos_core.interfaces.job import Activity
 from kairos_fleet.restore_requests import (
     MAX_MESSAGE,
     NO_RELEASE,
@@ -60,13 +62,30 @@ class RestoreJob(Job):
                     work = tasks.create_task(self._answer(host, staging, request, work))
                 is_ready = cluster.has_data and host.engine_state is EngineState.READY and not cluster.is_paused
                 generation = cluster.generation if cluster.has_data else 0
-                self._publish(host, generation=generation, has_data=cluster.has_data, is_ready=is_ready)
+                is_new = self._progress.is_starting or generation != self._progress.generation
+                is_starting = cluster.has_data and is_new and not is_ready
+                self._publish(
+                    host, generation=generation, has_data=cluster.has_data, is_ready=is_ready, is_starting=is_starting
+                )
                 if (staged := staging.staged.get(cluster.origin)) and not cluster.has_data:
                     host.offer_snapshot(cluster.origin, *staged)
                 if staged and is_ready and (cleaning is None or cleaning.done()):
                     cleaning = tasks.create_task(_clean_up(host, staging, cluster.origin))
                 needed = cluster.origin if host.me.peer in cluster.masters else ""
                 await staging.keep_only({needed, request.id if request else ""})
+
+    def activities(self) -> Sequence[Activity]:
+        if (host := self.host) is None or (cluster := host.cluster) is None:
+            return ()
+        request = _latest_request(host, cluster)
+        if request is None and not cluster.is_paused:
+            return ()
+        from kairos_fleet.restore.activities import restore_activity  # noqa: PLC0415 - most clusters never need it
+
+        members = {each.peer: each for each in host.members()}
+        progress = {peer: Progress.from_json(entry) for peer, entry in host.published(TOPIC).items()}
+        activity = restore_activity(cluster, request, members, progress)
+        return [activity] if activity else []
 
     async def _answer(
         self, host: JobHost, staging: Staging, request: Request | None, previous: asyncio.Task[None] | None
@@ -121,10 +140,14 @@ _TITLES = {
 }
 
 
+def _latest_request(host: JobHost, cluster: ClusterInfo) -> Request | None:
+    values = host.values(PREFIX) if host.operator is None else host.signed_values(PREFIX)
+    return Request.from_json(values.get(cluster.id))
+
+
 def _request_for(host: JobHost, cluster: ClusterInfo, current: Request | None) -> Request | None:
     """Return the request to this node. One that has led to a restore lasts until the node has restored the data."""
-    values = host.values(PREFIX) if host.operator is None else host.signed_values(PREFIX)
-    request = Request.from_json(values.get(cluster.id))
+    request = _latest_request(host, cluster)
     if request is None or request.node != str(host.me.peer):
         return None
     is_ordered = request == current and request.id == cluster.origin and not cluster.has_data

@@ -13,9 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity, safe_name
+from kairos_core.interfaces.job import Activity
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_padded
 from kairos_fleet.rollout import cordons, lock, rules
+from kairos_fleet.rollout.activities import rollout_activities
 from kairos_fleet.rollout.health import wait_until_ready
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.rollout.order import Order, prefix, read_orders
@@ -158,8 +160,12 @@ class Rollouts:
         has_cordon_errors = any(state.cordon for state in self._states().values())
         return (*findings(self.summaries()), *(cordon_findings(self.view()) if has_cordon_errors else ()), *unsaved)
 
+    def activities(self) -> Sequence[Activity]:
+        """Return the rollouts that have not ended."""
+        return list(rollout_activities(self.view())) if self.orders() else ()
+
     def facts(self) -> Mapping[str, str]:
-        """Return the `kairos status` line that shows a rollout in progress."""
+        """Return the fact about a rollout in progress, for scripts and commands that do not read activities."""
         active = [each for each in self.summaries() if each.status in (Status.RUNNING, Status.PAUSED)]
         return {"rollout": f"{active[0].title}: {active[0].status}; {active[0].message}"} if active else {}
 

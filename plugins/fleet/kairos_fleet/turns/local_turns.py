@@ -6,9 +6,10 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
-from kairos_core import EngineState, Finding, JobHost, PeerId, Severity
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity
+from kairos_core.interfaces.job import Activity, ActivityState
 from kairos_core.model import Command, Remedy
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.rollout.driver import Rollouts
@@ -19,6 +20,9 @@ from kairos_sdk.text import clean
 logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-arguments"
+
+RESTARTS = "fleet-restarts"
+"""The topic of a master that restarts Kubernetes outside a rollout, or waits to: {"message", "is_waiting"}."""
 
 POLL = 1.0
 """Seconds between two checks while this master waits."""
@@ -50,6 +54,7 @@ class LocalTurns:
         self._rollouts = rollouts
         self._inventory = inventory
         self._waits: dict[str, tuple[float, str]] = {}  # by purpose: since when, and for what
+        self._restarts: list[str] = []  # the purposes of the turns that this machine has
 
     async def run(self) -> None:
         """Publish an error in the ledger while Kubernetes rejects this machine's new arguments, until cancelled."""
@@ -58,6 +63,7 @@ class LocalTurns:
             entry = {"error": error} if error else None
             if entry != self._host.published(TOPIC).get(self._host.me.peer):
                 self._host.publish(TOPIC, entry)
+            self._publish_restart()  # the agent may have stopped in the middle of one
 
     @asynccontextmanager
     async def turn(
@@ -73,7 +79,42 @@ class LocalTurns:
                 await self._wait(lock, purpose, stops_at_failure=stops_at_failure, is_urgent=is_urgent)
             finally:
                 self._waits.pop(purpose, None)
-            yield
+                self._publish_restart()
+            self._restarts.append(purpose)
+            try:
+                self._publish_restart()
+                yield
+            finally:
+                self._restarts.remove(purpose)
+                self._publish_restart()
+
+    def _publish_restart(self) -> None:
+        entry = None
+        if self._restarts:
+            entry = {"message": f"restarting {self._restarts[0]}", "is_waiting": False}
+        elif self._waits:
+            entry = {"message": min(self._waits.values())[1], "is_waiting": True}
+        if entry != self._host.published(RESTARTS).get(self._host.me.peer):
+            with suppress(KairosError):  # a full ledger must not prevent the restart
+                self._host.publish(RESTARTS, entry)
+
+    def activities(self) -> Sequence[Activity]:
+        """Return the restarts of the online masters. A master that has gone offline starts Kubernetes anew anyway."""
+        entries = self._host.published(RESTARTS)
+        if not entries:
+            return ()
+        view = self._rollouts.view()
+        return [
+            Activity(
+                kind="restart",
+                title=f"Restart of Kubernetes on {view.name(peer)}",
+                machines=(peer,),
+                state=ActivityState.WAITING if entries[peer].get("is_waiting") else ActivityState.RUNNING,
+                message=clean(entries[peer].get("message"), MAX_ERROR),
+                follow_command="kairos status --watch",
+            )
+            for peer in sorted(view.masters & view.alive & entries.keys())
+        ]
 
     async def _wait(
         self, lock: AsyncExitStack, purpose: str, *, stops_at_failure: bool, is_urgent: Callable[[], bool]
@@ -162,6 +203,7 @@ class LocalTurns:
         if self._waits.get(purpose) != (began, text):
             logger.info("%s", text)
         self._waits[purpose] = began, text
+        self._publish_restart()
 
 
 def _active_master(view: View) -> PeerId | None:

@@ -14,7 +14,7 @@ from kairos_core import ControlError, KairosError
 from kairos_volumes.cli.client import Document, VolumeClient, say
 from kairos_volumes.cli.directing import carry_out, wait_for_pods, wait_until_scheduled
 from kairos_volumes.cli.plans import Plan
-from kairos_volumes.cli.restoring import Source, choose_plan, explain, warn_of_offline_holders
+from kairos_volumes.cli.restoring import Source, choose_plan, explain, warn_of_offline_holders, warn_of_other_work
 
 WAIT = 6 * 3600
 """Seconds to wait for one restore."""
@@ -90,6 +90,7 @@ def _offer(client: VolumeClient, volume: Document, *, yes: bool) -> Plan | None:
     plan = choose_plan(application, Source(client), (), None, yes=yes)
     explain(plan)
     warn_of_offline_holders(client, plan)
+    warn_of_other_work(client, application, plan.target)
     if not (yes or ask(f"Restore {plan.claims}?", default=volume["is_stranded"])):
         say(f"To restore it later: kairos volume restore {claim}")
         return None

@@ -13,7 +13,7 @@ from kairos_app.cli.progress import confirm, duration_option, no_wait_option, ti
 from kairos_core import ControlError
 from kairos_volumes.cli.choices import owner_of
 from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
-from kairos_volumes.orders import BackupOrder
+from kairos_volumes.orders import BackupOrder, PlannedMove
 from kairos_volumes.topics import report_key
 
 claim_argument = click.argument("claim", callback=parse_claim)
@@ -37,19 +37,29 @@ def backup(claim: str, wait: float, api: str | None, accept: bool = False, no_wa
 
 
 def take_backups(
-    client: VolumeClient, volumes: Sequence[Document], wait: float, *, accepts: bool = False
+    client: VolumeClient,
+    volumes: Sequence[Document],
+    wait: float,
+    *,
+    accepts: bool = False,
+    move: PlannedMove | None = None,
 ) -> dict[str, Backup]:
-    """Order a complete backup of each volume, wait for them, and print the results. Raises KairosError."""
+    """Order a complete backup of each volume, wait for them, and print the results. Raises KairosError.
+
+    If they are the first backups of a `move`, its cancellation ends the wait.
+    """
     names: list[str] = []
     taken: dict[str, Backup] = {}
     failures = []
+    planned = dict(zip(move.claims, move.backups, strict=True)) if move else {}
     for volume in volumes:
         claim = volume["claim"]
         if found := _taken_for(client, volume, names):  # one order covers all claims that are frozen together
             report = _report_on(client, claim)
         else:
-            names.append(secrets.token_hex(4))
-            report = _order_backup(client, volume, names[-1], wait, accepts=accepts)
+            names.append(planned.get(claim) or secrets.token_hex(4))
+            _send_order(client, volume, names[-1], accepts=accepts)
+            report = _wait_for_backup(client, volume, names[-1], wait, move)
             found = _taken_for(client, volume, names[-1:])
         if found is None:
             failures.append(f"cannot back up {claim}: {report['error'] or _NOT_LISTED}")
@@ -93,16 +103,25 @@ def _send_order(client: VolumeClient, volume: Document, name: str, *, accepts: b
     client.orders("back up a volume")("backup", claim, order.to_json())
 
 
-def _order_backup(client: VolumeClient, volume: Document, name: str, wait: float, *, accepts: bool) -> Document:
-    """Send an order, and return the node's report once it has handled it."""
-    _send_order(client, volume, name, accepts=accepts)
+def _wait_for_backup(
+    client: VolumeClient, volume: Document, name: str, wait: float, move: PlannedMove | None
+) -> Document:
+    """Return the node's report once it has handled an order."""
 
     def is_done(latest: Document) -> bool:
+        if move is not None:
+            require_not_cancelled(client, move)
         if not latest["is_online"] or (latest["report"] is None and (latest["problem"] or {}).get("is_wrong")):
             raise ControlError(f"{volume['node']} is offline, or does not run the plugin volumes. See: kairos status")
         return bool(latest["report"] and latest["report"]["order"].startswith(name))
 
     return dict(client.wait(volume["claim"], is_done, "backing up", wait)["report"])
+
+
+def require_not_cancelled(client: VolumeClient, move: PlannedMove) -> None:
+    """Raise ControlError if the operator has cancelled a move whose orders are not sent yet."""
+    if client.signed_value("cancel", move.claims[0]) == move.id:
+        raise ControlError(f"the move of {', '.join(move.claims)} was cancelled, so nothing was changed")
 
 
 def _say_result(backup: Backup, report: Document) -> None:

@@ -189,6 +189,10 @@ class VolumeClient:
         network_id = self.status["network_id"]
         return lambda kind, claim, value: signer.set_value(orders.key(network_id, kind, claim), value)
 
+    def signed_value(self, kind: str, claim: str) -> Any:
+        """Return the value of a claim's latest order of this kind, or None."""
+        return Signer.signed_values(self.api, orders.key(self.status["network_id"], kind, claim)).get("")
+
     def wait(self, claim: str, is_done: Callable[[Document], bool], doing: str, seconds: float) -> Document:
         """Return a claim's volume once it meets a condition. The master may be away meanwhile."""
         progress = Progress(seconds)

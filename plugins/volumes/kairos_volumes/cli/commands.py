@@ -14,6 +14,7 @@ from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_sdk.text import format_size
 from kairos_volumes import orders
 from kairos_volumes.cli.backing_up import backup, disable, enable, forget
+from kairos_volumes.cli.cancelling import cancel
 from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
 from kairos_volumes.cli.export import export, password
 from kairos_volumes.cli.fetch_restic import fetch_restic
@@ -127,7 +128,7 @@ def _failure(volume: Document) -> str:
     """Return why the last restore or move has changed nothing, or "". With --no-wait, no command has printed this."""
     outcome = volume.get("restore", "").partition(" ")[2]
     word, _, message = outcome.partition(" ")
-    has_failed = word in (orders.FAILED, orders.WOULD_REPLACE, orders.WOULD_LEAVE)
+    has_failed = word in (orders.FAILED, orders.CANCELLED, orders.WOULD_REPLACE, orders.WOULD_LEAVE)
     return str(message) if has_failed and not volume["progress"] else ""
 
 
@@ -172,5 +173,5 @@ def _cells(row: Document | None) -> tuple[str, str, str]:
     return (format_size(row["size"]), format_time(row["time"]), ", ".join(row["holders"])) if row else ("", "", "")
 
 
-for _command in (backup, restore, move, files, fetch, export, password, enable, disable, forget, fetch_restic):
+for _command in (backup, restore, move, cancel, files, fetch, export, password, enable, disable, forget, fetch_restic):
     group.add_command(_command)

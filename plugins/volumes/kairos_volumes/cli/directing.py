@@ -7,6 +7,7 @@ import shlex
 import sys
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 import click
 
@@ -15,7 +16,7 @@ from kairos_app.cli.progress import Progress, ask
 from kairos_core import ControlError, PeerId, seal_for
 from kairos_volumes import orders
 from kairos_volumes.cli.choices import is_on
-from kairos_volumes.cli.client import Document, VolumeClient, password_of, say
+from kairos_volumes.cli.client import Application, Document, VolumeClient, password_of, say
 from kairos_volumes.cli.plans import Item, Plan
 from kairos_volumes.orders import Restore
 from kairos_volumes.record import PASSWORD_CONTEXT
@@ -45,8 +46,10 @@ def carry_out(client: VolumeClient, plan: Plan, wait: float, *, yes: bool) -> No
     """Return when all volumes are on the target. If data is in the way, ask the operator, or fail."""
     outcomes = _run(client, plan, wait)
     if obstacle := next((each for each in outcomes if each[0] in (orders.WOULD_REPLACE, orders.WOULD_LEAVE)), None):
-        plan = plan.decided(_decide(plan, *obstacle, yes=yes))
+        plan = replace(plan.decided(_decide(plan, *obstacle, yes=yes)), first_id="")
         outcomes = _run(client, plan, wait)
+    if all(word == orders.CANCELLED for word, _ in outcomes):
+        raise ControlError(f"the {_noun(plan)} of {plan.claims} was cancelled, so nothing was changed")
     failed = {}
     for item, (word, message) in zip(plan.items, outcomes, strict=True):
         if word == orders.DONE:
@@ -62,17 +65,26 @@ def carry_out(client: VolumeClient, plan: Plan, wait: float, *, yes: bool) -> No
 def start(client: VolumeClient, plan: Plan) -> None:
     """Send the orders, and say how to follow them. If data is in the way, the master changes nothing."""
     _send(client, plan)
-    what = "move" if plan.is_move else "restore"
-    say(f"The {what} of {plan.claims} is ordered. To follow it: kairos volume list")
+    say(f"The {_noun(plan)} of {plan.claims} is ordered. To follow it: kairos volume list")
+
+
+def _noun(plan: Plan) -> str:
+    return "move" if plan.is_move else "restore"
 
 
 def _run(client: VolumeClient, plan: Plan, wait: float) -> list[tuple[str, str]]:
     """Send an order for each claim, and return the outcome of each: a word and a message."""
-    return [_outcome(client, order, wait) for order in _send(client, plan)]
+    group = _send(client, plan)
+    try:
+        return [_outcome(client, order, wait) for order in group]
+    except KeyboardInterrupt:
+        click.echo(f"\nThe {_noun(plan)} continues. To stop it: kairos volume cancel {group[0].claim}", err=True)
+        raise
 
 
 def _send(client: VolumeClient, plan: Plan) -> list[Restore]:
     names = [secrets.token_hex(4) for _ in plan.items]
+    names[0] = plan.first_id or names[0]
     group = [_order(client, plan, item, name, names) for item, name in zip(plan.items, names, strict=True)]
     send = client.orders("restore a volume")
     for order in group:
@@ -179,19 +191,24 @@ def wait_until_scheduled(client: VolumeClient, plan: Plan) -> None:
 
 def wait_for_pods(client: VolumeClient, plan: Plan, wait: float) -> None:
     """Return when the application's pods are ready. Raises ControlError with Kubernetes' reason."""
-    application = plan.application
+    wait_until_ready(client, plan.application, plan.claims, wait)
+
+
+def wait_until_ready(client: VolumeClient, application: Application, claims: str, wait: float) -> None:
+    """Like `wait_for_pods`, without a plan. An error says that the data of `claims` is in place."""
+    claim = application.volume["claim"]
     if not application.expects_pods:
         return
     names = ", ".join(each["name"] for each in application.workloads if each["expects_pod"])
     progress = Progress(min(wait, START_TIME))
     stuck = 0.0
-    while not (pods := client.pods(plan.items[0].claim)).get("is_ready"):
+    while not (pods := client.pods(claim)).get("is_ready"):
         reason = pods.get("reason") or "no pod has started yet"
         stuck += PAUSE if pods.get("is_stuck") else 0
         if stuck > STUCK_TIME or progress.is_over:
-            namespace = plan.items[0].claim.partition("/")[0]
+            namespace = claim.partition("/")[0]
             raise ControlError(
-                f"the data of {plan.claims} is in place, but {names} is not ready: {reason.rstrip('.')}. Kubernetes "
+                f"the data of {claims} is in place, but {names} is not ready: {reason.rstrip('.')}. Kubernetes "
                 f"keeps trying. See: kubectl -n {namespace} describe pods"
             )
         progress.report(f"{names}: {reason}")

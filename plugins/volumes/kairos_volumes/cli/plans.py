@@ -37,6 +37,8 @@ class Plan:
     is_for_one_claim: bool = False
     options: Sequence[str] = ()
     """The options of the command that advice must repeat."""
+    first_id: str = ""
+    """The ID of the first order, if the command has announced it. Otherwise it is random, like the others."""
 
     @property
     def claims(self) -> str:

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 
 import click
 
+from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, keep_old_names
 from kairos_volumes import orders
-from kairos_volumes.cli.backing_up import claim_argument, take_backups
+from kairos_volumes.cli.backing_up import claim_argument, require_not_cancelled, take_backups
+from kairos_volumes.cli.cancelling import announced
 from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_on
-from kairos_volumes.cli.client import Application, Backup, VolumeClient, parse_claim, password_of, say
+from kairos_volumes.cli.client import Application, Backup, Document, VolumeClient, parse_claim, password_of, say
 from kairos_volumes.cli.directing import can_ask, carry_out, start, wait_for_pods
 from kairos_volumes.cli.export import exported_backups, uploaded
 from kairos_volumes.cli.new_claims import provide_claim
@@ -109,6 +111,7 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     explain(plan)
     if not (names or directory):
         warn_of_offline_holders(client, plan)
+    warn_of_other_work(client, plan.application, plan.target)
     confirm(f"Restore {plan.claims}?", yes=yes)
     if no_wait:
         start(client, plan)
@@ -208,6 +211,12 @@ def warn_of_offline_holders(client: VolumeClient, plan: Plan) -> None:
         say(f"- These machines are offline, and may have a newer backup: {', '.join(offline)}.")
 
 
+def warn_of_other_work(client: VolumeClient, application: Application, target: Document) -> None:
+    """Name the work in progress on the machines that have an application's volumes, and on the one that gets them."""
+    owners = [each["machines"].partition(",")[0] for each in application.volumes]
+    warn_of_activities(client.api, [*owners, target["peer"]])
+
+
 def _backup_for_a_copy(client: VolumeClient, claim: str, backups: Sequence[Backup], name: str | None) -> Backup:
     deleted = {"claim": claim, "uid": "", "machines": "", "mode": ""}
     volumes = client.listing(claim, is_fresh=False)["volumes"]
@@ -244,7 +253,7 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
 ) -> None:
     """Move a volume and the other claims of its pods to another node, and wait until the pods are ready.
 
-    No write is lost: the pods stop while the last changes are copied.
+    No write is lost: the pods stop while the last changes are copied. To stop it: kairos volume cancel CLAIM
     """
     client = VolumeClient(api)
     application = client.application(claim)
@@ -261,15 +270,22 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
         say(way if volume in copied else describe_excluded(volume, target))
     for line in describe_pods(application, target):
         say(line)
-    confirm(f"Move {', '.join(each['claim'] for each in volumes)}?", yes=yes)
-    backups: Mapping[str, Backup] = take_backups(client, copied, wait)
+    warn_of_other_work(client, application, target)
+    claims = [each["claim"] for each in volumes]
+    confirm(f"Move {', '.join(claims)}?", yes=yes)
     action = orders.REPLACE if replace_existing else orders.CHECK
-    items = [Item(each, backups.get(each["claim"]), action if each in copied else orders.KEEP) for each in volumes]
-    plan = Plan(application=application, target=target, items=items, is_move=True, options=["--force"] if force else [])
-    if no_wait:
-        start(client, plan)
-    else:
-        carry_out(client, plan, wait, yes=yes)
+    options = ["--force"] if force else []
+    with announced(client, claims, target["peer"]) as planned:
+        backups = take_backups(client, copied, wait, move=planned)
+        require_not_cancelled(client, planned)
+        items = [Item(each, backups.get(each["claim"]), action if each in copied else orders.KEEP) for each in volumes]
+        plan = Plan(
+            application=application, target=target, items=items, is_move=True, options=options, first_id=planned.id
+        )
+        if no_wait:
+            start(client, plan)
+        else:
+            carry_out(client, plan, wait, yes=yes)
     for volume in volumes:
         say(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
     if not no_wait:

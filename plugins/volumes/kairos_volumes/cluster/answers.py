@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
@@ -24,6 +24,7 @@ from kairos_volumes.cluster.listing import PAGE
 from kairos_volumes.cluster.tracker import Tracker
 from kairos_volumes.orders import Restore
 from kairos_volumes.record import Record
+from kairos_volumes.restore.restores import Restores
 from kairos_volumes.topics import is_online
 
 if TYPE_CHECKING:
@@ -43,13 +44,13 @@ PLACEMENT_TIME = 4.0
 
 
 class Answers:
-    """`progress` describes the current step of a claim's restore, given the claim's UID."""
+    """Answers from what the tracker and the directors of restores know now."""
 
-    def __init__(self, host: JobHost, tracker: Tracker, progress: Callable[[str], str]) -> None:
+    def __init__(self, host: JobHost, tracker: Tracker, restores: Restores) -> None:
         self._host = host
         self._tracker = tracker
         self._inventory = tracker.inventory
-        self._progress = progress
+        self._restores = restores
 
     async def answer(self, caller: PeerId, request: Message) -> Message:
         """Raises KairosError."""
@@ -104,7 +105,8 @@ class Answers:
             "is_online": it.is_online,
             "report": it.report and it.report._asdict(),
             "problem": problem and problem.to_json(),
-            "progress": self._progress(it.volume.uid),
+            "progress": self._restores.progress(it.volume.uid),
+            "is_swapping": self._restores.is_swapping(it.volume.uid),
         }
 
     def _last_order(self, claim: str) -> dict[str, Any] | None:

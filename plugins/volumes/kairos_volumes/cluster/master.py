@@ -92,7 +92,7 @@ class Master:
         if self._tracker is not None:
             from kairos_volumes.cluster.answers import Answers  # noqa: PLC0415 - only a master with volumes needs it
 
-            return await Answers(self._host, self._tracker, self._restores.progress).answer(caller, request)
+            return await Answers(self._host, self._tracker, self._restores).answer(caller, request)
         is_on_by_default = await self.connect().get("ConfigMap", NAMESPACE, ON_BY_DEFAULT) is not None
         return {"volumes": [], "more": False, "is_enabled": is_enabled(self._parts, is_on_by_default=is_on_by_default)}
 
@@ -195,7 +195,8 @@ class Master:
                 notes += tracker.findings() if tracker else ()
                 entries.publish(self._host, tracker.summary if tracker else None, notes, failure)
         if has_entry or tracker:
-            self._restores.update(is_responsible=of_master(self._host, VOLUMES)[0] == self._parts.me)
+            is_responsible = of_master(self._host, VOLUMES)[0] == self._parts.me
+            self._restores.update(is_responsible=is_responsible, is_known=is_known)
 
     async def _wait_for_volumes(self, *, is_fresh: bool) -> None:
         """Wait until the volumes are known. A busy API server is often unready for seconds. Raises EngineError."""

@@ -7,7 +7,8 @@
 5. The target puts the files in place.
 6. The PersistentVolumes are created again for the target's node. Kubernetes binds the claims, and starts the pods.
 
-After a failure in steps 3 to 5, the original PersistentVolumes come back.
+After a failure in steps 3 to 5, the original PersistentVolumes come back. So they do if the operator cancels the order
+before step 5.
 
 A restore of the cluster can bring back a PersistentVolume from before the order. The order then runs again, with step 3
 first, and points it at the target. If the target is gone, the volume is stranded: its old node's directory is stale.
@@ -54,6 +55,7 @@ PAUSE = 0.5
 ROUNDS = 3
 """Attempts to keep the pods stopped while another program creates their PersistentVolume again."""
 
+_CANCELLED = "the operator has cancelled it"
 _HOST_NAME = "kubernetes.io/hostname"
 
 
@@ -66,7 +68,10 @@ class Refused(OperationError):
 
 
 class Director:
-    """`group` has the orders that have arrived, all for one target. `progress` describes the current step."""
+    """`group` has the orders that have arrived, all for one target. `progress` describes the current step.
+
+    `on_change` is called when that changes.
+    """
 
     def __init__(
         self,
@@ -74,9 +79,12 @@ class Director:
         group: Sequence[Restore],
         connect: Callable[[], KubernetesClient],
         volume_of: Callable[[str], Volume | None],
+        on_change: Callable[[], None] = lambda: None,
     ) -> None:
         self.group = group
-        self.progress = "starting"
+        self.is_waiting = False  # for Kubernetes
+        self._progress = "starting"
+        self._on_change = on_change
         self._parts = parts
         self._connect = connect
         self._volume_of = volume_of
@@ -85,6 +93,22 @@ class Director:
         self._target = PeerId.parse(self._first.target)
         self._must_finish = False  # the target may have begun to replace a directory
         self._swapped: dict[str, str] = {}  # by order, what the target has set aside
+
+    @property
+    def progress(self) -> str:
+        """The current step, or "" once the outcome is recorded."""
+        return self._progress
+
+    @progress.setter
+    def progress(self, step: str) -> None:
+        if step != self._progress:
+            self._progress = step
+            self._on_change()
+
+    @property
+    def is_swapping(self) -> bool:
+        """True if it is too late to cancel."""
+        return self._must_finish
 
     async def run(self) -> None:
         """Carry out the orders, and record the outcome on each PersistentVolume."""
@@ -95,32 +119,52 @@ class Director:
                 if self.progress != (progress := f"waiting for Kubernetes: {error}"):
                     is_bug = not isinstance(error, KairosError)
                     logger.warning("restore of %s: %s", self._claims, error, exc_info=is_bug)
+                self.is_waiting = True
                 self.progress = progress
             await asyncio.sleep(4 * PAUSE)
 
     async def _attempt(self, api: KubernetesClient) -> None:
         loaded = [await Switch.load(api, order, partial(self._volume_of, order.uid)) for order in self.group]
         switches = [each for each in loaded if each and not each.outcome]
+        self.is_waiting = False
         if not switches:
+            self.progress = ""
             return
         self._must_finish = any(each.is_swapping for each in switches)
         try:
+            self._require_not_cancelled()
             await self._require_whole_group([each for each in loaded if each])
             node = await self._restore(api, switches)
             successors = [self._restored(each, node) for each in switches]
             logger.info("restored %s on %s", self._claims, self._parts.name_of(self._target))
         except OperationError as error:
-            logger.warning("the restore of %s has failed: %s", self._claims, error)
-            for each in switches:
-                with suppress(KairosError):
-                    await self._parts.ask(self._target, {"request": "abort", "order": each.order.id})
-            successors = [self._unchanged(each, error) for each in switches]
+            successors = await self._give_up(switches, error)
         for switch, wanted in zip(switches, successors, strict=True):
             await switch.finish(wanted)
         self.progress = ""
         await asyncio.sleep(6 * PAUSE)
         for switch in switches:
             await switch.wake_scheduler()
+
+    async def _give_up(self, switches: Sequence[Switch], error: OperationError) -> list[Object]:
+        """Let the target delete the restored files, and return the PersistentVolumes that take the pods back."""
+        if not self._must_finish and orders.is_cancelled(self._parts.host, self._first):
+            error = Refused(_CANCELLED, orders.CANCELLED)  # the target may have been the first to notice
+        logger.warning("the restore of %s has failed: %s", self._claims, error)
+        self.progress = "deleting the restored files"
+        for each in switches:
+            with suppress(KairosError):
+                await self._parts.ask(self._target, {"request": "abort", "order": each.order.id})
+        return [self._unchanged(each, error) for each in switches]
+
+    def _require_not_cancelled(self) -> None:
+        """Raise Refused if the operator has cancelled the orders in time.
+
+        After a restore of the cluster, only the target knows whether it was in time. If it was not, the old directory
+        is stale. So the target's answer decides then.
+        """
+        if not (self._must_finish or self._is_repeated()) and orders.is_cancelled(self._parts.host, self._first):
+            raise Refused(_CANCELLED, orders.CANCELLED)
 
     async def _require_whole_group(self, switches: Sequence[Switch]) -> None:
         """Raise OperationError unless all claims can be restored. Some of them alone would not fit the others."""
@@ -149,6 +193,7 @@ class Director:
         else:
             switches, staged = await self._stage(switches)
             await self._stop_and_catch_up(api, switches, staged)
+        self._require_not_cancelled()
         for each in switches:
             await each.mark_swapping()
         self._must_finish = True
@@ -307,6 +352,7 @@ class Director:
         while (node := await api.get("Node", "", name)) is None:
             if self._is_gone(self._target) or time.monotonic() >= deadline:
                 break
+            self._require_not_cancelled()
             self.progress = f"waiting for the Node {name}"
             await asyncio.sleep(PAUSE)
         if node is not None or self._must_finish:
@@ -321,6 +367,7 @@ class Director:
         name = self._parts.name_of(peer)
         doing = self.progress
         while True:
+            self._require_not_cancelled()
             try:
                 reply = await self._parts.ask(peer, {"request": step, "order": order.id, **arguments})
                 if reply.get("state") == "done":
@@ -347,6 +394,7 @@ class Director:
         doomed: set[str] = set()
         is_first = True
         while switches:
+            self._require_not_cancelled()
             is_disturbed = any([await each.withdraw() for each in switches])
             listed = await api.list("Pod", namespace=self._first.claim.partition("/")[0])
             users = {pod["metadata"]["uid"]: pod for each in switches for pod in users_of(each.order.claim, listed)}

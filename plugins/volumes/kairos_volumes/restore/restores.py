@@ -1,16 +1,20 @@
-"""Runs a director on the responsible master for each restore that is not finished."""
+"""Runs a director on the responsible master for each restore that is not finished, and publishes its step."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 from collections import defaultdict
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
+from kairos_core import KairosError
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_volumes import orders
 from kairos_volumes.orders import Restore
 from kairos_volumes.shared_parts import SharedParts
+from kairos_volumes.topics import MAX_ENTRY, MAX_STEP, RESTORES
 from kairos_volumes.volume import Volume
 
 if TYPE_CHECKING:
@@ -28,8 +32,11 @@ class Restores:
         self._volume_of = volume_of
         self._directors: dict[tuple[str, ...], tuple[Director, asyncio.Task[None]]] = {}
 
-    def update(self, *, is_responsible: bool) -> None:
-        """Start and stop directors. Call it after each change of the ledger or of a volume."""
+    def update(self, *, is_responsible: bool, is_known: bool = True) -> None:
+        """Start and stop directors. Call it after each change of the ledger or of a volume.
+
+        Until the list of volumes `is_known`, the published steps stay: no director does not yet mean no work.
+        """
         current = self._groups() if is_responsible else {}
         for names, (_, task) in list(self._directors.items()):
             if names not in current or task.done():
@@ -39,21 +46,47 @@ class Restores:
             if names not in self._directors and any(map(self._is_open, group)):
                 from kairos_volumes.restore.director import Director  # noqa: PLC0415 - most masters never need it
 
-                director = Director(self._parts, group, self._connect, self._volume_of)
+                director = Director(self._parts, group, self._connect, self._volume_of, self._publish)
                 self._directors[names] = director, asyncio.create_task(director.run())
+        if is_known or not is_responsible:
+            self._publish()
 
     def progress(self, uid: str) -> str:
         """Describe the current step of a claim's restore, or return ""."""
-        for director, task in self._directors.values():
-            if director.progress and not task.done() and any(order.uid == uid for order in director.group):
-                return director.progress
-        return ""
+        director = self._director_of(uid)
+        return director.progress if director else ""
+
+    def is_swapping(self, uid: str) -> bool:
+        """Return True if it is too late to cancel a claim's restore."""
+        director = self._director_of(uid)
+        return director is not None and director.is_swapping
 
     async def close(self) -> None:
-        """Stop all directors."""
+        """Stop all directors. Their published steps stay, because the work is not finished."""
         tasks = [task for _, task in self._directors.values()]
-        self.update(is_responsible=False)
+        self._directors.clear()
+        for task in tasks:
+            task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _working(self) -> list[Director]:
+        return [director for director, task in self._directors.values() if director.progress and not task.done()]
+
+    def _director_of(self, uid: str) -> Director | None:
+        return next((each for each in self._working() if any(order.uid == uid for order in each.group)), None)
+
+    def _publish(self) -> None:
+        host = self._parts.host
+        if host.kubeconfig is None:  # the job publishes that the restores wait
+            return
+        entry: dict[str, Any] = {}
+        for each in self._working():
+            row = {"step": each.progress[:MAX_STEP], "is_swapping": each.is_swapping, "is_waiting": each.is_waiting}
+            if len(json.dumps([entry, each.group[0].id, row])) <= MAX_ENTRY:
+                entry[each.group[0].id] = row
+        if entry != host.published(RESTORES).get(self._parts.me, {}):
+            with suppress(KairosError):  # the ledger is full, which the status shows
+                host.publish(RESTORES, entry or None)
 
     def _groups(self) -> dict[tuple[str, ...], list[Restore]]:
         """Return the orders that belong together, by their IDs."""

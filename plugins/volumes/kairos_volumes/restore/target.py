@@ -63,14 +63,24 @@ class Target:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # two masters may ask for steps
 
     async def run(self) -> None:
-        """Delete the files of restores that a later order has replaced."""
+        """Delete the files of restores that a later order has replaced, or that the operator has cancelled."""
         seen: set[str] = set()
+        seen_cancelled: set[str] = set()
         async with self._steps:
             async for _ in self._parts.host.changes():
                 if (current := set(orders.restores(self._parts.host))) != seen:
                     seen = current
                     for name in {file.stem for file in self._directory.glob("*.json")} - current:
                         await self._abort(name)
+                if (cancelled := orders.cancellations(self._parts.host)) != seen_cancelled:
+                    seen_cancelled = cancelled
+                    await self._abort_cancelled()
+
+    async def _abort_cancelled(self) -> None:
+        """Do not rely on the master, which may not reach this machine. Only it knows if complete files are needed."""
+        for order in orders.restores(self._parts.host).values():
+            if orders.is_cancelled(self._parts.host, order) and self._saved(order.id).get("state") == STAGING:
+                await self._abort(order.id)
 
     async def on_check(self, caller: PeerId, request: Message) -> Message:
         """Compare this machine's directory with the backup. It may be the target, or have the volume now.
@@ -128,6 +138,8 @@ class Target:
             return {"state": "done", "is_swapped": True}
         if state == KEPT:
             return {**_KEPT, "is_swapped": True}
+        if orders.is_cancelled(self._parts.host, order):
+            return {"state": "refused", "message": "the operator has cancelled it"}
         if state == FAILED or (state is None and time.time() - order.time > orders.VALID):
             return {"state": "refused", "message": "the order has expired, or has failed. Run the command again"}
         return None

@@ -35,6 +35,7 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "volume-backup": volumes.back_up,
     "volume-restore": volumes.restore,
     "volume-move": volumes.move,
+    "volume-cancel": volumes.cancel,
     "volume-export": volumes.export,
     "volume-fetch": volumes.fetch,
     "image-push": images.push,

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.checking import check
-from kairos_testing.lifecycle.commands import perform
+from kairos_testing.lifecycle.commands import attempt, perform
 from kairos_testing.lifecycle.hosts import ENVIRONMENT, Host
 from kairos_testing.lifecycle.model import Violation, Volume, data_file
 from kairos_testing.lifecycle.steps.objects import REPLICATION
@@ -67,6 +67,29 @@ async def move(world: World) -> None:
     await perform(world, *words, seconds=8, needs=[host, target], again=again)
     await _require_data(world, claim, written)
     await _remember_backup(world, claim, target, written)
+
+
+async def cancel(world: World) -> None:
+    """The operator cancels a move. That may be too late, but the answer must say where the data is."""
+    claim, host = await _any_volume(world)
+    target = world.random.choice([each for each in world.live if each is not host])
+    written = _write(world, claim, host)
+    await world.terminal.run("volume", "move", claim, target.name, "--yes", "--no-wait")
+    await asyncio.sleep(world.random.choice((0, 0, 1, 3)))
+    may_fail = world.fault is not None
+    outcome = await attempt(world, "volume", "cancel", claim, seconds=3, needs=[host, target])
+
+    async def has_ended() -> bool:
+        status = json.loads(await world.terminal.read("status", "--json") or "{}")
+        rows = await listed_volumes(world)
+        return status.get("activities") == [] and any(row["claim"] == claim and row["state"] == "ok" for row in rows)
+
+    await world.until("the move has ended", has_ended)
+    await _require_data(world, claim, written)
+    place = world.hosts[(await world.volumes())[claim].node]
+    if not (may_fail and outcome.code) and place is not (target if outcome.code else host):
+        raise Violation(f"{claim} is on {place.name}, although the cancellation said: {outcome.text}")
+    await _remember_backup(world, claim, place, written)
 
 
 async def export(world: World) -> None:

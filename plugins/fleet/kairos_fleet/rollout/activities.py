@@ -1,0 +1,46 @@
+"""Describes the unfinished rollouts for the list of the work in progress. No I/O."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+
+from kairos_core.interfaces.job import Activity, ActivityState
+from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.summary import Status, summarize
+from kairos_fleet.rollout.view import View, changing, current_turn, remaining, without_skipped_masters
+
+KIND = "rollout"
+
+
+def rollout_activities(view: View) -> Iterator[Activity]:
+    """Yield each rollout that is not complete. An aborted one is listed until its last machines have finished."""
+    for order in view.orders.values():
+        summary = summarize(view, order)
+        is_aborted = summary.status is Status.ABORTED
+        machines = changing(view, order) if is_aborted else view.planned(order)
+        if summary.status is Status.COMPLETE or not machines:
+            continue
+        kind = shlex.quote(order.kind)
+        yield Activity(
+            kind=KIND,
+            title=f"Rollout '{order.title}'",
+            machines=tuple(machines),
+            state=_state(view, order, summary.status),
+            message=summary.message,
+            follow_command=f"kairos rollout status {kind} --watch",
+            stop_command="" if is_aborted else f"kairos rollout abort {kind}",
+        )
+
+
+def _state(view: View, order: Order, status: Status) -> ActivityState:
+    if status is Status.PAUSED:
+        return ActivityState.PAUSED
+    if status is Status.HALTED:
+        return ActivityState.HALTED
+    # Only a master can halt a rollout, so a rollout whose masters are dead keeps the status `running`.
+    needed = set(without_skipped_masters(view, order, remaining(view, order)[:1]).masters)
+    if turn := current_turn(view, order):
+        needed.update(turn.machines)
+    needed.update(changing(view, order))
+    return ActivityState.RUNNING if needed <= view.alive else ActivityState.WAITING
