@@ -217,7 +217,9 @@ async def test_the_pod_of_a_cancelled_move_runs_again_with_its_data(forks):
         printed = await kairos(cluster.laptop, "volume", "cancel", "db")
         assert "The move of default/db is cancelled" in printed
         assert "are ready" in printed
-        [pod] = (await cluster.kubectl.get("pods", "--selector=app=db"))["items"]
+        pods = (await cluster.kubectl.get("pods", "--selector=app=db"))["items"]
+        assert len(pods) == 1, "the new pod has started while the old one still ran"
+        pod = pods[0]
         assert pod["metadata"]["uid"] != before["metadata"]["uid"]
         assert (pod["spec"]["nodeName"], pod["status"]["phase"]) == (worker.name, "Running")
         assert worker.machine.path(f"{path_of('db')}/log").read_text() == "started\n" * 2

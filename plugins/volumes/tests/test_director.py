@@ -434,3 +434,28 @@ async def test_a_target_deletes_half_restored_files_of_a_cancelled_order_by_itse
     world.cancelled.add("db")
     await world.target._abort_cancelled()
     assert [each.name for each in world.directory.glob(".kairos-*")] == [".kairos-restore-wal"], "a swap may need it"
+
+
+async def test_a_cancelled_move_returns_the_volumes_only_after_the_deleted_pod_has_stopped(world, monkeypatch):
+    remove = world.remove
+    list_objects = world.list
+    usable_meanwhile = []
+
+    async def delete_slowly(item, **options):
+        if item["kind"] != "Pod":
+            return await remove(item, **options)
+        world.cancelled.add("db")
+        return await world.patch("Pod", "default", "db", {"metadata": {"deletionTimestamp": "2999-01-01T00:00:00Z"}})
+
+    async def stop_after_some_checks(kind, **options):
+        if kind == "Pod" and world.cancelled:
+            usable_meanwhile.append(world.usable())
+            if len(usable_meanwhile) == 5:
+                await remove(await world.get("Pod", "default", "db"))
+        return await list_objects(kind, **options)
+
+    monkeypatch.setattr(world, "remove", delete_slowly)
+    monkeypatch.setattr(world, "list", stop_after_some_checks)
+    await world.direct()
+    assert usable_meanwhile == [[]] * 5
+    assert await world.outcomes() == {CANCELLED}

@@ -22,6 +22,7 @@ import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from itertools import permutations
 
@@ -48,6 +49,9 @@ PATIENCE = 120.0
 
 STOP_TIME = 900.0
 """Seconds that pods may take to stop."""
+
+KILL_TIME = 15.0
+"""Seconds after a pod's grace period in which the kubelet kills it. A finalizer may keep the object for longer."""
 
 PAUSE = 0.5
 """Seconds between two checks."""
@@ -138,7 +142,7 @@ class Director:
             successors = [self._restored(each, node) for each in switches]
             logger.info("restored %s on %s", self._claims, self._parts.name_of(self._target))
         except OperationError as error:
-            successors = await self._give_up(switches, error)
+            successors = await self._give_up(api, switches, error)
         for switch, wanted in zip(switches, successors, strict=True):
             await switch.finish(wanted)
         self.progress = ""
@@ -146,7 +150,7 @@ class Director:
         for switch in switches:
             await switch.wake_scheduler()
 
-    async def _give_up(self, switches: Sequence[Switch], error: OperationError) -> list[Object]:
+    async def _give_up(self, api: KubernetesClient, switches: Sequence[Switch], error: OperationError) -> list[Object]:
         """Let the target delete the restored files, and return the PersistentVolumes that take the pods back."""
         if not self._must_finish and orders.is_cancelled(self._parts.host, self._first):
             error = Refused(_CANCELLED, orders.CANCELLED)  # the target may have been the first to notice
@@ -155,7 +159,18 @@ class Director:
         for each in switches:
             with suppress(KairosError):
                 await self._parts.ask(self._target, {"request": "abort", "order": each.order.id})
+        await self._wait_for_deleted_pods(api, [each for each in switches if each.is_saved])
         return [self._unchanged(each, error) for each in switches]
+
+    async def _wait_for_deleted_pods(self, api: KubernetesClient, switches: Sequence[Switch]) -> None:
+        """Keep the volumes away while deleted pods stop. A ReplicaSet would start a second writer beside them."""
+        deadline = time.monotonic() + STOP_TIME
+        while switches and time.monotonic() < deadline:
+            listed = await api.list("Pod", namespace=self._first.claim.partition("/")[0])
+            if not any(_is_stopping(pod) for each in switches for pod in users_of(each.order.claim, listed)):
+                return
+            self.progress = "waiting until the deleted pods have stopped"
+            await asyncio.sleep(PAUSE)
 
     def _require_not_cancelled(self) -> None:
         """Raise Refused if the operator has cancelled the orders in time.
@@ -426,6 +441,12 @@ class Director:
 
 def _is_running(pod: Object) -> bool:
     return bool(pod.get("status", {}).get("phase") == "Running")
+
+
+def _is_stopping(pod: Object) -> bool:
+    """Return True if a deleted pod may still run. Its `deletionTimestamp` is the end of its grace period."""
+    end = pod["metadata"].get("deletionTimestamp")
+    return bool(end) and time.time() < datetime.fromisoformat(end).timestamp() + KILL_TIME
 
 
 def _result_of(reply: Mapping[str, object]) -> str:
