@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import re
 import sys
 import time
 from collections.abc import Callable
-from contextlib import redirect_stdout, suppress
+from contextlib import redirect_stdout
 from math import inf
 from typing import Any, TypeVar
 
 import click
 
+from kairos_app.cli.durations import has_time_unit, parse_duration
 from kairos_app.cli.output import printable
 from kairos_core.errors import ControlError
 
@@ -38,9 +38,6 @@ REMINDER = 15.0
 POLL_INTERVAL = 0.2
 """Seconds between two checks of the condition that a command waits for."""
 
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-_PART = r"([0-9]{1,9}(?:\.[0-9]{1,9})?)([smhd])"
-
 _F = TypeVar("_F", bound=Callable[..., Any])
 
 
@@ -62,21 +59,6 @@ def ask(question: str, *, default: bool | None = False) -> bool:
     """Ask a question on standard error, and return whether the answer is yes. With `default=None`, Enter repeats it."""
     with redirect_stdout(sys.stderr):  # `input` writes the end of the prompt to standard output, which may be JSON
         return click.confirm(printable(question), default=default, err=True)
-
-
-def parse_duration(text: str) -> float:
-    """Return the seconds in a duration such as `90s`, `5m`, `1h30m`, `30d` or `30`. Raises ValueError."""
-    with suppress(ValueError):
-        if (seconds := float(text)) >= 0:  # including `inf`
-            return seconds
-    if not has_time_unit(text):
-        raise ValueError(f"{text!r} is not a valid duration (examples: 30s, 5m, 1h30m, 7d)")
-    return sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_PART, text))
-
-
-def has_time_unit(text: str) -> bool:
-    """Return True for a duration such as `5m` or `1h30m`, and False for a number alone or any other text."""
-    return re.fullmatch(f"(?:{_PART}){{1,4}}", text) is not None
 
 
 def duration_option(*names: str, **attributes: Any) -> Callable[[_F], _F]:

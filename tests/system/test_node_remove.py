@@ -165,6 +165,7 @@ async def test_a_blank_machine_takes_over_from_a_dead_worker_which_leaves_on_its
         if each["metadata"]["name"] != master.name
     ]
     assert (node["metadata"]["name"], node["metadata"]["labels"]["disk"]) == (dead.name, "ssd")
+    del node["spec"]["podCIDRs"]  # Kubernetes assigns them
     assert (node["spec"], node["status"]["addresses"][0]["address"]) == (fields["spec"], address)
     assert guest in await kairos(blank, "vpn peer show alice")
     assert "is replaced" in await kairos(master, f"node replace {dead.name}")

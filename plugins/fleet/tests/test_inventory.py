@@ -8,7 +8,7 @@ import platform
 import time
 
 import pytest
-from kairos_fleet.inventory import publisher, usage
+from kairos_fleet.inventory import reboot_required, usage
 from kairos_fleet.messages import ask
 
 
@@ -59,8 +59,8 @@ async def test_a_bridge_and_an_offline_machine_report_no_usage(network):
 
 
 async def test_the_status_names_the_machines_that_need_a_reboot_until_the_file_is_gone(network, tmp_path, monkeypatch):
-    monkeypatch.setattr(publisher, "REBOOT_REQUIRED", marker := tmp_path / "reboot-required")
-    monkeypatch.setattr(publisher, "REBOOT_INTERVAL", 0.01)
+    monkeypatch.setattr(reboot_required, "REBOOT_REQUIRED", marker := tmp_path / "reboot-required")
+    monkeypatch.setattr(reboot_required, "REBOOT_INTERVAL", 0.01)
     one, _ = await network.with_master("two")
     facts = one.jobs["fleet"].facts
     assert "reboot" not in facts()

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from kairos_images import registry, survey
 from kairos_images.catalog import CURRENT, PREVIOUS, REGISTRY, Image, key, write_tag
-from kairos_images.cli.usage import _list_users, unused
+from kairos_images.cli.unused_images import _list_users, unused
 from kairos_images.job import ImagesJob, ImagesService
 from kairos_images.masters import BATCH, MAX_REPORTED, OldMastersError, ask_masters, pull_findings
 from kairos_images.records import MANAGED_BY, OWNER, manager_of

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from kairos_core import API_PORT, Manifest, load_yaml_documents
-from kairos_net_kubevip.fields import FLAGS, environment_of, kubeconfig_of, lease_of
+from kairos_net_kubevip.environment_variables import FLAGS, environment_of, kubeconfig_of, lease_of
 from kairos_net_kubevip.settings import KubeVipSettings
 from kairos_sdk.engine.manifests import format_manifest
 

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Annotated, Any, ClassVar
 
 from kairos_core import After, Before, Settings, setting
-from kairos_net_kubevip.fields import environment_of, is_routed, names_of_fields
+from kairos_net_kubevip.environment_variables import environment_of, is_routed, names_of_fields
 from kairos_sdk.text import has_login
 
 VERSION = "v1.2.3"

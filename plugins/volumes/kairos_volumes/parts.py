@@ -15,7 +15,7 @@ from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.shared_parts import PartName, SharedParts
 
 if TYPE_CHECKING:
-    from kairos_volumes.backup.commands import Commands
+    from kairos_volumes.backup.dump_commands import Commands
     from kairos_volumes.backup.owner import Owner
     from kairos_volumes.cluster.master import Master
     from kairos_volumes.holding.handover import Handover
@@ -135,7 +135,7 @@ class Parts(SharedParts):
     @cached_property
     def commands(self) -> Commands:
         """The part that runs the pods' commands before a backup, on a master."""
-        from kairos_volumes.backup.commands import Commands  # noqa: PLC0415
+        from kairos_volumes.backup.dump_commands import Commands  # noqa: PLC0415
 
         return self._run(Commands(self))
 

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_volumes import steps
-from kairos_volumes.backup import commands
-from kairos_volumes.backup.commands import Commands, run_backup_commands
+from kairos_volumes.backup import dump_commands
+from kairos_volumes.backup.dump_commands import Commands, run_backup_commands
+from kairos_volumes.command_annotations import COMMAND, CONTAINER, TIMEOUT, plan_commands
 from kairos_volumes.parts import Parts
-from kairos_volumes.pod_commands import COMMAND, CONTAINER, TIMEOUT, plan_commands
 from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.volume import Volume
 
@@ -118,7 +118,7 @@ async def master(tmp_path, monkeypatch):
 
     it.parts.master = SimpleNamespace(on_volumes=on_volumes)
     monkeypatch.setattr(Commands, "_connect", lambda _: SimpleNamespace(list=list_pods))
-    monkeypatch.setattr(commands, "run_in_pod", run_in_pod)
+    monkeypatch.setattr(dump_commands, "run_in_pod", run_in_pod)
     monkeypatch.setattr(steps, "POLL_TIME", 0)
     yield it
     await asyncio.sleep(0)

@@ -13,12 +13,12 @@ import shutil
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from kairos_app.install.upgrades import describe_installation
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__, safe_name
 from kairos_fleet.inventory.certificate_expiry import read_expiry
+from kairos_fleet.inventory.reboot_required import watch_reboot_required
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize, summarize_reboots
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.system.processes import seconds_since_boot
@@ -38,12 +38,6 @@ SMALL_NETWORK = 5
 LONGEST_START = 30.0
 """Seconds after which a machine publishes its inventory although Kubernetes is not ready on it."""
 
-REBOOT_REQUIRED = Path("/run/reboot-required")
-"""The file that Debian's and Ubuntu's packages create if an update takes effect only after a reboot."""
-
-REBOOT_INTERVAL = 20.0
-"""Seconds between two checks for that file."""
-
 
 class Inventory:
     """The versions and resources (inventory) of the cluster's machines. Only agents with this plugin report any."""
@@ -61,17 +55,12 @@ class Inventory:
         """Publish the inventory, and again whenever Kubernetes becomes ready, since it may have been upgraded."""
         if self._host.engine is None:  # such as a bridge
             return
-        tasks = [asyncio.create_task(work) for work in (self._follow_updates(), self._follow_kubernetes())]
+        tasks = [asyncio.create_task(work) for work in (watch_reboot_required(self.add), self._follow_kubernetes())]
         try:
             await asyncio.gather(*tasks)
         finally:
             for task in tasks:
                 task.cancel()
-
-    async def _follow_updates(self) -> None:
-        while True:
-            self.add("needs_reboot", REBOOT_REQUIRED.exists() or None)  # noqa: ASYNC240 - /run is in memory
-            await asyncio.sleep(REBOOT_INTERVAL)
 
     async def _follow_kubernetes(self) -> None:
         with suppress(TimeoutError):

@@ -25,8 +25,8 @@ from kairos_images.cli.sources import ORIGINS, find_source
 from kairos_images.cli.tags import Tags
 from kairos_images.cli.targets import Goal
 from kairos_images.cli.terminal import confirm, say
+from kairos_images.cli.unused_images import connect, find_users, reported_users, unused
 from kairos_images.cli.updating import Update
-from kairos_images.cli.usage import connect, find_users, reported_users, unused
 from kairos_images.uses import Users
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.text import format_age, format_size

@@ -16,8 +16,8 @@ from kairos_images.cli.archive import open_archive
 from kairos_images.cli.sources import Source, choose_image, choose_variants, open_source
 from kairos_images.cli.tags import Tags
 from kairos_images.cli.terminal import say
+from kairos_images.cli.unused_images import expired, find_users, unused
 from kairos_images.cli.upload import upload_image
-from kairos_images.cli.usage import expired, find_users, unused
 from kairos_images.placement import COPIES
 from kairos_images.uses import Users
 from kairos_sdk.errors import disk_errors

@@ -77,7 +77,7 @@ class Runs:
         """Return whether the pods' backup commands take the place of the freeze, and why one has failed."""
         if not any(each.has_command for each in volumes):
             return False, ""
-        from kairos_volumes.backup.commands import run_backup_commands  # noqa: PLC0415 - most nodes never need it
+        from kairos_volumes.backup.dump_commands import run_backup_commands  # noqa: PLC0415 - most nodes never need it
 
         try:
             return await run_backup_commands(self._parts, volumes), ""

@@ -8,7 +8,7 @@ from itertools import filterfalse
 from pathlib import PurePosixPath
 
 from kairos_sdk.kubernetes.workloads import Use
-from kairos_volumes.pod_commands import COMMAND
+from kairos_volumes.command_annotations import COMMAND
 from kairos_volumes.volume import Volume
 
 PROBE_SHARE = 0.8

@@ -3,7 +3,7 @@ from datetime import date
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from kairos_net_kubevip.fields import VARIABLES, environment_of, kubeconfig_of
+from kairos_net_kubevip.environment_variables import VARIABLES, environment_of, kubeconfig_of
 
 from kairos_core import ConfigError
 

@@ -20,7 +20,7 @@ from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.exec import run_in_pod
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
-from kairos_volumes.pod_commands import MAX_TIMEOUT, TIMEOUT, PodCommand, plan_commands
+from kairos_volumes.command_annotations import MAX_TIMEOUT, TIMEOUT, PodCommand, plan_commands
 from kairos_volumes.record import CLAIM, is_token
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.steps import Steps
