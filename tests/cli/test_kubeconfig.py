@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
 from click.testing import CliRunner, Result
+from kairos_deploy import kubectl_access
 
 from kairos_app.api.client import NotFoundError
 from kairos_app.cli.kubeconfig import default_file, get_kubeconfig
@@ -180,3 +183,22 @@ def test_a_merge_with_json_gives_programs_the_result_or_the_reason(agent: Served
     assert merge()["error"]["code"] == "unusable_file"
     file.with_name("config.lock").touch()
     assert merge()["error"]["code"] == "not_merged"
+
+
+def test_deploy_merges_under_another_name_if_necessary_and_gives_up_on_an_invalid_file(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    async def status(_route: str) -> dict[str, str]:
+        return {"network_id": "kairos"}
+
+    def merge() -> str:
+        bridge = SimpleNamespace(api=agent.unix, get=status)
+        return asyncio.run(kubectl_access._retry(lambda: kubectl_access._merge(bridge, "kairos-0123456789ab")))
+
+    file = tmp_path / "config"
+    monkeypatch.setenv("KUBECONFIG", str(file))
+    file.write_text("clusters: [{name: kairos, cluster: {server: 'https://other.example'}}]")
+    assert merge() == f"merged into {file}; kubectl uses the context 'kairos-0123456789ab' now"
+    file.write_text("my notes")
+    with pytest.raises(kubectl_access._UnusableFileError, match="is not a kubeconfig"):
+        merge()
