@@ -61,7 +61,7 @@ async def _open_log(host: JobHost, query: Query) -> AsyncIterator[str]:
     return service.log(query.lines, follow=query.follow)
 
 
-async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, str], None]:
+async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, Any], None]:
     """Run `kairos doctor` in a child process, so that the checks neither block the agent nor increase its memory."""
     with disk_errors("write a temporary file"), tempfile.TemporaryDirectory(prefix="kairos-doctor-") as directory:
         bundle = Path(directory, "bundle.tar.gz")
