@@ -15,7 +15,7 @@ from kairos_sdk.kubernetes import local_volumes
 @pytest.fixture
 def removal(monkeypatch):
     removal = dict.fromkeys(("refusal", "is_me", "is_master", "is_etcd_member", "stays_in_network"), False)
-    removal |= {"state": "present", "name": "two", "node": "two", "peer": "peer", "alive": True}
+    removal |= {"state": "present", "name": "two", "node": "two", "peer": "peer", "successor": "new", "alive": True}
 
     async def volumes(*_):
         return ["pv-1 (shop/db)"]

@@ -74,6 +74,7 @@ async def cancel(world: World) -> None:
     claim, host = await _any_volume(world)
     target = world.random.choice([each for each in world.live if each is not host])
     written = _write(world, claim, host)
+    earlier = {row["restore"] for row in await listed_volumes(world)}
     await world.terminal.run("volume", "move", claim, target.name, "--yes", "--no-wait")
     await asyncio.sleep(world.random.choice((0, 0, 1, 3)))
     may_fail = world.fault is not None
@@ -81,8 +82,8 @@ async def cancel(world: World) -> None:
 
     async def has_ended() -> bool:
         status = json.loads(await world.terminal.read("status", "--json") or "{}")
-        rows = await listed_volumes(world)
-        return status.get("activities") == [] and any(row["claim"] == claim and row["state"] == "ok" for row in rows)
+        outcomes = {row["restore"] for row in await listed_volumes(world) if not row["is_switching"]}
+        return status.get("activities") == [] and bool(outcomes - earlier)
 
     await world.until("the move has ended", has_ended)
     await _require_data(world, claim, written)
