@@ -225,7 +225,9 @@ def test_status_imports_only_click_and_light_standard_modules(agent: ServedNode)
         "click",
         "kairos_app",
         "kairos_core",
+        "kairos_sdk",
     }
+    assert all(name.startswith("kairos_sdk.system") for name in loaded if name.startswith("kairos_sdk."))
     assert not loaded & {"asyncio", "importlib.metadata", "logging", "subprocess"}
     assert len([name for name in loaded if name.startswith("kairos_")]) <= 26
 

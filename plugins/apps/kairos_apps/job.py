@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from kairos_apps.listing import (
     HEALTH,
     NOT_SERVED,
+    PRIVATE_PORTS,
     SERVICE_PORTS,
     TOPIC,
     Outage,
@@ -29,9 +30,6 @@ from kairos_sdk.text import clean
 if TYPE_CHECKING:
     from kairos_apps.master import IngressPublisher
     from kairos_apps.monitor import Monitor
-
-MARKER = "private-ports"
-"""A file in the state directory: the nftables table may be loaded. Without it, a start never runs nft."""
 
 
 class AppsJob(Job):
@@ -165,12 +163,12 @@ class PrivatePortsJob(Job):
         if host.is_bridge:  # it must not touch the table of an agent on the same machine
             return
         self._host = host
-        marker = host.state_directory / MARKER
+        marker = host.state_directory / PRIVATE_PORTS
         if self._is_private:
             from kairos_apps.private_ports import keep_ports_closed
 
             marker.touch()
-            await keep_ports_closed(host, marker)
+            await keep_ports_closed(host)
         elif marker.exists():
             self.remove()
             marker.unlink()

@@ -24,6 +24,9 @@ NOT_SERVED = "application-not-served"
 SERVICE_PORTS = "service-ports"
 """The topic in which each master lists the ports that Services open on the nodes."""
 
+PRIVATE_PORTS = "private-ports"
+"""A file in the state directory, with the node ports that stay open. Without it, a start never runs nft."""
+
 WEB_PORTS = (80, 443)
 
 AUTHORITIES = "https/"

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_apps.listing import SERVICE_PORTS, WEB_PORTS, responsible_master
+from kairos_apps.listing import PRIVATE_PORTS, SERVICE_PORTS, WEB_PORTS, responsible_master
 from kairos_core import Inbound, JobHost, NetworkError
 from kairos_core.host.lan_addresses import LanAddress, default_interface, lan_addresses
 from kairos_sdk.firewall.port_filter import check_interval, with_interfaces
@@ -89,11 +89,9 @@ def _port_set(ports: Iterable[object]) -> str:
     return ", ".join(map(str, sorted({port for port in ports if type(port) is int and 0 < port < 65536})))
 
 
-async def keep_ports_closed(host: JobHost, record: Path) -> None:
-    """Keep the table loaded until cancelled. It stays while Kubernetes runs without the agent. Raises NetworkError.
-
-    The file `record` keeps the node ports that stay open.
-    """
+async def keep_ports_closed(host: JobHost) -> None:
+    """Keep the table loaded until cancelled. It stays while Kubernetes runs without the agent. Raises NetworkError."""
+    record = host.state_directory / PRIVATE_PORTS
     cluster = PortFilter.of(await host.closed_ports())
     if not cluster.interface:
         raise NetworkError("p2p.apps.private is on, but Kubernetes does not use the VPN. Remove the setting")
