@@ -69,7 +69,7 @@ class Options:
     seconds: float
     congestion: str
     window: str
-    wireguard_go: str | None
+    wireguard_go: str | None = None
 
 
 async def race(plan: Options) -> list[figures.Round]:
