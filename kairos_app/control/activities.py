@@ -57,7 +57,7 @@ def membership_activities(it: Situation) -> Iterator[Activity]:
                 yield _removal(it, machine, step)
             continue
         heir = view.nodes.get(replacements[peer].successor)
-        # The request stays for good. Once the new machine has taken over, its problems are those of any machine.
+        # The request is never deleted. Once the new machine has taken over, its problems are those of any machine.
         if heir is not None and heir.peer not in requested and heir.replaces != str(peer):
             yield _replacement(it, machine, heir)
     for peer, report in sorted(view.reports.items()):  # `kairos leave` on the machine itself makes no request

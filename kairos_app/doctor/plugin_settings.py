@@ -34,7 +34,7 @@ _CHOSEN_KINDS = (Kind.DISCOVERY, Kind.TRANSPORT, Kind.LEDGER_STORE, Kind.NETWORK
 
 @dataclass(frozen=True, slots=True)
 class PluginProblems:
-    """What is wrong with the plugins that a configuration chooses.
+    """The problems of the plugins that a configuration chooses.
 
     An agent with this installation's plugins refuses to start if there are `errors` or `missing` plugins. A machine
     that has other plugins may accept the `missing` ones. `turned_off` has the kind and name of each disabled provider.

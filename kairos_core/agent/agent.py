@@ -111,7 +111,8 @@ class Node:
         p2p = assembly.network_block(config)
         token = parse_token(p2p.network_token.get_secret_value())
         keyring = Keyring(token)
-        orders = _load_orders(state, keyring.network, assembly.operator_of(p2p), token.kairos or Terms())
+        terms = token.kairos or Terms()
+        orders = _load_orders(state, keyring.network, assembly.operator_of(p2p), terms)
         guards_routes = assembly.guards_routes(config)
         election = self._state.election(keyring.network, p2p.network_id)
         durable = election.load()
@@ -125,9 +126,7 @@ class Node:
         self._outside: Address | None = None
         engine = assembly.engine_offer(config, plugins) if kind == "node" else None
         spec = assembly.make_spec(config, keyring, durable, kind, engine)
-        trust_state = (
-            None if orders is None else self._load_trust_state(orders, token.kairos or Terms(), (identity, *keys))
-        )
+        trust_state = None if orders is None else self._load_trust_state(orders, terms, (identity, *keys))
         self._lan_addresses: Callable[[], list[LanAddress]] = lan_addresses
         sources = Sources(random.SystemRandom(), self._metadata)
         self.driver = self._make_driver(identity)
@@ -144,8 +143,6 @@ class Node:
         )
         self.clone_detection = CloneDetection(self.driver, FingerprintFile(state), self._introduce)
         self.job_host = self._make_job_host()
-        self.job_host.config_paths = config.paths
-        self.job_host.is_bridge = kind == "operator"
         self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         self._connect_jobs_to_engine(is_in_rollout)
@@ -201,6 +198,8 @@ class Node:
             engine=self.parts.engine,
             jobs=self.parts.jobs,
         )
+        host.config_paths = self.config.paths
+        host.is_bridge = self.kind == "operator"
         host.introduce = self._introduce
         host.secrets = cache(self._secrets)
         host.wants_firewall = wants_firewall(self.config)

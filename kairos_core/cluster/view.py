@@ -52,7 +52,7 @@ MAX_NEEDED = 999
 
 
 class Phase(StrEnum):
-    """What a node's controller is doing. A peer's report has plain text, because a later version may add phases."""
+    """The step of a node's controller. A peer's report has plain text, because a later version may add phases."""
 
     DISCOVERING = "discovering"  # it has found no other node
     DECIDING = "deciding"  # the election is under way

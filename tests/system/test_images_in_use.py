@@ -26,8 +26,8 @@ TAG = f"{REGISTRY}/shop:1"
 
 WITHOUT_GRACE = """
 from kairos_app.cli import kairos
-from kairos_images.cli import usage
-usage.GRACE = 0
+from kairos_images.cli import unused_images
+unused_images.GRACE = 0
 kairos()
 """
 
