@@ -15,8 +15,11 @@ from kairos_core.cluster.view import Phase, Report, View
 from kairos_core.health.situation import FEW_SILENT, Situation
 from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Role, Severity
 
-NETWORK, CABLE = "network", "cable"
-"""The `check` names of the summary. The second is used when this machine itself is disconnected."""
+NETWORK = "network"
+"""The `check` name of the summary."""
+
+CABLE = "cable"
+"""The `check` name of the summary while this machine itself is disconnected."""
 
 REVOCATION = "revocation"
 """The `check` name for a revoked node that is not removed yet. It is shown even if machines are unresponsive."""

@@ -50,9 +50,10 @@ def _directed(host: JobHost, master: PeerId, group: Sequence[Restore], row: Mapp
         message = "the master that directs it is offline"
     is_running = row.get("is_waiting") is not True and all(is_online(host, peer) for peer in (master, *needed))
     claims = [each.claim for each in group]
+    operation = "Move" if sources else "Restore"
     return Activity(
         kind="volume-move" if sources else "volume-restore",
-        title=f"{'Move' if sources else 'Restore'} of {_volumes(claims)}",
+        title=f"{operation} of {_volumes(claims)}",
         # A restart of the master stops the work too, perhaps while the pods are stopped.
         machines=tuple(dict.fromkeys((*sources, target, master))),
         state=ActivityState.RUNNING if is_running else ActivityState.WAITING,
