@@ -355,16 +355,23 @@ async def test_a_deleted_admission_policy_comes_back(master, monkeypatch):
 
 @pytest.mark.parametrize(("managers", "is_removed"), [(["unknown"], True), (["unknown", "helm"], False), ([], False)])
 async def test_only_a_tls_section_that_kairos_alone_has_written_is_removed(master, managers, is_removed):
-    item = ingress_object("shop", "shop.kairos", tls=[{"hosts": ["shop.kairos"], "secretName": "shop-kairos-tls"}])
-    item["metadata"]["managedFields"] = [{"manager": each, "fieldsV1": {"f:spec": {"f:tls": {}}}} for each in managers]
+    section = {
+        "metadata": {"managedFields": [{"manager": each, "fieldsV1": {"f:spec": {"f:tls": {}}}} for each in managers]},
+        "spec": {"tls": [{"hosts": ["shop.kairos"], "secretName": "shop-kairos-tls"}]},
+    }
 
     async def has_tls():
         return "tls" in (await master.api.get(KIND, "default", "shop"))["spec"]
 
-    await master.api.create(item)
+    # 0.3.0 leaves a certificate, the section, and no second Ingress. A section without a certificate goes at once.
+    await master.add("shop", "shop.kairos")
     await master.enable()
     await master.until_found(lambda: master.own_tls("shop"), {"shop-kairos-tls": ["shop.kairos"]})
     chain = await master.chain("shop-kairos-tls")
+    await master.api.patch(KIND, "default", "shop", section)
+    await master.api.remove(await master.api.get(KIND, "default", "shop-kairos-tls"))
+
+    await master.until_found(lambda: master.own_tls("shop"), {"shop-kairos-tls": ["shop.kairos"]})
     assert await has_tls()  # no controller has seen the new Ingress yet
     await master.api.patch_status(
         KIND, "default", "shop-kairos-tls", {"loadBalancer": {"ingress": [{"ip": "10.1.0.1"}]}}
