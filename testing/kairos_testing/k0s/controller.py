@@ -41,7 +41,9 @@ class _Controller(Server):
     Unlike k3s, it writes k0s's files, and keeps an etcd member when that member's node is deleted.
     """
 
-    MEMBERS_ARE_NODES = HAS_PASSWORD_FILE = False
+    MEMBERS_ARE_NODES = False
+    HAS_PASSWORD_FILE = False
+    KEEPS_CERTIFICATES = False
 
     def __init__(self, options: Options, places: K0sPlaces, network: dict[str, Any] | None = None) -> None:
         super().__init__(options, {"KAIROS_STAND_IN_ROOT": str(places.inside)})

@@ -8,7 +8,8 @@ import re
 import secrets
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -17,7 +18,7 @@ from kairos_testing.k3s import VERSION, objects
 from kairos_testing.k3s.access import Access, JoinRefusal, Unreachable
 from kairos_testing.k3s.agent import BEAT, join_token
 from kairos_testing.k3s.api import UNHEALTHY, Api, ErrorAnswer
-from kairos_testing.k3s.authority import issue, new_authority
+from kairos_testing.k3s.authority import is_current, issue, new_authority
 from kairos_testing.k3s.critical import critical_settings, mismatches
 from kairos_testing.k3s.deploy import Deployer
 from kairos_testing.k3s.flags import Options
@@ -51,6 +52,9 @@ class Server:
 
     HAS_PASSWORD_FILE = True
     """Whether the server keeps `cred/passwd`, and compares it with the datastore."""
+
+    KEEPS_CERTIFICATES = True
+    """Whether a start replaces only the certificates that expire soon, as in k3s."""
 
     def __init__(self, options: Options, environment: Mapping[str, str]) -> None:
         """Check the options and open the state. Raises Fatal."""
@@ -162,10 +166,17 @@ class Server:
         fixed = ["127.0.0.1", "::1", "localhost", "10.43.0.1", "kubernetes", "kubernetes.default"]
         given = [*options.values("tls-san"), *options.values("node-external-ip")]
         sans = [*fixed, self._me.name, self._me.ip, *given, options.value("advertise-address")]
-        serving = issue(Pair.load(self._tls, "server-ca"), "k3s", "k3s", [san for san in sans if san])
-        serving.save(self._tls, "serving-kube-apiserver")
-        administrator = issue(Pair.load(self._tls, "client-ca"), "system:admin", "system:masters")
-        administrator.save(self._tls, "client-admin")
+        self._certify("serving-kube-apiserver", "server-ca", ("k3s", "k3s"), [san for san in sans if san])
+        self._certify("client-admin", "client-ca", ("system:admin", "system:masters"))
+
+    def _certify(self, file: str, issuer: str, subject: tuple[str, str], sans: Sequence[str] = ()) -> None:
+        """Issue a certificate, unless its file has one that k3s would keep."""
+        authority = Pair.load(self._tls, issuer)
+        with suppress(FileNotFoundError):
+            if self.KEEPS_CERTIFICATES and is_current(Pair.load(self._tls, file), authority, sans):
+                return
+        (self._tls / f"{file}.crt").unlink(missing_ok=True)  # a power cut must not leave it next to a new key
+        issue(authority, *subject, sans).save(self._tls, file)
 
     @property
     def _url(self) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from kairos_testing.certificates import about_to_expire, days_left
 from kairos_testing.k3s import install_fake_k3s
 from tests.testing.k3s.process.node import JOINED, Node, https_get, started_again
 
@@ -213,3 +214,15 @@ def test_a_worker_opens_the_port_of_the_embedded_registry(make: Callable[[str], 
     agent.start("agent", K3S_URL=server.url, K3S_TOKEN=server.token)
     agent.wait(JOINED)
     socket.create_connection((agent.address, 5001), 10).close()
+
+
+def test_a_start_renews_only_the_certificates_that_expire_soon(server: Node) -> None:
+    tls = server.root / "var/lib/rancher/k3s/server/tls"
+    serving = tls / "serving-kube-apiserver.crt"
+    client = tls / "client-admin.crt"
+    serving.write_bytes(about_to_expire(serving.read_bytes(), tls / "server-ca.crt", 200))
+    client.write_bytes(about_to_expire(client.read_bytes(), tls / "client-ca.crt", -1))
+    started_again(server, "--cluster-init", K3S_TOKEN="secret-token")
+    assert round(days_left(serving.read_bytes())) == 200
+    assert round(days_left(client.read_bytes())) == 365
+    assert server.nodes() == {"first": True}
