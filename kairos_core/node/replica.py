@@ -17,7 +17,8 @@ from kairos_core.gossip.state_machine import Event, Gossip, PeerAlive, SyncWante
 from kairos_core.ledger.bucket_index import BucketIndex
 from kairos_core.ledger.buckets import CARRIED, LEASES, ORDERS, VPN_PEERS, Policy, policy_of
 from kairos_core.ledger.entry import Entry, decode_entry, pack
-from kairos_core.ledger.ledger import Change, draft
+from kairos_core.ledger.hybrid_clock import MAX_AHEAD
+from kairos_core.ledger.ledger import Change, draft, is_visible
 from kairos_core.model import Address, PeerId
 from kairos_core.node.dialer import Dialer, SyncRequest
 from kairos_core.node.network_time import NetworkTime
@@ -30,6 +31,9 @@ HOUSEKEEPING = 60.0
 INTRODUCTION = 3.0
 """Seconds that a lease request or a newly approved node waits for the first sync. A higher value avoids conflicts with
 unknown leases; a lower one lets a single machine start sooner."""
+
+_PLANNED = (CARRIED, LEASES, ORDERS)
+"""Buckets whose expired entries are not simply signed again: another node may have taken over meanwhile."""
 
 
 class Replica:
@@ -58,9 +62,11 @@ class Replica:
         self._published: dict[Place, Any] = {}  # own values that this node has published; see `republish`
         self._written: set[Place] = set()  # the `lww` keys that were written here since the start
         self._corrected: set[Place] = set()  # the keys that `_correct_outdated` has seen since the last housekeeping
+        self._has_leapt = False  # True if so much time lies between two inputs that own entries may be invisible
 
     def tick(self, now: float, unix_now: float) -> None:
         """Set the current time in all parts of the node. Call this before each input; see `NetworkTime.read`."""
+        self._has_leapt |= self.unix_now > 0 and abs(unix_now - self.unix_now) > MAX_AHEAD
         self.now = now
         self.unix_now = unix_now
         if self.clock.take_jump():
@@ -70,6 +76,8 @@ class Replica:
 
     def ready(self) -> Ready:
         """Return the work that has accumulated since the last call."""
+        if self._has_leapt:
+            self._revive()
         if self.ledger.outdated and self.is_introduced:
             self._correct_outdated()
         while (event := self.gossip.next_event()) is not None:
@@ -248,6 +256,7 @@ class Replica:
 
         Call this every HOUSEKEEPING seconds.
         """
+        self._revive()
         over = self.gossip.expire(self.unix_now)
         self.output.entries.update(dict.fromkeys([*((entry.bucket, entry.key) for entry in over), *self._late]))
         self.output.is_changed |= bool(over)
@@ -257,6 +266,17 @@ class Replica:
         self._renew()
         if self.clock.recheck():
             self._query_clocks()
+
+    def _revive(self) -> None:
+        """Sign this node's entries again if a freeze, a suspend or a change of the clock has made them invisible.
+
+        Most of them are published only when their value changes, so nothing else would bring them back.
+        """
+        self._has_leapt = False
+        mine = (entry for entry in self.ledger.standing() if entry.author == self.me and not entry.is_deleted)
+        for entry in [entry for entry in mine if not is_visible(entry, self.unix_now)]:
+            if policy_of(entry.bucket) is Policy.OWN and entry.bucket not in _PLANNED:
+                self._sign_again(entry)
 
     def _republish_offline(self) -> None:
         """Republish ledger entries on behalf of offline nodes, and delete the copies that are no longer needed.
@@ -287,11 +307,13 @@ class Replica:
         """
         for entry in self.ledger.renewals(self.me, self.unix_now, among=among):
             is_younger = (entry.bucket, entry.key) in self._written
-            again = replace(renewed(entry), author=self.me, epoch=entry.epoch + ceil(lag * is_younger))
-            try:
-                self.gossip.write(again, self.now, self.unix_now)
-            except ValueError as error:
-                self.log(Level.ERROR, str(error))
+            self._sign_again(replace(renewed(entry), author=self.me, epoch=entry.epoch + ceil(lag * is_younger)))
+
+    def _sign_again(self, entry: Entry) -> None:
+        try:
+            self.gossip.write(entry, self.now, self.unix_now)
+        except ValueError as error:
+            self.log(Level.ERROR, str(error))
 
 
 def _left_behind(entry: Entry) -> Mapping[str, Any] | None:

@@ -55,17 +55,18 @@ class Library:
         self._values: object = None
         self._images: list[Image] = []
         self._duties: list[Image] = []  # the images that this node should hold
+        self._kept: list[Image] = []  # those, and the images that too few other nodes are known to hold
         self._problems: dict[str, str] = {}
         self._copying: dict[str, asyncio.Task[None]] = {}
-        self._store.pins.append(lambda: {blob.digest for image in self._duties for blob in image.files})
+        self._store.pins.append(lambda: {blob.digest for image in self._kept for blob in image.files})
 
     async def run(self) -> None:
         """Work until cancelled."""
         self._read_tags()
-        self._duties = self._images  # nothing may be deleted before the holders are known
+        self._kept = self._images  # nothing may be deleted before the holders are known
         self._tasks.create_task(self.fetcher.blobs.run())
         if self._host.is_bridge:
-            self._duties = []
+            self._kept = []
             async for _ in self._host.changes():
                 self._read_tags()
         self._tasks.create_task(self._survey_as_a_master())
@@ -177,8 +178,7 @@ class Library:
     async def _serve_while_needed(self) -> None:
         if self._images:
             serving = self._tasks.create_task(self._registry.run())
-            entry = self._host.published(NAME).get(self._host.me.peer)
-            self._host.publish(NAME, entry or {"held": []})
+            self._announce()
             with suppress(TimeoutError):
                 async with asyncio.timeout(SETTLE):
                     await self._host.wait_until(lambda: self._placement().is_complete)
@@ -190,6 +190,15 @@ class Library:
         self._host.publish(NAME, None)
         with suppress(OSError):
             self._store.directory.rmdir()  # after its next start, the agent then loads none of this
+
+    def _announce(self) -> None:
+        """Publish what the disk has, unless this node has an entry. Entries expire while a machine is off."""
+        held = {image.id for image in self._images if self._has(image)}
+        entry = self._host.published(NAME).get(self._host.me.peer)
+        self._host.publish(NAME, entry or {"held": sorted(held)[:MAX_HELD]})
+
+    def _has(self, image: Image) -> bool:
+        return all(map(self._store.has, image.files))
 
     async def _check_regularly(self) -> None:
         for check in itertools.count(1):
@@ -206,8 +215,13 @@ class Library:
         if not self._read_tags():
             return False
         placement = self._placement()
-        self._duties = [image for image in self._images if placement.should_hold(image, self._host.me.peer)]
-        missing = {image.push_id: image for image in self._duties if not all(map(self._store.has, image.files))}
+        me = self._host.me.peer
+        if all(node.peer != me for node in placement.nodes):
+            self._announce()
+            return True
+        self._duties = [image for image in self._images if placement.should_hold(image, me)]
+        self._kept = [image for image in self._images if not placement.is_spare(image, me)]
+        missing = {image.push_id: image for image in self._duties if not self._has(image)}
         for push_id in missing.keys() - self._copying.keys():
             self._copying[push_id] = self._tasks.create_task(self._copy(missing[push_id]))
         for push_id in self._copying.keys() - missing.keys():

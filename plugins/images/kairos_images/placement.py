@@ -76,6 +76,11 @@ class Placement:
         is_replaced = all(node in holders for node in chosen)
         return any(node.peer == peer for node in (chosen if is_replaced else chosen + holders))
 
+    def is_spare(self, image: Image, peer: PeerId) -> bool:
+        """Return True if a node may delete its copy of an image, because enough other nodes say that they hold it."""
+        others = [node for node in self.holders(image) if node.peer != peer]
+        return len(others) >= COPIES and not self.should_hold(image, peer)
+
     def upstream(self, image: Image, me: Member) -> PeerId | None:
         """Return the node through which a member gets an image's files, or None for the first holder.
 

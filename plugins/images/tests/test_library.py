@@ -347,3 +347,42 @@ async def test_the_doctor_tells_an_offline_holder_from_a_lost_one(cluster):
     [finding] = laptop.jobs[NAME].examine()
     assert (finding.verdict, finding.remedy) == (Severity.WRONG, "kairos image push acme/shop:1")
     assert {each.name: each.value for each in laptop.jobs[NAME].metrics()}["images_without_holder"] == 1
+
+
+async def test_holders_keep_their_files_when_all_entries_have_expired(cluster, monkeypatch):
+    monkeypatch.setattr("kairos_sdk.blobs.store.KEEP_UNPINNED", 0)
+    nodes = await cluster.add("office0", "office1")
+    cluster.sign(current=await cluster.upload(b"index", LAYER))
+    await cluster.until_held_by("office0", "office1")
+    cluster.topics.clear()
+    for node in nodes:
+        node.library._reconcile()
+        node.library.fetcher.store.sweep()
+    assert all(LAYER in node.files for node in nodes)
+    await cluster.until_held_by("office0", "office1")
+
+
+async def test_after_a_blackout_the_nodes_that_have_an_image_hold_it_again(cluster):
+    holders = await cluster.add("office1", "office2")
+    cluster.sign(current=await cluster.upload(b"index", LAYER))
+    await cluster.until_held_by("office1", "office2")
+    for node in holders:
+        await node.switch(on=False)
+    cluster.topics.clear()
+    await holders[0].switch(on=True)
+    await until(lambda: cluster.topics.get(NAME))
+    assert [len(entry["held"]) for entry in cluster.topics[NAME].values()] == [1]
+
+
+async def test_a_copy_is_deleted_only_while_two_other_nodes_hold_the_image(cluster, monkeypatch):
+    monkeypatch.setattr("kairos_sdk.blobs.store.KEEP_UNPINNED", 0)
+    _, second, third = await cluster.add("office0", "office1", "office2")
+    cluster.sign(current=await cluster.upload(b"index", LAYER))
+    await cluster.until_held_by("office0", "office1")
+    await third.library.fetcher.fetch(blob_of(LAYER))
+    entries = cluster.topics[NAME]
+    for entry, is_kept in (({"held": []}, True), (entries[second.me.peer], False)):
+        entries[second.me.peer] = entry
+        third.library._reconcile()
+        third.library.fetcher.store.sweep()
+        assert (LAYER in third.files) is is_kept

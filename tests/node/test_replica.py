@@ -1,0 +1,46 @@
+"""A node's own ledger entries when time leaps."""
+
+from random import Random
+
+import pytest
+
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.gossip.state_machine import Gossip
+from kairos_core.ledger.buckets import LEASES
+from kairos_core.ledger.ledger import Ledger
+from kairos_core.node.network_time import NetworkTime
+from kairos_core.node.replica import Replica
+from kairos_testing.transports import token_for_test
+
+START = 1.8e9
+DAY = 86400.0
+
+
+@pytest.fixture
+def replica() -> Replica:
+    keyring = Keyring(token_for_test())
+    replica = Replica(Gossip(Identity(bytes(32)), keyring, Ledger(keyring.network), Random(1)), NetworkTime())
+    replica.tick(0.0, START)
+    return replica
+
+
+@pytest.mark.parametrize("first", [Replica.ready, Replica.keep_house])
+@pytest.mark.parametrize("days", [2, 400, -400])
+def test_a_node_has_its_own_entries_again_at_once_after_time_has_leapt(replica, days, first):
+    me = str(replica.me)
+    replica.publish("inventory", me, {"version": 1})
+    for unix_now in (START + days * DAY, START + 2):  # the clock may also be corrected again
+        replica.tick(replica.now + 1, unix_now)
+        first(replica)
+        assert replica.get("inventory", me).content == {"version": 1}
+
+
+def test_deleted_entries_and_expired_address_leases_do_not_return_after_a_freeze(replica):
+    me = str(replica.me)
+    replica.publish("inventory", me, {"version": 1})
+    replica.publish("inventory", me, None)
+    replica.publish(LEASES, f"10.1.0.1/{me}", {"renewals": 0})
+    replica.tick(2 * DAY, START + 2 * DAY)
+    replica.keep_house()
+    assert replica.snapshot() == {}
