@@ -6,7 +6,8 @@ volumes         a master: {"version": changes with the list of volumes, "owners"
 volume-health   a master: {"count", "recent", "problems": [[claim, is_wrong, message, remedy], …], "more",
                 "details": [{"code", "subject", "commands"}, …] in the same order}. The subject defaults to the claim
 volume-backups  a node: for each of its claims, by `report_key`, the fields of a `Report`
-volume-holders  a holder: {"short": [[claim, kind of shortage, reason], …], "only": the claims that no other one holds}
+volume-holders  a holder: {"short": [[claim, kind of shortage, reason], …], "only": the claims with a backup that no
+                other machine has}
 volume-restores a master: for each restore or move that it directs, by the ID of its first order, {"step",
                 "is_swapping", "is_waiting"}
 
@@ -31,6 +32,9 @@ MAX_STEP = 200
 
 OWN_MACHINE = "own-machine"
 """The shortage of a claim that has backups only on the machine with its volume."""
+
+COPYING = "copying"
+"""The same shortage, while another machine fetches those backups."""
 
 FEW = "few"
 """The shortage of a claim whose backups have one copy, although the cluster has machines for two."""

@@ -36,11 +36,12 @@ def note_restore(host: JobHost, volume: Volume, history: History) -> bool:
             history.before_break = restored.before_break
     history.restore = volume.restore
     history.mount = ""
+    history.is_restored = True
     return True
 
 
-async def find_earlier_backups(parts: SharedParts, volume: Volume, history: History) -> None:
-    """Go on from the last backup of an earlier claim of this name, or of a history that was lost."""
+async def complete_backups(parts: SharedParts, volume: Volume) -> list[Record]:
+    """Return the complete backups of a claim that online machines hold."""
     forgotten = orders.read(parts.host, "forget", volume.claim) or 0
     records = []
     for found in await parts.transfers.backups(volume.claim):
@@ -50,6 +51,12 @@ async def find_earlier_backups(parts: SharedParts, volume: Volume, history: Hist
         is_credible = any(peer == parts.me or is_node(parts.host, peer) for peer in holders)
         if is_credible and record.time > forgotten and not record.missing:
             records.append(record)
+    return records
+
+
+async def find_earlier_backups(parts: SharedParts, volume: Volume, history: History) -> None:
+    """Go on from the last backup of an earlier claim of this name, or of a history that was lost."""
+    records = await complete_backups(parts, volume)
     if not records:
         return
     newest = max(records, key=lambda each: each.time)

@@ -13,6 +13,7 @@ from kairos_sdk.host.files import write_file
 from kairos_volumes.backup.breaks import Contents
 from kairos_volumes.record import Record, read_peers
 
+_VALUES = ("pruned", "contents", "complete_time", "forgotten", "since", "is_restored")
 _TEXTS = ("order", "mount", "restore", "last_good", "break_reason", "before_break")
 
 
@@ -38,6 +39,10 @@ class History:
     """The Unix time of this machine's last complete backup."""
     forgotten: float = 0
     """The last order to forget backups that this machine has seen."""
+    since: float = 0
+    """The Unix time of the volume's arrival or last restore, from which the wait for its next backup counts."""
+    is_restored: bool = False
+    """True while the volume has had no backup since its restore."""
     last_good: str = ""
     break_reason: str = ""
     before_break: str = ""
@@ -49,6 +54,10 @@ class History:
     failures: int = 0
     needed: int = 0
     """The size of the attempt that no holder had room for."""
+    has_found_no_holder: bool = False
+    """True if the last attempt has failed because no machine could hold the backup."""
+    tried: frozenset[PeerId] = frozenset()
+    """The possible holders that have been online since the last attempt began."""
     departed: frozenset[PeerId] = frozenset()
     """The holders that had left the cluster when this machine last looked for others."""
     audited: float | None = None
@@ -71,6 +80,8 @@ class History:
             elif history.last and not history.last.missing:  # version 0.3.0 has saved it
                 history.contents = Contents.of(history.last)
                 history.complete_time = history.last.time
+            history.since = float(saved.get("since", 0))
+            history.is_restored = saved.get("is_restored") is True
             history.is_new = history.last is None and not history.restore
             return history
         return History(work=work)
@@ -78,7 +89,7 @@ class History:
     def save(self) -> None:
         """Write the history durably. Raises OSError."""
         saved = {"last": self.last and self.last.to_json(), "holders": list(map(str, self.holders))}
-        saved |= {name: getattr(self, name) for name in ("pruned", "contents", "complete_time", "forgotten", *_TEXTS)}
+        saved |= {name: getattr(self, name) for name in (*_VALUES, *_TEXTS)}
         write_file(self.work / "history.json", json.dumps(saved).encode())
 
     def start_from(self, contents: Contents | None) -> None:

@@ -19,7 +19,8 @@ from kairos_core import KairosError, PeerId
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message
 from kairos_volumes import orders
-from kairos_volumes.backup.earlier import follow_holders, note_restore
+from kairos_volumes.backup.copies import rank_holders
+from kairos_volumes.backup.earlier import complete_backups, follow_holders, note_restore
 from kairos_volumes.backup.freeze import thaw_leftovers
 from kairos_volumes.backup.history import History
 from kairos_volumes.backup.queues import Queues, time_limits
@@ -38,7 +39,7 @@ FIRST_DELAY = 300.0
 """Seconds from the arrival of a volume to its first backup here, so that its application can start undisturbed."""
 
 DELAY_AFTER_RESTORE = 60.0
-"""The same after a restore or a move."""
+"""The same after a restore or a move, if the cluster still has a backup of the volume."""
 
 FIRST_RETRY = 60.0
 """Seconds until a failed backup is repeated. It doubles up to the interval."""
@@ -50,6 +51,7 @@ LATE = 900.0
 """Seconds by which a backup may miss its time, in addition to one interval, before it counts as late."""
 
 _TOO_LONG = "its backup has not finished within p2p.volumes.interval, and goes on"
+_NO_BACKUP = "no online machine holds one of its backups, and the first one after its restore has not finished"
 
 
 class _Assignment(NamedTuple):
@@ -70,8 +72,6 @@ class Owner:
         self._directory = parts.directory / "owner"
         self._volumes: dict[str, Volume] = {}
         self._histories: dict[str, History] = {}
-        self._since: dict[str, float] = {}  # the Unix time of each volume's arrival or last restore
-        self._restored: set[str] = set()  # the volumes without a backup since their restore
         self._runs = Runs(parts, self._volumes, self._histories, self._report)
         self._queues = Queues(time_limits(parts.settings.interval))
         self._steps = Steps()
@@ -110,17 +110,20 @@ class Owner:
     async def _assign(self, volumes: list[Volume]) -> None:
         mine = {each.uid: each for each in volumes if not each.is_stranded}
         for uid in self._volumes.keys() - mine.keys():
-            del self._volumes[uid], self._histories[uid], self._since[uid]
-            self._restored.discard(uid)
+            del self._volumes[uid], self._histories[uid]
         self._volumes.update(mine)
+        arrived = []
         for uid, volume in mine.items():
             if uid not in self._histories:
                 self._histories[uid] = History.load(self._directory / uid)
-                self._since[uid] = time.time()
-            if note_restore(self._host, volume, self._histories[uid]):
-                self._since[uid] = time.time()
-                self._restored.add(uid)
+            history = self._histories[uid]
+            if note_restore(self._host, volume, history) or not 0 < history.since <= time.time():
+                history.since = time.time()
+                arrived.append(history)
         self._report()
+        for history in arrived:  # or each restart would begin the wait for the first backup again
+            with suppress(OSError):
+                await asyncio.to_thread(history.save)
         for work in self._directory.glob("*"):
             if work.name not in mine and not self._runs.is_busy(work.name):
                 await asyncio.to_thread(shutil.rmtree, work, ignore_errors=True)
@@ -129,27 +132,56 @@ class Owner:
         uids = assignment.uids
         interval = self._settings.interval
         pause = min(map(self._first_pause, uids))
+        if assignment.is_scheduled and await self._report_unprotected(uids):
+            pause = 0
         while True:
             asked = await self._next_order(uids, pause if assignment.is_scheduled else None)
+            has_new_holder = any(map(self._has_new_holder, uids))
+            online = self._possible_holders()
+            for uid in uids:
+                self._histories[uid].tried = online
             began = time.monotonic()
             timer = asyncio.get_running_loop().call_later(max(interval, FIRST_RETRY), self._report_overdue, uids)
             try:
                 await (self._obey(uids, *asked) if asked else self._queues.run(lambda: self._runs.back_up(uids)))
             finally:
                 timer.cancel()
-            self._restored.difference_update(uids)
             if failures := max(self._histories[uid].failures for uid in uids):
-                pause = min(FIRST_RETRY * 2 ** min(failures - 1, 16), interval)
+                doublings = 0 if has_new_holder else min(failures - 1, 16)  # that machine may still be starting
+                pause = min(FIRST_RETRY * 2**doublings, interval)
             else:
                 pause = max(began + interval - time.monotonic(), interval / 10)
 
     def _first_pause(self, uid: str) -> float:
-        last = self._histories[uid].last
+        history = self._histories[uid]
         interval = self._settings.interval
-        if last is not None and uid not in self._restored:
-            return min(last.time - time.time(), 0) + interval
+        if history.last is not None and not history.is_restored:
+            return min(history.last.time - time.time(), 0) + interval
         delay = DELAY_AFTER_RESTORE if self._volumes[uid].restore else FIRST_DELAY
-        return min(self._since[uid] - time.time(), 0) + min(delay, interval)
+        return min(history.since - time.time(), 0) + min(delay, interval)
+
+    async def _report_unprotected(self, uids: Sequence[str]) -> bool:
+        """Report the volumes that were restored from a backup that only an export has. Return True if there is one."""
+        is_found = False
+        for uid in uids:
+            history = self._histories[uid]
+            if history.is_restored and history.contents and not await complete_backups(self._parts, self._volumes[uid]):
+                history.error = _NO_BACKUP
+                self._report()
+                is_found = True
+        return is_found
+
+    def _possible_holders(self) -> frozenset[PeerId]:
+        return frozenset(rank_holders(self._host.me, self._host.members(), ()))
+
+    def _has_new_holder(self, uid: str) -> bool:
+        """Return True if a volume needs another machine for its backups, and one has come online since the last try."""
+        history = self._histories[uid]
+        if not history.has_found_no_holder and history.holders != [self._parts.me]:
+            return False
+        online = self._possible_holders()
+        history.tried &= online
+        return online != history.tried
 
     async def _next_order(self, uids: Sequence[str], timeout: float | None) -> tuple[History, BackupOrder] | None:
         """Return a new order for a backup, with the history of its claim, or None once a backup is due."""
@@ -158,7 +190,8 @@ class Owner:
                 async for _ in self._host.changes():
                     for uid in uids:
                         self._follow_forget(uid)
-                        if await self._has_lost_its_holders(uid) and timeout is not None:
+                        is_urgent = await self._has_lost_its_holders(uid) or self._has_new_holder(uid)
+                        if is_urgent and timeout is not None:
                             return None
                     for uid in uids:
                         volume = self._volumes[uid]
@@ -183,7 +216,7 @@ class Owner:
         history.forgotten = before
         if is_new and history.last and history.last.time < before:
             history.forget()
-            self._since[uid] = time.time()
+            history.since = time.time()
             self._report()
 
     async def _obey(self, uids: Sequence[str], history: History, order: BackupOrder) -> None:
@@ -233,7 +266,7 @@ class Owner:
     def _report_on(self, uid: str, history: History) -> Report:
         last = history.last
         interval = self._settings.interval
-        due = history.complete_time + interval if history.complete_time else self._since[uid]
+        due = history.complete_time + interval if history.complete_time else history.since
         return Report(
             time=history.complete_time,
             deadline=int(due + interval + LATE),
@@ -241,7 +274,7 @@ class Owner:
             live=last.live if last and not last.is_good else "",
             error=history.error,
             order=history.order,
-            missing=last.missing if last and uid not in self._restored else "",
+            missing=last.missing if last and not history.is_restored else "",
             break_reason=history.break_reason,
             before_break=history.before_break,
         )

@@ -132,7 +132,9 @@ class _Backup:
         candidates = self._candidates()
         if plan.order or history.failures % TRY_IN_FULL == 0:
             history.needed = 0
+        history.has_found_no_holder = True
         await copies.choose(candidates, history.needed)
+        history.has_found_no_holder = False
         repository.sources = [*copies.holders, *repository.sources]
         try:
             pruned = await (self._prune() if previous else self._create())
@@ -186,6 +188,7 @@ class _Backup:
         history = self._history
         history.last = record
         history.is_new = False
+        history.is_restored = False
         history.holders = holders
         history.needed = 0
         history.break_reason = record.break_reason

@@ -25,7 +25,7 @@ from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.holding.spreading import Spread, Spreader, candidates
 from kairos_volumes.record import Record
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import DAMAGED, FEW, HOLDERS, MAX_ENTRY, OWN_MACHINE, VOLUMES, of_master
+from kairos_volumes.topics import COPYING, DAMAGED, FEW, HOLDERS, MAX_ENTRY, OWN_MACHINE, VOLUMES, of_master
 
 logger = logging.getLogger(__name__)
 
@@ -202,7 +202,8 @@ class Repair:
         if not is_waiting:
             state.partners = holders
         state.expired = spread.expired
-        state.is_only_holder = holders <= {self._parts.me}
+        elsewhere = (copies for peer, copies in spread.copies.items() if peer != self._parts.me)
+        state.is_only_holder = bool(set(spread.digests).difference(spread.expired, *elsewhere))
         state.is_settled = bool(spread.digests) and not (is_waiting or spread.lacking() or spread.promised)
 
     def _schedule(self, state: _State, *, is_copying: bool, is_done: bool) -> None:
@@ -286,8 +287,8 @@ class Repair:
     def _judge(self, state: _State, spread: Spread, reason: str) -> bool:
         """Set the shortage to report. Return True if copies are missing that the present machines could hold."""
         possible = sum(str(peer) != state.owner for peer in self._machines)
-        spread.wanted = 1
-        is_unsafe = bool(spread.lacking())
+        # A copy that is still on its way protects nothing.
+        unsafe = {each for each in spread.digests if each not in spread.expired and not spread.count(each)}
         spread.wanted = min(possible, COPIES)
         is_short = bool(spread.lacking())
         if not is_short:
@@ -295,7 +296,9 @@ class Repair:
         elif state.short_since is None:
             state.short_since = time.monotonic()
         state.shortage = None
-        if is_unsafe:
+        if copying := [peer for peer, digests in spread.promised.items() if unsafe & digests]:
+            state.shortage = COPYING, f"{self._parts.name_of(copying[0])} is still copying them"
+        elif unsafe:
             state.shortage = OWN_MACHINE, reason or ("No other machine is online" if possible else "")
         elif state.short_since is not None and time.monotonic() - state.short_since >= LASTING:
             state.shortage = FEW, reason or "No further machine is online"
@@ -305,7 +308,7 @@ class Repair:
         short = [
             [claim, each.shortage[0], each.shortage[1][:400]] for claim, each in self._states.items() if each.shortage
         ]
-        short.sort(key=lambda row: row[1] != OWN_MACHINE)
+        short.sort(key=lambda row: row[1] not in (OWN_MACHINE, COPYING))
         only = [claim for claim, each in self._states.items() if each.is_only_holder]
         entry = {name: _first(rows, MAX_ENTRY // 2) for name, rows in (("short", short), ("only", only)) if rows}
         if self._host.published(HOLDERS).get(self._parts.me, {}) != entry:

@@ -8,7 +8,7 @@ from kairos_core import Finding, JobHost, Severity, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_sdk.text import clean
 from kairos_volumes.record import CLAIM
-from kairos_volumes.topics import DAMAGED, FEW, HOLDERS, OWN_MACHINE, is_node, is_online
+from kairos_volumes.topics import COPYING, DAMAGED, FEW, HOLDERS, OWN_MACHINE, is_node, is_online
 
 MAX_SHOWN = 20
 """Claims whose shortages are shown. Many claims usually have the same cause."""
@@ -17,7 +17,7 @@ MAX_SHOWN = 20
 def shortages(host: JobHost, mentioned: Collection[str]) -> list[Finding]:
     """Return a finding for each claim that has a shortage. The master has `mentioned` some claims already."""
     found: dict[str, Finding] = {}
-    for claim, kind, reason, holder in sorted(_published(host), key=lambda each: each[1] != OWN_MACHINE):
+    for claim, kind, reason, holder in sorted(_published(host), key=lambda each: each[1] not in (OWN_MACHINE, COPYING)):
         is_repeated = kind == OWN_MACHINE and not reason and claim in mentioned
         if not is_repeated and (finding := _finding(claim, kind, reason, holder)):
             found.setdefault(claim, finding)
@@ -26,7 +26,9 @@ def shortages(host: JobHost, mentioned: Collection[str]) -> list[Finding]:
 
 def _finding(claim: str, kind: str, reason: str, holder: str) -> Finding | None:
     remedy = "fix the cause; the holders then copy them by themselves"
-    if kind == OWN_MACHINE and reason:
+    if kind == COPYING:
+        remedy = f"keep {holder} running until the copy is complete"
+    if kind in (OWN_MACHINE, COPYING) and reason:
         message = f"the volume {claim} has backups that are only on its own machine, {holder}. {reason}"
         return Finding("volumes", Severity.WRONG, message, remedy, code="volume-copy-failed", subject=claim)
     if kind == OWN_MACHINE:  # the cluster has no other machine

@@ -1,0 +1,128 @@
+"""A node starts a backup as soon as its volume needs one and another machine can hold it."""
+
+import asyncio
+import sys
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+from kairos_volumes import orders
+from kairos_volumes.backup import owner
+from kairos_volumes.backup.history import History
+from kairos_volumes.restic.repository import Repository
+from kairos_volumes.topics import REPORTS
+from kairos_volumes.volume import Report
+
+from plugins.volumes.tests.holders import Machine, open_site
+from plugins.volumes.tests.records import identity, signed_record
+
+LONG = 3000.0
+"""Seconds that replace each of the node's waits. No test can outlast them."""
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    async def restic(*_, **__):
+        site.is_reading.set()
+        await asyncio.Future()
+
+    for name in ("FIRST_DELAY", "DELAY_AFTER_RESTORE", "FIRST_RETRY"):
+        monkeypatch.setattr(owner, name, LONG)
+    monkeypatch.setattr(Repository, "restic", restic)
+    monkeypatch.setattr(Machine, "operator", identity(0).peer_id)
+    async with open_site(tmp_path, monkeypatch) as site:
+        monkeypatch.setattr(owner, "time", SimpleNamespace(time=lambda: site.now, monotonic=lambda: site.now))
+        site.is_reading = asyncio.Event()
+        yield site
+
+
+@pytest.fixture
+def node(site):
+    node = site.add(restic=sys.executable)
+    site.assign(node)
+    site.volumes["default/db"] |= {"name": "pv", "path": str(site.directory)}
+    return node
+
+
+def restore(site, node):
+    """Record that the volume was restored from a backup."""
+    record = signed_record(uid="uid-db").to_json()
+    order = orders.Restore(
+        **dict.fromkeys(("volume", "path", "node", "password"), ""),
+        id="order",
+        time=0,
+        claim="default/db",
+        uid="uid-db",
+        target=str(node.peer),
+        record=record,
+        sources=[],
+    )
+    site.orders[orders.key("kairos", "restore", "default/db")] = order.to_json()
+    site.volumes["default/db"]["restore"] = f"order {orders.DONE}"
+
+
+@asynccontextmanager
+async def running(node):
+    node.restart()
+    task = asyncio.create_task(node.parts.owner.run())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+def report_of(node):
+    return Report.from_json(node.published(REPORTS).get(node.peer, {}).get("uid-db")) or Report()
+
+
+async def until_saved(node):
+    while not History.load(node.parts.directory / "owner/uid-db").since:  # noqa: ASYNC110 - a thread writes the file
+        await asyncio.sleep(0.005)
+
+
+@pytest.mark.parametrize("is_restored", [False, True], ids=["new volume", "restored volume"])
+async def test_a_restart_does_not_begin_the_wait_for_the_first_backup_again(site, node, is_restored):
+    holder = site.add()
+    if is_restored:
+        await node.back_up([holder])
+        restore(site, node)
+    async with running(node):
+        await until_saved(node)
+    deadline = report_of(node).deadline
+    site.now += LONG
+    async with running(node):
+        await site.is_reading.wait()
+    assert report_of(node) == Report(deadline=deadline)
+
+
+async def test_a_volume_from_an_export_is_reported_and_backed_up_at_once(site, node):
+    site.add()
+    restore(site, node)
+    async with running(node):
+        await site.is_reading.wait()
+    assert "no online machine holds one of its backups" in report_of(node).error
+
+
+@pytest.mark.parametrize("is_new", [False, True], ids=["a machine returns", "a machine joins"])
+async def test_a_backup_that_has_found_no_holder_is_repeated_when_one_comes_online(site, node, is_new):
+    absent = site.add()
+    absent.set_online(False)
+    restore(site, node)
+    async with running(node):
+        await node.wait_until(lambda: "No other machine is online" in report_of(node).error)
+        (site.add() if is_new else absent).set_online(True)
+        node.wake()
+        await site.is_reading.wait()
+    assert any(request == "room" for _, request in site.requests)
+
+
+async def test_a_machine_that_holds_its_own_backups_takes_one_when_another_machine_joins(site, node):
+    last = signed_record(node.number, uid="uid-db", time=site.now, recipient=identity(9).peer_id)
+    History(work=node.parts.directory / "owner/uid-db", last=last, holders=[node.peer]).save()
+    async with running(node):
+        await until_saved(node)
+        new = site.add()
+        node.wake()
+        await site.is_reading.wait()
+    assert (new.number, "room") in site.requests
