@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -9,7 +10,7 @@ import click
 from kairos_app.api.client import ApiClient, HungAgentError
 from kairos_app.cli.options import api_option, json_option, state_option
 from kairos_app.cli.output import print_result, printable, text_beside_json
-from kairos_app.cli.plugin_commands import run_before_loss
+from kairos_app.cli.plugin_commands import run_before_loss, warn_of_losses
 from kairos_app.cli.progress import Progress, no_wait_option, timeout_option
 from kairos_core.errors import ControlError
 
@@ -28,9 +29,12 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool, no_wait: 
     out of the network, even after a reboot, until you run `kairos join`.
     """
     client = ApiClient(api)
-    if not force:
-        peer = client.get("status")["me"]["peer"]
-        with text_beside_json(as_json):
+    with text_beside_json(as_json):
+        if force:
+            with suppress(ControlError):  # an agent that cannot report its status may still be able to leave
+                warn_of_losses(api, client.get("status")["me"]["peer"])
+        else:
+            peer = client.get("status")["me"]["peer"]
             run_before_loss(api, peer, dry_run=True, wait=timeout)
             run_before_loss(api, peer, dry_run=False, wait=timeout)
     answer = client.post({"force": force}, "leave")

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 import click
 
 from kairos_app.cli.command_table import ALIASES, COMMANDS, FOR_NODES, SECTIONS
+from kairos_core.errors import KairosError
 
 if TYPE_CHECKING:
     from kairos_core.registry.providers import Provider
@@ -73,6 +74,18 @@ def run_before_loss(api: str | None, peer: str, *, dry_run: bool, wait: float) -
     for name in plugin_command_names("before-loss"):
         if offer := find_plugin_command(f"before-loss.{name}"):
             click.get_current_context().invoke(offer.create(), api=api, peer=peer, dry_run=dry_run, wait=wait)
+
+
+def warn_of_losses(api: str | None, peer: str) -> None:
+    """Let plugins say what is lost with a machine that is given up at once. Their errors must not prevent that."""
+    from kairos_app.cli.output import printable
+
+    for name in plugin_command_names("before-loss"):
+        try:
+            if offer := find_plugin_command(f"before-loss.{name}"):
+                click.get_current_context().invoke(offer.create(), api=api, peer=peer, dry_run=True, wait=0)
+        except KairosError as error:
+            click.echo(printable(f"Warning: the plugin {name} cannot say what is lost: {error}"), err=True)
 
 
 def run_after_loss(api: str | None, *, yes: bool) -> None:

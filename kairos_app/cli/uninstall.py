@@ -6,11 +6,15 @@ import asyncio
 import contextlib
 import os
 import shutil
+import sys
 from pathlib import Path
 
 import click
 
+from kairos_app.api.agent_address import DEFAULT_ENDPOINTS
+from kairos_app.api.client import ApiClient
 from kairos_app.cli.engine import configuration, configured_engine
+from kairos_app.cli.plugin_commands import warn_of_losses
 from kairos_app.cli.progress import confirm, yes_option
 from kairos_app.cli.start import DEFAULT_RUN
 from kairos_app.install import trial_service
@@ -26,6 +30,7 @@ from kairos_sdk.firewall.port_filter import remove_port_filter
 WHAT_IT_DOES = """\
 This permanently removes from this machine:
 - the agent's service, and the agent's identity, election state and ledger in {state};
+- the backups and the pushed images that it holds for the cluster. `kairos leave` first copies them to other machines;
 - the relay's service, if there is one;
 - Kubernetes, its containers and its data. If this is the cluster's only master, the cluster is lost.
 It keeps your configuration, which holds the network token, the pods' local volumes, and the Kairos installation."""
@@ -69,9 +74,13 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
         click.echo("\n".join((relays and relays.uninstall(purge=False)) or ["nothing to remove"]))
         return
     agent = installation.installed() if installation else None
+    is_agents_state = state is None
     state = (state or Path(agent.state if agent else "/var/lib/kairos")).absolute()
     if purge and not yes:
         click.echo(WHAT_IT_DOES.format(state=state), err=True)
+    if purge and is_agents_state:
+        _warn_of_losses()
+    if purge:
         confirm("Remove it?", yes=yes)
     done = trial_service.uninstall(is_agent=False) if running else []
     if purge:
@@ -87,6 +96,13 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
         click.echo(f"Kubernetes and the agent's state were not removed.{advice}")
     if relays and relays.is_installed():
         click.echo("The relay service was not removed. To remove it: kairos uninstall --relay")
+
+
+def _warn_of_losses() -> None:
+    """Say what only this machine holds. That is known only while its agent runs."""
+    api = DEFAULT_ENDPOINTS[0]  # another endpoint could be the agent of another machine
+    with contextlib.suppress(KairosError), contextlib.redirect_stdout(sys.stderr):
+        warn_of_losses(api, ApiClient(api).get("status")["me"]["peer"])
 
 
 def _stop_without_kairos(agent: AgentService | None) -> str:

@@ -17,12 +17,13 @@ from click.testing import CliRunner, Result
 
 from kairos_app.cli import cluster as cluster_command
 from kairos_app.cli import doctor as doctor_command
-from kairos_app.cli import kairos, status
+from kairos_app.cli import kairos, plugin_commands, status
 from kairos_app.cli import kubeconfig as kubeconfig_command
 from kairos_app.cli import ledger as ledger_command
 from kairos_app.cli import role as role_command
 from kairos_app.cli.leave import join, leave
 from kairos_app.cli.output import format_columns, printable
+from kairos_app.cli.uninstall import uninstall
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError
@@ -285,6 +286,45 @@ def test_leave_force_asks_the_agent_to_leave_immediately(agent: ServedNode, monk
     _exit_after_leaving(agent, monkeypatch)
     assert json.loads(_run(agent, leave, "--force", "--json").stdout)["peer"].startswith("12D3KooW")
     assert agent.control.left == [True]
+
+
+@pytest.fixture
+def losses(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two plugins, of which the first one fails."""
+
+    @click.command()
+    def fail(**_: object) -> None:
+        raise ControlError("it is broken")
+
+    @click.command()
+    def name_loss(api: str, peer: str, dry_run: bool, wait: float) -> None:
+        click.echo(f"lost with {peer[:8]}: {dry_run=}, {wait=}")
+
+    offers = {
+        "before-loss.images": SimpleNamespace(create=lambda: fail),
+        "before-loss.volumes": SimpleNamespace(create=lambda: name_loss),
+    }
+    monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
+
+
+@pytest.mark.usefixtures("losses")
+def test_leave_force_says_what_is_lost_and_no_plugin_stops_it(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _exit_after_leaving(agent, monkeypatch)
+    result = _run(agent, leave, "--force", "--json")
+    assert "the plugin images cannot say what is lost: it is broken" in result.stderr
+    assert "lost with 12D3KooW: dry_run=True, wait=0" in result.stderr
+    assert agent.control.left == [True]
+
+
+@pytest.mark.usefixtures("losses")
+def test_a_purge_says_what_is_lost_before_it_asks(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kairos_app.cli.uninstall.DEFAULT_ENDPOINTS", (agent.unix,))
+    monkeypatch.setattr("kairos_app.cli.uninstall._purge", lambda *_: pytest.fail("the answer was no"))
+    result = CliRunner().invoke(uninstall, ["--purge"], input="n\n")
+    assert "lost with 12D3KooW" in result.stderr.partition("Remove it?")[0]
+    assert "nothing was changed" in str(result.exception)
 
 
 def test_leave_fails_with_the_reason_when_the_agent_refuses(agent: ServedNode) -> None:

@@ -2,9 +2,12 @@
 
 from types import SimpleNamespace
 
+import click
 import pytest
+from click.testing import CliRunner
 
 from kairos_app.api.client import NotFoundError
+from kairos_app.cli import revoke
 from kairos_app.cli.revoke import _announcement, _find
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
@@ -41,6 +44,15 @@ def test_a_removed_machine_can_still_be_revoked_by_its_name() -> None:
     assert _find(fake_signer(), "stolen") == {"peer": PEER, "name": "stolen", "node": "stolen"}
     with pytest.raises(ControlError, match="no machine called 'other'"):
         _find(fake_signer(), "other")
+
+
+def test_the_plan_says_what_is_lost_with_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    subject = {"peer": PEER, "name": "stolen", "is_master": True, "is_me": False, "alive": True}
+    monkeypatch.setattr(revoke.Signer, "require", lambda *_: None)
+    monkeypatch.setattr(revoke, "_find", lambda *_: subject)
+    monkeypatch.setattr(revoke, "_plan", lambda *_: None)
+    monkeypatch.setattr(revoke, "warn_of_losses", lambda _, peer: click.echo(f"lost with {peer}"))
+    assert f"lost with {PEER}" in CliRunner().invoke(revoke.revoke, ["stolen", "--force", "--dry-run"]).stdout
 
 
 def test_the_plan_for_a_former_master_names_the_ca_for_https() -> None:

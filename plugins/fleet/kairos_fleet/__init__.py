@@ -41,6 +41,7 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 def register_commands(register: Register[click.Command]) -> None:
     register("apply", lambda: import_module("kairos_fleet.cli.apply").apply)
     register("backup", lambda: import_module("kairos_fleet.cli.backup").group)
+    register("before-loss.fleet", lambda: import_module("kairos_fleet.cli.before_loss").warn_of_last_backup)
     register("upgrade", lambda: import_module("kairos_fleet.cli.upgrade").group)
     register("rollout", lambda: import_module("kairos_fleet.cli.rollout").group)
     register("restart", lambda: import_module("kairos_fleet.cli.restart").restart)

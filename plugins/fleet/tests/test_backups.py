@@ -10,7 +10,8 @@ from dataclasses import replace
 import pytest
 from kairos_fleet.backup import master, packing
 from kairos_fleet.backup.policy import DAY
-from kairos_fleet.backup.record import request_to_sign
+from kairos_fleet.backup.record import Listed, request_to_sign
+from kairos_fleet.cli.before_loss import last_backup_warning
 from kairos_fleet.errors import FleetError
 from kairos_fleet.job import FleetJob
 from kairos_fleet.messages import ask
@@ -43,6 +44,16 @@ async def test_only_one_master_takes_the_first_backup_and_copies_it_to_workers(n
     await network.until(lambda: nodes[0].backups.health().copies == ["one", "two"])
     assert sorted(len(node.held()) for node in nodes[:3]) == [0, 0, 1]
     assert not any(node.backups.holdings.work_directory.exists() for node in nodes)
+
+
+async def test_a_removal_warns_if_no_other_online_machine_has_a_backup(network) -> None:
+    boss, worker = await network.with_master("one")
+    record = await boss.take(holders=(worker.peer,))
+    assert not last_backup_warning([Listed(record, (boss.peer, worker.peer))], worker.peer)
+    assert not last_backup_warning([Listed(record, (boss.peer,))], worker.peer)
+    assert not last_backup_warning([], worker.peer)
+    assert "kairos backup download" in last_backup_warning([Listed(record, (worker.peer,))], worker.peer)
+    assert "kairos backup create" in last_backup_warning([Listed(record, ())], worker.peer)
 
 
 async def test_a_masters_first_backup_is_listed_before_its_announcement_has_arrived(network, monkeypatch) -> None:

@@ -255,6 +255,7 @@ def _describe(image: Image, placement: Placement) -> dict[str, Any]:
         "architectures": list(image.architectures),
         "size": sum(blob.size for blob in image.files),
         "holders": [node.name for node in holders],
+        "held_by": [str(node.peer) for node in placement.nodes if image.id in node.held],  # also offline nodes
         "copying": [node.name for node in placement.chosen(image) if node not in (*holders, *failed)],
         "problems": [f"{node.name}: {node.problems[image.push_id]}" for node in failed],
     }

@@ -169,6 +169,15 @@ def path_of(data, repository="acme/shop"):
     return f"{repository}/blobs/sha256:{blob_of(data).digest}"
 
 
+async def test_the_list_has_the_peer_ids_of_offline_holders_too(cluster):
+    nodes = await cluster.add("home1", "home2")
+    cluster.sign(current=await cluster.upload(b"index", LAYER))
+    await cluster.until_held_by("home1", "home2")
+    await nodes[0].switch(on=False)
+    [row] = cluster.machines["laptop"].library.listing()
+    assert (row["holders"], row["held_by"]) == (["home2"], [str(each.me.peer) for each in nodes])
+
+
 async def test_the_job_and_the_service_conform():
     await check_job(ImagesJob)
     await check_peer_service(ImagesService)

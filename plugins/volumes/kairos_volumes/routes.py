@@ -62,6 +62,8 @@ async def _hand_over(call: Call) -> Response:
     except ProtocolError:
         raise Refusal(400, "bad_body", "peer must be a peer ID") from None
     handover = parts_of(call.control.job(NAME)).handover
+    if body.get("is_given_up") is True:  # the machine is not asked, because it may be stolen or hung
+        return json_response({"state": "unreachable", "reason": "", "only": await handover.held_only_by(peer)})
     return json_response(await handover.ask(peer, str(body.get("id")), is_trial=body.get("is_trial") is True))
 
 

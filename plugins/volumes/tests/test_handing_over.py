@@ -49,6 +49,16 @@ def test_the_plan_of_a_machine_without_backups_says_nothing(run):
     assert run([DONE], "--dry-run") == ("", "")
 
 
+def test_a_machine_that_is_given_up_is_not_asked(monkeypatch):
+    def post(request, route):
+        assert request["is_given_up"]
+        return {"state": "unreachable", "reason": "", "only": ["shop/db"]}
+
+    monkeypatch.setattr(handing_over, "ApiClient", lambda api: SimpleNamespace(post=post))
+    result = CliRunner().invoke(handing_over.hand_over, ["peer", "--wait=0", "--dry-run"])
+    assert "LOST, because only it holds them: shop/db" in result.output
+
+
 def test_the_removal_waits_for_the_copies(run):
     assert run([done(copying=2), WORKING, done(copying=1), DONE]) == ("Other machines now hold its backups.\n", "")
 

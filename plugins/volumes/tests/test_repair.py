@@ -103,6 +103,32 @@ async def test_a_move_onto_the_only_holder_is_reported_until_another_machine_has
     assert (node.held(), site.master.findings()) == (digests, [])
 
 
+async def test_backups_on_their_own_machine_are_reported_while_their_copies_are_on_the_way(site, node, monkeypatch):
+    holder = site.add()
+    digests = await history(site, node, [holder])
+    site.assign(holder)
+    with monkeypatch.context() as patch:
+        patch.setattr(copying, "AT_ONCE", 0)
+        await site.settle()
+    [finding] = site.master.findings()
+    assert (finding.code, finding.subject, finding.verdict) == ("volume-copy-failed", "default/db", "wrong")
+    assert f"{node.me.name} is still copying them" in finding.message
+    await site.settle(MAX_RETRY)
+    assert (node.held(), site.master.findings()) == (digests, [])
+
+
+async def test_a_machine_is_the_only_holder_even_if_another_one_has_later_backups(site, node):
+    first = site.add()
+    small = site.add(quota_mb=1)
+    await node.back_up([first], os.urandom(900_000))
+    await node.back_up([first, small])
+    await site.settle(HOUR)
+    site.requests.clear()
+    assert await site.master.parts.handover.held_only_by(first.peer) == ["default/db"]
+    assert await site.master.parts.handover.held_only_by(small.peer) == []
+    assert not site.requests
+
+
 async def test_a_lasting_lack_of_a_second_copy_is_reported_with_its_reason(site, node):
     holder = site.add()
     full = site.add(quota_mb=1)

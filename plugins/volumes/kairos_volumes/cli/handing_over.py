@@ -30,13 +30,16 @@ def hand_over(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
     """Copy the backups that a machine holds to other machines."""
     client = ApiClient(api)
     try:
-        plan = _ask(client, peer, Progress(PLAN_TIME), is_trial=True)
+        if dry_run and not wait:  # nothing will be copied
+            plan = client.post({"peer": peer, "is_trial": True, "is_given_up": True}, "volume-handover")
+        else:
+            plan = _ask(client, peer, Progress(PLAN_TIME), is_trial=True)
     except NotFoundError:  # the agent lacks the plugin, or is older
         return
     except ControlError as error:
         plan = {"state": "unreachable", "reason": str(error), "only": []}
     if dry_run:
-        for line in _describe(plan, will_copy=wait > 0):
+        for line in _describe(plan):
             say(line)
         if reason := plan.get("reason"):
             click.echo(printable(f"The backups of volumes that it may hold could not be checked: {reason}"), err=True)
@@ -65,7 +68,7 @@ def _ask(client: ApiClient, peer: str, progress: Progress, *, is_trial: bool) ->
         progress.pause()
 
 
-def _describe(plan: Document, *, will_copy: bool) -> Iterator[str]:
+def _describe(plan: Document) -> Iterator[str]:
     if plan["state"] == "working":
         yield "The backups of volumes that it holds could not be counted in time."
     elif plan["state"] == "unreachable":
@@ -73,11 +76,8 @@ def _describe(plan: Document, *, will_copy: bool) -> Iterator[str]:
             yield f"Backups of these volumes will be LOST, because only it holds them: {_names(plan['only'])}"
     else:
         yield from _losses(plan["claims"], "will")
-        copying = _names(each["claim"] for each in plan["claims"] if each["copying"])
-        if copying and will_copy:
+        if copying := _names(each["claim"] for each in plan["claims"] if each["copying"]):
             yield f"First, other machines get copies of the backups that it holds: {copying}"
-        elif copying:
-            yield f"Backups of these volumes will lack a copy, and are LOST if only it holds them: {copying}"
 
 
 def _copy(client: ApiClient, peer: str, planned: Sequence[Document], progress: Progress) -> None:

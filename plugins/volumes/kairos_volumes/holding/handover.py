@@ -72,10 +72,12 @@ class Handover:
                         return await self._parts.ask(director, request)
                 except (KairosError, TimeoutError) as error:
                     reason = str(error) or "it does not answer"
-        return {"state": "unreachable", "reason": reason, "only": await self._held_only_by(peer)}
+        return {"state": "unreachable", "reason": reason, "only": await self.held_only_by(peer)}
 
-    async def _held_only_by(self, peer: PeerId) -> list[str]:
+    async def held_only_by(self, peer: PeerId) -> list[str]:
         """Return the claims whose only holder is a machine, by its own last word and by that of their nodes."""
+        if not self._host.published(VOLUMES) and not self._host.published(HOLDERS):
+            return []
         only = self._host.published(HOLDERS).get(peer, {}).get("only")
         claims = {each for each in only if isinstance(each, str)} if isinstance(only, list) else set()
         members = {each.peer.short for each in self._host.members()}

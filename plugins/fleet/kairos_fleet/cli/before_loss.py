@@ -1,0 +1,44 @@
+"""The command `before-loss.fleet`, which says if the last backups of the cluster go with a machine."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.output import printable
+from kairos_core import KairosError, PeerId
+from kairos_fleet.backup.record import Listed
+from kairos_fleet.cli.backup_client import BackupClient
+
+
+@click.command()
+@click.argument("peer")
+@click.option("--dry-run", is_flag=True)
+@click.option("--wait", type=float)
+@click.option("--api")
+def warn_of_last_backup(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
+    """Say if no other machine has a backup of the cluster."""
+    if not dry_run:
+        return
+    try:
+        backups = BackupClient(ApiClient(api)).listing()
+    except NotFoundError:  # the agent lacks the plugin
+        return
+    except KairosError as error:
+        click.echo(printable(f"The backups of the cluster that it may hold could not be checked: {error}"), err=True)
+        return
+    if warning := last_backup_warning(backups, PeerId.parse(peer)):
+        click.echo(warning)
+
+
+def last_backup_warning(backups: Sequence[Listed], peer: PeerId) -> str:
+    """Return the line of the plan for a machine that has a backup while no other online machine has one, or ""."""
+    online = {holder for each in backups for holder in each.copies}
+    warning = "It holds a backup of the cluster, and no other online machine does."
+    if online == {peer}:
+        return f"{warning} To keep it, first run: kairos backup download"
+    if not online and any(peer in (each.record.master, *each.record.holders) for each in backups):
+        return f"{warning} If a master is ready, take a new one: kairos backup create"
+    return ""

@@ -1,0 +1,74 @@
+"""The command `before-loss.images`, which names the images that only one machine holds, and waits for their copies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import click
+
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.output import printable
+from kairos_app.cli.progress import Progress
+from kairos_core import ControlError
+from kairos_images.catalog import CURRENT, INCOMPLETE
+
+MAX_NAMED = 10
+"""Images that one sentence names."""
+
+_Row = Mapping[str, Any]
+
+
+@click.command()
+@click.argument("peer")
+@click.option("--dry-run", is_flag=True)
+@click.option("--wait", type=float)
+@click.option("--api")
+def save_images(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
+    """Name the images that only one machine holds, and wait for their copies."""
+    client = ApiClient(api)
+    try:
+        rows = _held_only_by(client, peer)
+    except NotFoundError:  # the agent lacks the plugin
+        return
+    except ControlError as error:
+        if dry_run:
+            click.echo(printable(f"The pushed images that it may hold could not be checked: {error}"), err=True)
+        return
+    copying = [row for row in rows if row["copying"] and (wait or not dry_run)]
+    if not dry_run:
+        _wait_for_copies(client, peer, {row["reference"] for row in copying}, Progress(wait))
+        return
+    if lost := [row for row in rows if row not in copying]:
+        click.echo(f"These pushed images will be LOST, because only it holds them: {_names(lost)}")
+        click.echo("Nodes cannot pull them until you push them again: kairos image push NAME:TAG")
+    if copying:
+        click.echo(f"First, other machines get copies of the images that only it holds: {_names(copying)}")
+
+
+def _held_only_by(client: ApiClient, peer: str) -> list[_Row]:
+    """An agent of 0.3.0 does not list the peer IDs of holders, so nothing is known then."""
+    return [row for row in client.get("images") if row["state"] != INCOMPLETE and row.get("held_by") == [peer]]
+
+
+def _wait_for_copies(client: ApiClient, peer: str, references: set[str], progress: Progress) -> None:
+    """Wait until another machine holds each of these images. Raises ControlError."""
+    while references and (rows := [row for row in _held_only_by(client, peer) if row["reference"] in references]):
+        if failed := [row for row in rows if not row["copying"]]:
+            cause = next(iter(failed[0]["problems"]), "No other machine is online")
+            raise _refusal(peer, f"only it holds {_names(failed)}. {cause}")
+        if progress.is_over:
+            raise _refusal(peer, "other machines are still copying its images. Run this again, with a longer --timeout")
+        progress.report(f"copying {_names(rows)} to other machines")
+        progress.pause()
+
+
+def _refusal(peer: str, reason: str) -> ControlError:
+    anyway = f"To remove it without its images: kairos node remove {peer[-8:]} --force"
+    return ControlError(printable(f"nothing was removed, because {reason}. {anyway}"))
+
+
+def _names(rows: Iterable[_Row]) -> str:
+    names = [row["name"] if row["state"] == CURRENT else f"{row['name']}@{row['digest'][:19]}" for row in rows]
+    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+    return printable(", ".join(names[:MAX_NAMED]) + more)
