@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import Any, Generic, TypeVar, cast
 
 from kairos_core.errors import KairosError
-from kairos_core.system import IS_LINUX
 
 T = TypeVar("T")
 
@@ -19,10 +18,10 @@ class ForkCall(Generic[T]):
     """A function call in a child process. The constructor starts it, and `result` waits for it.
 
     The child is a fork, so create it before any thread or event loop. The result or exception is pickled and returned
-    over a private pipe. On other systems than Linux, `result` calls the function in this process.
+    over a private pipe. On other systems than Linux, or if the fork fails, `result` calls the function in this process.
     """
 
-    _child: int
+    _child: int | None = None
     _reading: int
 
     def __init__(self, work: Callable[[], T]) -> None:
@@ -32,7 +31,12 @@ class ForkCall(Generic[T]):
         for stream in (sys.stdout, sys.stderr):
             stream.flush()  # otherwise the child would write the buffered output again
         reading, writing = os.pipe()
-        self._child = os.fork()
+        try:
+            self._child = os.fork()
+        except OSError:  # a limit on processes or memory
+            os.close(reading)
+            os.close(writing)
+            return
         if self._child == 0:
             os.close(reading)
             _run_child(work, writing)
@@ -41,7 +45,7 @@ class ForkCall(Generic[T]):
 
     def result(self) -> T:
         """Return the result of the function, or raise its exception. Call this once."""
-        if not IS_LINUX:
+        if self._child is None:
             return self._work()
         with open(self._reading, "rb") as pipe:
             answer = pipe.read()

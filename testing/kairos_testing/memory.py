@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from kairos_core.crypto.keyring import NetworkKey
 from kairos_core.errors import TransportError
@@ -96,7 +96,7 @@ class MemoryTransport(Transport):
         node = self.network.find(self.address, address)
         if node is None or node.host is None or self.host is None:
             raise TransportError(f"cannot reach {address}: no node is listening")
-        reason = _refusal(self.host, node.host)
+        reason = refusal(self.host.identity.peer_id, key_proofs(self.host), node.host)
         if reason is not None:
             node.host.dropped(reason)
             raise TransportError(f"{address} refused this node")
@@ -115,14 +115,20 @@ class MemoryTransport(Transport):
             await stream.close()
 
 
-def _refusal(client: TransportHost, server: TransportHost) -> str | None:
-    if client.identity.peer_id == server.identity.peer_id:
+def key_proofs(client: TransportHost) -> list[tuple[str, bytes]]:
+    """Return the label and a proof of the two keys that a client offers: the current one, and the fixed one."""
+    keys = client.network_keys()
+    return [(key.label, _proof(key)) for key in (keys[0], keys[-1])]
+
+
+def refusal(client: PeerId, proofs: Iterable[tuple[str, bytes]], server: TransportHost) -> str | None:
+    """Return why a server must refuse a client with these proofs, or None."""
+    if client == server.identity.peer_id:
         return Drop.LOOPED
-    *_, join = offered = client.network_keys()
     accepted = {key.label: _proof(key) for key in server.network_keys()}
-    for key in (offered[0], join):
-        if key.label in accepted:
-            return None if accepted[key.label] == _proof(key) else Drop.STRANGER
+    for label, proof in proofs:
+        if label in accepted:
+            return None if accepted[label] == proof else Drop.STRANGER
     return Drop.UNKNOWN_KEY
 
 

@@ -54,7 +54,7 @@ async def test_cutting_a_simulated_path_drops_datagrams_and_breaks_streams():
 
 
 async def test_the_conformance_check_catches_a_transport_that_accepts_non_members(monkeypatch):
-    monkeypatch.setattr("kairos_testing.memory._refusal", lambda client, server: None)
+    monkeypatch.setattr("kairos_testing.memory.refusal", lambda client, proofs, server: None)
     check = next(c for c in TRANSPORT_CHECKS if c.__name__ == "check_a_non_member_is_refused")
     with pytest.raises(AssertionError, match="expected a TransportError"):
         await check(make_on(MemoryNetwork(random.Random(5))))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
@@ -52,6 +53,8 @@ class Fleet:
         # A machine that is moved to another cluster, even by mistake, keeps the backups of the previous one.
         scope = hashlib.sha256(host.network_secret("fleet scope") + host.me.cluster.encode()).hexdigest()[:16]
         self.host = host
+        # The process ID would not identify this run: an agent that is not a service restarts with exec.
+        self.agent_run = secrets.token_hex(8)
         self.directory = host.state_directory / "fleet" / scope
         self.settings = settings
         self.loaded_settings = b""

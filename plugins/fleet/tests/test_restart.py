@@ -42,11 +42,10 @@ class FakeMachine:
 
     @property
     def action(self) -> Restart:
-        return Restart(SimpleNamespace(host=self.host, directory=self._directory))
+        return Restart(SimpleNamespace(host=self.host, directory=self._directory, agent_run=f"run {self.restarts}"))
 
     def restart_agent(self) -> None:
         self.restarts += 1
-        self._patch(action, "AGENT_RUN", f"run {self.restarts}")
         raise AgentEnded
 
     async def reboot(self) -> None:

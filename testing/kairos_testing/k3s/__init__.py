@@ -16,8 +16,15 @@ from pathlib import Path
 from kairos_testing.k3s.guest import settings
 
 _DEFAULT_VERSION = "stand-in v1.0 (kairos_testing)"
-VERSION = os.environ.get("KAIROS_FAKE_VERSION", _DEFAULT_VERSION)
-"""The version in `k3s --version`, in the node list and in the log."""
+
+
+def running_version() -> str:
+    """Return the version in `k3s --version`, in the node list and in the log."""
+    return os.environ.get("KAIROS_FAKE_VERSION", _DEFAULT_VERSION)
+
+
+VERSION = running_version()
+"""The version of a fake that was installed without one."""
 
 
 def install_fake_k3s(directory: Path, root: Path = Path("/"), *, flannel: bool = False, version: str = "") -> Path:

@@ -8,13 +8,13 @@ import sys
 import threading
 from pathlib import Path
 
-from kairos_testing.k3s import VERSION
+from kairos_testing.k3s import running_version
 from kairos_testing.k3s.configuration import configured_arguments
 from kairos_testing.k3s.flags import Options, UsageError
 from kairos_testing.k3s.guest import end_with_owner
 from kairos_testing.k3s.log import Fatal, Shutdown, log
 
-_USAGE = f"""NAME:
+_USAGE = """NAME:
    k3s - a fake Kubernetes, small and simple; it runs no containers
 
 USAGE:
@@ -26,16 +26,19 @@ USAGE:
    k3s --version
 
 VERSION:
-   {VERSION}
+   {version}
 """
 
 
 def main() -> int:
     command = (sys.argv[1:2] or ["help"])[0]
     argv = sys.argv[2:]
+    usage = _USAGE.format(version=running_version())
+    if command in ("server", "agent"):
+        _record_start()
     if command in ("--version", "-v"):
         print(
-            f"{os.environ.get('KAIROS_STAND_IN_NAME', 'k3s')} version {VERSION}"
+            f"{os.environ.get('KAIROS_STAND_IN_NAME', 'k3s')} version {running_version()}"
         )  # like k3s, print the executable's name
         return 0
     if command == "kubectl" or [command, *argv[:1]] == ["etcd-snapshot", "save"]:
@@ -44,19 +47,26 @@ def main() -> int:
         command = "rotate"
         argv = argv[1:]
     elif command not in ("server", "agent"):
-        print(_USAGE)
+        print(usage)
         return 0 if command in ("help", "--help", "-h") else 1
     try:
         given = configured_arguments(command, argv, os.environ) if command != "rotate" else []
         options = Options(command, [*given, *argv], os.environ)
     except UsageError as error:
-        print(f"Incorrect Usage: {error}\n\n{_USAGE}")
+        print(f"Incorrect Usage: {error}\n\n{usage}")
         log("fatal", f"Error: {error}")
         return 1
     except OSError as error:
         log("fatal", f"open {error.filename}: {error.strerror}")
         return 1
     return _run(command, options)
+
+
+def _record_start() -> None:
+    """Append the pid, the version and the arguments to the file that KAIROS_FAKE_STARTS names, if it is set."""
+    if file := os.environ.get("KAIROS_FAKE_STARTS"):
+        with open(file, "a") as starts:
+            print(os.getpid(), running_version(), *sys.argv[1:], file=starts)
 
 
 def _run_client(command: str, argv: list[str]) -> int:

@@ -18,7 +18,7 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlsplit
 
-from kairos_testing.k3s import VERSION, flannel
+from kairos_testing.k3s import flannel, running_version
 from kairos_testing.k3s.identity import issue_identity
 from kairos_testing.k3s.log import log
 from kairos_testing.k3s.store import Heartbeat, Store
@@ -174,7 +174,7 @@ def _node(name: str, node: Mapping[str, Any], ready: bool) -> dict[str, Any]:
     }
     addresses = [{"type": "InternalIP", "address": node["ip"]}, {"type": "Hostname", "address": name}]
     information = {
-        "kubeletVersion": VERSION,
+        "kubeletVersion": running_version(),
         "osImage": "stand-in",
         "containerRuntimeVersion": "none (fake)",
     }

@@ -7,12 +7,13 @@ import json
 import re
 import socket
 import ssl
+import sys
 from collections.abc import Mapping
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, ClassVar
 
-from kairos_testing.k3s import VERSION, objects
+from kairos_testing.k3s import objects, running_version
 from kairos_testing.k3s.api import Api, ErrorAnswer
 from kairos_testing.k3s.guest import keep_to_loopback
 from kairos_testing.k3s.lists import Collection
@@ -94,7 +95,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         if path in ("/readyz", "/livez", "/healthz"):
             return self.api.health(path)
         if path == "/version":
-            return json.dumps({"major": "1", "minor": "0", "gitVersion": VERSION})
+            return json.dumps({"major": "1", "minor": "0", "gitVersion": running_version()})
         if path == "/api/v1/nodes":
             return _encode({"kind": "NodeList", "apiVersion": "v1", **self._nodes().page(self.path.partition("?")[2])})
         if path.startswith("/api/v1/nodes/"):
@@ -208,8 +209,10 @@ class _Listener(http.server.ThreadingHTTPServer):
         connection, address = super().get_request()
         return self.context.wrap_socket(connection, server_side=True, do_handshake_on_connect=False), address
 
-    def handle_error(self, request: object, client_address: object) -> None:
-        """Ignore clients that disconnect or do not use TLS."""
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Log a bug of the fake, but ignore clients that disconnect or do not use TLS."""
+        if not isinstance(sys.exception(), OSError):
+            super().handle_error(request, client_address)
 
 
 class _DualListener(_Listener):

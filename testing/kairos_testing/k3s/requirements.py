@@ -9,7 +9,7 @@ import hashlib
 import re
 from pathlib import Path
 
-from kairos_testing.k3s import VERSION
+from kairos_testing.k3s import running_version
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import Fatal, Shutdown
 from kairos_testing.k3s.pair import write_private
@@ -29,8 +29,8 @@ def etcd_of(version: str) -> str:
 def check_etcd_step(before: str, *, is_restore: bool) -> None:
     """Raise Fatal unless this k3s can use etcd data from the k3s version `before`. A restore takes any older data."""
     old = etcd_of(before)
-    new = etcd_of(VERSION)
-    if old == new or not (_numbers(before) and _numbers(VERSION)):
+    new = etcd_of(running_version())
+    if old == new or not (_numbers(before) and _numbers(running_version())):
         return
     if old > new or (not is_restore and _numbers(before) < _ETCD_STEPS[new]):
         raise Fatal(f"failed to start etcd: etcd {new} cannot use the data of k3s {before}")
@@ -44,7 +44,11 @@ def check_cgroups(options: Options, root: Path) -> None:
     """
     cgroups = root / "sys/fs/cgroup"
     is_v1 = cgroups.exists() and not (cgroups / "cgroup.controllers").exists() and not any(cgroups.glob("*/tasks"))
-    if is_v1 and _numbers(VERSION) >= (1, 35) and options.component("kubelet-arg", "fail-cgroupv1", "true") != "false":
+    if (
+        is_v1
+        and _numbers(running_version()) >= (1, 35)
+        and options.component("kubelet-arg", "fail-cgroupv1", "true") != "false"
+    ):
         raise Shutdown(
             "kubelet exited: failed to validate kubelet configuration, error: kubelet is configured to not run on a "
             "host using cgroup v1"

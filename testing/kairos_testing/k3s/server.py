@@ -14,7 +14,7 @@ from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from kairos_testing.k3s import VERSION, objects
+from kairos_testing.k3s import objects, running_version
 from kairos_testing.k3s.access import Access, JoinRefusal, Unreachable
 from kairos_testing.k3s.agent import BEAT, join_token
 from kairos_testing.k3s.api import UNHEALTHY, Api, ErrorAnswer
@@ -59,7 +59,7 @@ class Server:
     def __init__(self, options: Options, environment: Mapping[str, str]) -> None:
         """Check the options and open the state. Raises Fatal."""
         check(options)
-        log("info", f"Starting k3s {VERSION}")
+        log("info", f"Starting k3s {running_version()}")
         self._options = options
         self._places = Places.of(options, environment)
         self._directory = self._places.data / "server"
@@ -130,7 +130,7 @@ class Server:
             wanted = format_passwords(agent_password(self._options))
             reconcile_passwords(self._directory / "cred/passwd", *self._store.passwords(wanted), wanted)
         external = self._options.values("node-external-ip")
-        self._store.serve(VERSION, self._options.value("advertise-address") or (*external, self._me.ip)[0])
+        self._store.serve(running_version(), self._options.value("advertise-address") or (*external, self._me.ip)[0])
         return password
 
     def _fetch_state(self, token: str) -> None:

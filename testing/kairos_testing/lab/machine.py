@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import os
 import secrets
 import signal
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from copy import copy
 from enum import StrEnum
 from pathlib import Path
+from typing import TypeVar
 
 from kairos_testing.lab import systemd
+from kairos_testing.lab.file_system import FileSystem
 from kairos_testing.lab.forks import Followed, ForkServer
 from kairos_testing.lab.link import Link, ipv4_of, ipv6_of
 from kairos_testing.lab.namespaces import JOIN_CGROUP, NO_CGROUPS, LabError, Namespaces, Output, run
 from kairos_testing.lab.process import Process
 
 _INIT = Path(__file__).with_name("machine.sh")
+_CLONE_NEWNET = 0x40000000  # linux/sched.h
+_T = TypeVar("_T")
 
 
 class Kind(StrEnum):
@@ -176,10 +182,27 @@ class Machine:
             output = await forks.run(self._places, command, variables, timeout)
         else:
             output = await run([*self._enter(), *command], env=variables, timeout=timeout)
-        if check and output.code:
+        if check:
+            self._require_success(command, output)
+        return output
+
+    async def call(self, function: Callable[[], _T]) -> _T:
+        """Call a blocking function in the machine's network. This costs far less than a process. Raises LabError."""
+        thread = ThreadPoolExecutor(1)  # not the loop's pool: the thread stays in the machine's network
+        try:
+            await asyncio.wrap_future(thread.submit(_enter_network, self.pid))
+            return await asyncio.wrap_future(thread.submit(function))
+        finally:
+            thread.shutdown(wait=False)
+
+    def file_system(self, directory: str) -> FileSystem:
+        """Give a directory a file system of its own from the next boot on, so that it can become full."""
+        return FileSystem(self, directory)
+
+    def _require_success(self, command: Sequence[str], output: Output) -> None:
+        if output.code:
             said = " ".join((output.stderr or output.stdout).split())
             raise LabError(f"{self.name}: {Path(command[0]).name} failed ({output.code}): {said or 'no output'}")
-        return output
 
     @property
     def _on(self) -> Namespaces:
@@ -197,3 +220,9 @@ class Machine:
     def _enter(self) -> list[str]:
         join = JOIN_CGROUP if self.has_cgroups else ()
         return [*self._on.enter("net", "mount", "uts", "ipc", "pid"), "--wd=/", "--", *join]
+
+
+def _enter_network(pid: int) -> None:
+    with Path(f"/proc/{pid}/ns/net").open("rb") as namespace:
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -12,12 +12,6 @@ from kairos_testing.lifecycle.adapter import EngineAdapter, KubernetesProcess, S
 
 _SHARED = ("--secrets-encryption", "--service-cidr=10.99.0.0/16")
 _STARTS = "/var/log/starts"
-_RECORD = f"""case $1 in
-server | agent) echo "$$ $KAIROS_FAKE_VERSION $*" >>{_STARTS} ;;
---version) echo "k3s version $KAIROS_FAKE_VERSION" && exit ;;
-esac
-"""
-"""Records a start. It also answers the frequent `--version`, which saves starting Python."""
 
 
 class FakeK3s(EngineAdapter):
@@ -68,7 +62,7 @@ class FakeK3s(EngineAdapter):
 def _write_program(directory: Path, version: str) -> Path:
     program = install_fake_k3s(directory, version=version)
     *settings, last = program.read_text().splitlines(keepends=True)
-    program.write_text("".join([*settings, _RECORD, last]))
+    program.write_text("".join([*settings, f"export KAIROS_FAKE_STARTS={_STARTS}\n", last]))
     return program
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import secrets
 import shutil
 import signal
@@ -32,7 +31,6 @@ RESTART_DELAY = 2.0
 
 _VERSIONS = "/opt/kairos"
 _STATE = "/var/lib/kairos"
-_STATE_SIZE = "4g"
 
 
 class Host:
@@ -49,14 +47,23 @@ class Host:
         self.installed_with = ""  # a version of Kubernetes, whose files stay on the disk
         self.checked_starts = 0  # of Kubernetes, from this disk
         self._agent = Agent(machine)
+        self._read_until = 0  # in the agent's log
         self._service: asyncio.Task[None] | None = None
-        self._state: int | None = None  # an open directory keeps the file system over a power cut
-        machine.before_init.append(self._mount_state)
+        self._state = machine.file_system(_STATE)
 
     @property
     def disk(self) -> str:
         """An id that changes when the disk is replaced."""
         return self.machine.machine_id
+
+    def new_log(self) -> str:
+        """Return what the agent has logged since the last call."""
+        with suppress(FileNotFoundError), (self.machine.directory / "log/agent.log").open("rb") as file:
+            file.seek(self._read_until)
+            text = file.read()
+            self._read_until += len(text)
+            return text.decode(errors="replace")
+        return ""
 
     async def boot_blank(self) -> None:
         """Boot the machine with a new disk, so that programs can be installed."""
@@ -88,9 +95,7 @@ class Host:
     async def destroy(self) -> None:
         """Switch the machine off, and give it a blank disk."""
         await self.power_off()
-        if self._state is not None:
-            os.close(self._state)
-        self._state = None
+        self._state.erase()
         self.checked_starts = 0
         for part in ("disk", "overlays"):
             await asyncio.to_thread(shutil.rmtree, self.machine.directory / part, ignore_errors=True)
@@ -102,15 +107,10 @@ class Host:
         await self._agent.stop(signal.SIGTERM)
 
     async def fill_disk(self) -> None:
-        usage = shutil.disk_usage(self.machine.path(_STATE))
-        await self.machine.run("mount", "-o", f"remount,size={usage.used + (8 << 20)}", _STATE)
-        with suppress(OSError), self.machine.path(f"{_STATE}/filler").open("wb", buffering=0) as file:
-            while file.write(bytes(1 << 20)):
-                pass
+        await self._state.fill()
 
     async def free_disk(self) -> None:
-        self.machine.path(f"{_STATE}/filler").unlink(missing_ok=True)
-        await self.machine.run("mount", "-o", f"remount,size={_STATE_SIZE}", _STATE)
+        await self._state.free()
 
     async def get(self, route: str) -> Any:
         """Return an answer of the agent's API, or None. This costs far less than a command."""
@@ -118,14 +118,6 @@ class Host:
             return await asyncio.to_thread(ApiClient(f"unix://{self.machine.path(SOCKET)}", {}).get, route)
         except (ControlError, LabError):
             return None
-
-    async def _mount_state(self, machine: Machine) -> None:
-        await machine.run("mount", "-t", "tmpfs", "-o", f"size={_STATE_SIZE},mode=0700", "tmpfs", _STATE)
-        if self._state is not None:
-            old = f"/proc/self/fd/{self._state}"
-            shutil.copytree(old, machine.path(_STATE), symlinks=True, dirs_exist_ok=True, ignore=_sockets)
-            os.close(self._state)
-        self._state = os.open(machine.path(_STATE), os.O_RDONLY)
 
     async def _serve(self) -> None:
         while True:
@@ -155,7 +147,3 @@ class ServiceHost(Host):
     async def _serve(self) -> None:
         """Copy the journal, so that it outlives a failed run."""
         await self.machine.start("journalctl", "--follow", "--boot", "--lines=all", "--no-hostname", log="agent")
-
-
-def _sockets(directory: str, names: list[str]) -> list[str]:
-    return [name for name in names if Path(directory, name).is_socket()]

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-import ctypes
 import json
-import os
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from http.client import HTTPException
-from pathlib import Path
 from typing import Any
 
 from kairos_testing.k3s.kubeconfig import Administrator
@@ -18,8 +14,6 @@ from kairos_testing.lifecycle.terminal import Terminal
 
 OBJECTS = "/api/v1/namespaces/default/configmaps"
 OBJECT_PREFIX = "item-"
-
-_CLONE_NEWNET = 0x40000000  # linux/sched.h
 
 
 class ApiUnavailable(Exception):
@@ -38,14 +32,10 @@ class KubernetesApi:
         """Return the answer to a request. Raises ApiUnavailable."""
         administrator = self._administrator or await self._fetch_kubeconfig()
         self._administrator = None
-        thread = ThreadPoolExecutor(1)  # not the loop's pool: the thread stays in the laptop's network
         try:
-            await asyncio.wrap_future(thread.submit(_enter_network, self._laptop.machine.pid))
-            status, text = await asyncio.wrap_future(thread.submit(_request, administrator, method, path, body))
+            status, text = await self._laptop.machine.call(partial(_request, administrator, method, path, body))
         except (OSError, HTTPException) as error:
             raise ApiUnavailable(f"{administrator.server}: {error}") from None
-        finally:
-            thread.shutdown(wait=False)
         if status >= 300:
             raise ApiUnavailable(f"{method} {path}: {status} {text[:200]}")
         self._administrator = administrator
@@ -63,9 +53,3 @@ class KubernetesApi:
 def _request(to: Administrator, method: str, path: str, body: Mapping[str, Any] | None) -> tuple[int, str]:
     kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
     return to.ask(method, path, body, headers={"Content-Type": kind})
-
-
-def _enter_network(pid: int) -> None:
-    with Path(f"/proc/{pid}/ns/net").open("rb") as namespace:
-        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import secrets
 from typing import Any
 
 from kairos_app.install.this_agent import restart_agent
@@ -35,22 +34,20 @@ ERROR_DELAY = 15.0
 BOOT_TIMEOUT = 300.0
 """Seconds that Kubernetes may take to become ready after a reboot."""
 
-AGENT_RUN = secrets.token_hex(8)
-"""Identifies this run of the agent. Its process ID would not: an agent that is not a service restarts with exec."""
-
 
 class Restart(Action):
     """Restarts the agent, the Kubernetes service, or the machine."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._host = fleet.host
+        self._agent_run = fleet.agent_run
         self._file = fleet.directory / "restart.json"
 
     async def prepare(self, order: Order) -> Need:
         what = _what(order)
         saved = self._saved(order)
         if saved.get("attempt") == order.attempt:
-            if saved.get("mark") != _mark(order):
+            if saved.get("mark") != self._mark(order):
                 return Need.NOTHING
         elif not saved and self._has_started_since(order):
             return Need.NOTHING
@@ -58,7 +55,7 @@ class Restart(Action):
             await self._require_service()
         if what == "machine":
             reboot_command()
-        await self._save(order, _mark(order))
+        await self._save(order, self._mark(order))
         return Need.DRAIN if what == "machine" and await self._service() else Need.TURN
 
     async def apply(self, order: Order) -> None:
@@ -66,7 +63,7 @@ class Restart(Action):
         saved = self._saved(order)
         if not saved:
             raise FleetError(f"{self._file} is missing or damaged, so it is unknown whether the restart has happened")
-        is_due = saved.get("mark") == _mark(order)
+        is_due = saved.get("mark") == self._mark(order)
         if what == "engine":
             service = await self._require_service()
             if is_due:
@@ -84,6 +81,9 @@ class Restart(Action):
             raise FleetError("a restart cannot be undone")
         await (await self._require_service()).start()
         await wait_until_ready(self._host)
+
+    def _mark(self, order: Order) -> str:
+        return self._agent_run if _what(order) == "agent" else current_boot()
 
     def _has_started_since(self, order: Order) -> bool:
         """Return True if this machine was offline when the restart was ordered, and has started since then.
@@ -119,10 +119,6 @@ def _what(order: Order) -> str:
     if (what := order.target.get("what")) not in ("agent", "engine", "machine"):
         raise FleetError("the machine's version of Kairos does not know this kind of restart. Upgrade its agent")
     return str(what)
-
-
-def _mark(order: Order) -> str:
-    return AGENT_RUN if _what(order) == "agent" else current_boot()
 
 
 async def _end_this_agent(what: str) -> None:
