@@ -117,7 +117,7 @@ make_empty_venv() {
 }
 
 make_venv() {
-    local python=${PYTHON:-$(default_python)} plugin editable=(-e . -e './testing[kubernetes]') tools
+    local python=${PYTHON:-$(default_python)} plugin editable=(-e . -e './testing[kubernetes,virtual]') tools
     check_python "$python"
     say "preparing $VENV with $("$python" -V)"
     if ! is_made_with "$python" || ! can_install; then make_empty_venv "$python"; fi

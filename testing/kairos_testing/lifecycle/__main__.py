@@ -6,20 +6,25 @@ import asyncio
 import pkgutil
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import click
 
 from kairos_testing.agents import fork_server
-from kairos_testing.lab import ForkServer, LabError
+from kairos_testing.lab import LabError
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.runner import Result, play, shrink
 from kairos_testing.lifecycle.sequence import Move, generate, pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
+from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, play_virtual, virtual_options
+from kairos_testing.virtual import VirtualRunner
 
 _ADAPTERS = {
     "fake": "kairos_testing.lifecycle.fake_k3s:FakeK3s",
@@ -30,12 +35,19 @@ STAGGER = 5.0
 """Seconds between the first seeds, which would otherwise all need the CPU at the same moments."""
 
 
+class _Player(Protocol):
+    """Plays one life at a time."""
+
+    async def __call__(self, seed: int, moves: Sequence[Move], logs: Path | None) -> Result: ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Options:
     jobs: int
     shrinks: bool
     verbose: bool
     logs: Path | None
+    timing: int
 
 
 def _seeds(context: click.Context, parameter: click.Parameter, text: str) -> list[int]:
@@ -66,8 +78,10 @@ def _adapter(name: str) -> EngineAdapter:
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "show_default": True})
 @click.option("--seeds", default="1", callback=_seeds, metavar="LIST", help="The seeds to play, such as 1-40 or 3,7.")
 @click.option("--steps", default=12, type=click.IntRange(2), help="Steps for each seed.")
-@click.option("--jobs", default=1, type=click.IntRange(1), help="Seeds at a time. A CPU carries 4 with the fake.")
+@click.option("--jobs", default=1, type=click.IntRange(1), help="Seeds at a time. A CPU carries 4, or 1 virtual.")
 @click.option("--engine", default="fake", help="fake, kubeadm, or MODULE:CLASS of your EngineAdapter.")
+@click.option("--virtual", "is_virtual", is_flag=True, help="Play in virtual time: repeatable, and without root.")
+@click.option("--timing", default=0, type=click.IntRange(0), help="With --virtual: other delays and keys.")
 @click.option("--play", "moves", callback=_moves, metavar="MOVES", help="Play these moves, as a failure prints them.")
 @click.option(
     "--without",
@@ -81,9 +95,19 @@ def _adapter(name: str) -> EngineAdapter:
 @click.option("--logs", type=click.Path(path_type=Path, file_okay=False), help="Keep the logs of failed seeds here.")
 @click.option("--list", "only_lists", is_flag=True, help="Print the moves of each seed, and play nothing.")
 @click.option("--verbose", "-v", is_flag=True, help="Print each command as it runs.")
-def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: bool, **options: Any) -> None:
-    """Play an operator against real agents, with faults, and check the cluster after each step. Needs root."""
-    left_out = options.pop("left_out")
+def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: bool, **given: Any) -> None:
+    """Play an operator against real agents, with faults, and check the cluster after each step.
+
+    This needs root, except with --virtual.
+    """
+    is_virtual = given.pop("is_virtual")
+    engine = given.pop("engine")
+    left_out = [*given.pop("left_out"), *(NEEDS_A_KERNEL if is_virtual else ())]
+    options = _Options(**given)
+    if is_virtual and engine != "fake":
+        raise click.UsageError("only the fake k3s runs in virtual time. Leave out --engine or --virtual")
+    if options.timing and not is_virtual:
+        raise click.UsageError("--timing needs --virtual: a real lab has other delays in every run")
     plans = {seed: without(generate(seed, steps) if moves is None else moves, left_out) for seed in seeds}
     if only_lists:
         for seed, plan in plans.items():
@@ -91,9 +115,9 @@ def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: boo
         return
     began = time.monotonic()
     try:
-        engine = _adapter(options.pop("engine"))
-        with fork_server() as forks:
-            results = asyncio.run(_play_all(plans, engine, forks, _Options(**options)))
+        players = _virtual_players(options) if is_virtual else _real_players(_adapter(engine), options)
+        with players as each:
+            results = asyncio.run(_play_all(plans, each, options))
     except LabError as error:
         raise click.ClickException(str(error)) from None
     failed = [str(each.seed) for each in results if each.failure]
@@ -106,33 +130,53 @@ def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: boo
         sys.exit(1)
 
 
-async def _play_all(
-    plans: dict[int, list[Move]], engine: EngineAdapter, forks: ForkServer, options: _Options
-) -> list[Result]:
-    slots = asyncio.Semaphore(options.jobs)
+@contextmanager
+def _real_players(engine: EngineAdapter, options: _Options) -> Iterator[list[_Player]]:
+    delays = [STAGGER * at for at in range(options.jobs)]
 
-    async def play_seed(seed: int, delay: float) -> Result:
+    async def player(seed: int, moves: Sequence[Move], logs: Path | None) -> Result:
         def report(line: str) -> None:
             if options.verbose:
                 click.echo(f"seed {seed}: {line}")
 
-        async def once(moves: Sequence[Move]) -> Result:
-            logs = options.logs / f"seed-{seed}" if options.logs else None
-            return await play(seed, moves, engine, forks, logs=logs, report=report)
+        await asyncio.sleep(delays.pop(0) if delays else 0)
+        return await play(seed, moves, engine, forks, logs=logs, report=report)
 
-        async with slots:
-            await asyncio.sleep(delay)
-            result = await once(plans[seed])
+    with fork_server() as forks:
+        yield [player] * options.jobs
+
+
+@contextmanager
+def _virtual_players(options: _Options) -> Iterator[list[_Player]]:
+    async def player(runner: VirtualRunner, seed: int, moves: Sequence[Move], logs: Path | None) -> Result:
+        work = partial(play_virtual, runner, seed, moves, timing=options.timing, logs=logs, is_verbose=options.verbose)
+        try:
+            return await asyncio.wrap_future(threads.submit(work))
+        except LabError as error:  # the test itself has crashed, which should not end the other seeds
+            return Result(seed=seed, played=moves, failure=str(error), options=virtual_options(options.timing))
+
+    with ThreadPoolExecutor(options.jobs) as threads, ExitStack() as runners:
+        yield [partial(player, runners.enter_context(VirtualRunner())) for _ in range(options.jobs)]
+
+
+async def _play_all(plans: dict[int, list[Move]], players: Sequence[_Player], options: _Options) -> list[Result]:
+    waiting = iter(plans)
+    results = {}
+
+    async def play_next(player: _Player) -> None:
+        for seed in waiting:
+            once = partial(player, seed, logs=options.logs / f"seed-{seed}" if options.logs else None)
+            result = results[seed] = await once(plans[seed])
             verdict = "FAILED" if result.failure else "passed"
-            click.echo(f"Seed {seed} {verdict} after {result.seconds:.0f} s, with {result.cpu:.0f} s of CPU.")
+            trace = f" Its trace is {result.trace}." if result.trace else ""
+            click.echo(f"Seed {seed} {verdict} after {result.seconds:.0f} s, with {result.cpu:.0f} s of CPU.{trace}")
             if result.failure:
                 click.echo(result.describe())
             if result.failure and options.shrinks:
                 click.echo(f"Seed {seed}, shrunk:\n{(await shrink(result, once)).describe()}")
-            return result
 
-    delays = [STAGGER * at if at < options.jobs else 0 for at in range(len(plans))]
-    return await asyncio.gather(*map(play_seed, plans, delays))
+    await asyncio.gather(*map(play_next, players))
+    return [results[seed] for seed in plans]
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ STEADY = 2
 MAX_REPAIRS = 3
 """Commands that the status may ask for, one after the other."""
 
+_TRACEBACK_LINES = 40
 _ADVICE = re.compile(" -> |To fix it: ")
 _COMMAND = re.compile(r"kairos [a-z](?:[\w+=/ -]|\.(?=\w))*")
 _NO_REPAIRS = ("status", "doctor", "logs", "rollout status", "rollout resume", "node remove", "volume", "image")
@@ -63,10 +64,20 @@ async def check(world: World) -> None:
             raise Violation("\n".join(problems))
         await asyncio.sleep(min(max(POLL, REST * (now - asked)), 5 * POLL))  # less often on a busy host
     await confirm_images(world, seen)
+    require_no_crash(world)
     model.may_need_repair = False
     model.recent.clear()
     for host in world.live:
         host.checked_starts = len(world.engine.starts(host.machine))
+
+
+def require_no_crash(world: World) -> None:
+    """Raise Violation if an agent has logged a traceback, even if it has recovered."""
+    for host in world.every_host:
+        before, has_crashed, after = host.new_log().partition("Traceback (most recent call last)")
+        if has_crashed:
+            lines = [*before.rstrip().splitlines()[-1:], *after.splitlines()[1:_TRACEBACK_LINES]]
+            raise Violation("\n".join([f"the agent of {host.name} has logged a traceback:", *lines]))
 
 
 def advised_commands(complaints: Sequence[str]) -> Iterator[list[str]]:

@@ -37,8 +37,8 @@ async def set_up_laptop(world: World) -> None:
     world.laptop.machine.path(KEY_FILE).write_text(world.network.operator_key)
     file = world.laptop.machine.path(f"{CONFIG_HOME}/kairos/{CLUSTER}.yaml")
     file.parent.mkdir(parents=True, exist_ok=True)
-    file.write_text(world.network.cloud_config())
-    await world.laptop.install(world.network.cloud_config())
+    file.write_text(world.cloud_config())
+    await world.laptop.install(world.cloud_config())
 
 
 async def new_host(world: World) -> Host:
@@ -65,7 +65,7 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
     await host.boot_blank()
     await engine.install(host.machine, version)
     volumes = {"volumes": {"restic": world.restic}} if world.restic else {}
-    cloud_config = world.network.cloud_config(sections=sections, plugins={"engine": engine.name}, **role, **volumes)
+    cloud_config = world.cloud_config(sections=sections, plugins={"engine": engine.name}, **role, **volumes)
     await host.install(cloud_config, world.model.build)
     world.hosts[host.name] = host
     is_approved = False

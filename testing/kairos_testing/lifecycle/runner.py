@@ -39,10 +39,12 @@ class Result:
     transcript: Sequence[str] = ()
     seconds: float = 0.0
     cpu: float = 0.0
+    options: str = ""  # further ones that are needed to play it again
+    trace: str = ""  # the digest of a run in virtual time
 
     def describe(self) -> str:
         """Return the commands that ran, what went wrong, and how to play it again."""
-        again = f"To play it again: --seeds {self.seed} --play '{' '.join(map(str, self.played))}'"
+        again = f"To play it again: {self.options}--seeds {self.seed} --play '{' '.join(map(str, self.played))}'"
         return "\n".join([*self.transcript, f"Seed {self.seed} has failed:", self.failure, again])
 
 
@@ -59,33 +61,39 @@ async def play(  # noqa: PLR0913 - keyword options
 
     After a failure, the machines' logs are copied to the directory `logs`. `report` gets the transcript as it grows.
     """
+    has_services = seed % SERVICES_EVERY == 0
+    needs_restic = any(move.name.startswith("volume-") for move in moves)
+    restic = str(await asyncio.to_thread(fetch_restic)) if needs_restic else ""
+    async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
+        world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)
+        world.model.build = build_name(0) if has_services else ""
+        world.restic = restic
+        return await play_in(world, seed, moves, logs)
+
+
+async def play_in(world: World, seed: int, moves: Sequence[Move], logs: Path | None = None) -> Result:
+    """Like `play`, in a world that has only its laptop."""
     began = time.monotonic()
     failure = ""
     played: list[Move] = []
-    has_services = seed % SERVICES_EVERY == 0
-    async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
-        world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)
-        world.random = Random(seed)
-        world.model.build = build_name(0) if has_services else ""
-        if any(move.name.startswith("volume-") for move in moves):
-            world.restic = str(await asyncio.to_thread(fetch_restic))
-        try:
-            await form_cluster(world)
-            await check(world)
-            for move in moves:
-                played.append(move)
-                await _play_move(world, move)
-            await _finish(world)
-        except (Violation, LabError) as error:
-            failure = str(error)
-            world.terminal.note(f"  $ kairos status\n{(await world.terminal.read('status')).rstrip()}")
-            if logs is not None:
-                _save_logs(world, logs)
-        finally:
-            cpu = _cpu_seconds(lab)
-            for host in world.every_host:
-                await host.destroy()
-    transcript = [line.replace(f"{lab.directory}/", "") for line in world.terminal.transcript]
+    world.random = Random(seed)
+    try:
+        await form_cluster(world)
+        await check(world)
+        for move in moves:
+            played.append(move)
+            await play_move(world, move)
+        await _finish(world)
+    except (Violation, LabError) as error:
+        failure = str(error)
+        world.terminal.note(f"  $ kairos status\n{(await world.terminal.read('status')).rstrip()}")
+        if logs is not None:
+            _save_logs(world, logs)
+    finally:
+        cpu = _cpu_seconds(world.lab)
+        for host in world.every_host:
+            await host.destroy()
+    transcript = [line.replace(f"{world.lab.directory}/", "") for line in world.terminal.transcript]
     seconds = time.monotonic() - began
     return Result(seed=seed, played=played, failure=failure, transcript=transcript, seconds=seconds, cpu=cpu)
 
@@ -116,7 +124,8 @@ async def shrink(failed: Result, play_again: Callable[[Sequence[Move]], Awaitabl
     return failed
 
 
-async def _play_move(world: World, move: Move) -> None:
+async def play_move(world: World, move: Move) -> None:
+    """Play a step or a fault, and wait until the invariants hold. Raises Violation."""
     model = world.model
     world.random = Random(move.variant)
     world.terminal.note(str(move))

@@ -10,7 +10,7 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_testing.agents import Network
@@ -63,7 +63,12 @@ class World:
         self.lost: list[Host] = []  # those that have lost their disk during this step
         self.fault: Disturbance | None = None  # for the main command of this step
         self.restic = ""  # its path, if the run has steps for volumes
+        self.settings: dict[str, Any] = {}  # of the section p2p, in every file
         self._numbers = count(1)
+
+    def cloud_config(self, **settings: Any) -> str:
+        """Return a file for this cluster, as `Network.cloud_config` does."""
+        return self.network.cloud_config(**self.settings, **settings)
 
     def number(self) -> int:
         """Return a number that this run has not used yet."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64decode
+from datetime import UTC, datetime
 
 from cryptography import x509
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
@@ -42,6 +43,7 @@ async def _publish(world: World) -> None:
         secret = await world.api.ask("GET", f"/api/v1/namespaces/default/secrets/{name}-kairos-tls")
         leaf, *chain = x509.load_pem_x509_certificates(b64decode(secret["data"]["tls.crt"]))
         roots = Store(x509.load_pem_x509_certificates(model.root_certificate.encode()))
-        PolicyBuilder().store(roots).build_server_verifier(x509.DNSName(host)).verify(leaf, chain)
+        policy = PolicyBuilder().store(roots).time(datetime.now(UTC))  # its own clock is never virtual
+        policy.build_server_verifier(x509.DNSName(host)).verify(leaf, chain)
     except (ApiUnavailable, VerificationError) as error:
         raise Violation(f"{host} has no trusted certificate: {error}") from None

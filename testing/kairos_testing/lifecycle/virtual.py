@@ -1,0 +1,69 @@
+"""Plays the moves of a seed in virtual time."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
+
+from kairos_testing.lifecycle.fake_k3s import FakeK3s
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.runner import Result, play_in
+from kairos_testing.lifecycle.sequence import Move
+from kairos_testing.lifecycle.world import World
+from kairos_testing.virtual import VirtualRunner
+
+if TYPE_CHECKING:
+    from kairos_testing.virtual.lab import VirtualLab
+
+NEEDS_A_KERNEL = ("backup-test",)
+"""The steps that only a real lab can play."""
+
+_LOGS = "failure"
+
+
+def play_virtual(  # noqa: PLR0913 - keyword options
+    runner: VirtualRunner,
+    seed: int,
+    moves: Sequence[Move],
+    *,
+    timing: int = 0,
+    logs: Path | None = None,
+    is_verbose: bool = False,
+) -> Result:
+    """Like `play`, without root. Another `timing` gives the same moves other delays and keys. Raises LabError."""
+    with TemporaryDirectory() as scratch:
+        keep = Path(scratch) if logs else None
+        run = runner.run(_life, seed, moves, is_verbose, seed=seed + (timing << 32), keep=keep)
+        if logs and run.result.failure:
+            shutil.rmtree(logs, ignore_errors=True)
+            shutil.copytree(Path(scratch, _LOGS), logs)
+    return replace(run.result, cpu=run.cpu, trace=run.trace, options=virtual_options(timing))
+
+
+def virtual_options(timing: int) -> str:
+    """Return the options that repeat a virtual run, for `Result.options`."""
+    return f"--virtual --timing {timing} " if timing else "--virtual "
+
+
+async def new_world(lab: VirtualLab, seed: int, *, is_verbose: bool) -> World:
+    """Return a world with a laptop, in a scenario of the virtual lab."""
+    from kairos_testing.virtual.programs import RESTIC
+
+    def report(line: str) -> None:
+        if is_verbose:
+            os.write(1, f"seed {seed}: {line}\n".encode())  # not with `print`, which is part of the trace
+
+    world = World(lab, Host(await lab.add("laptop"), "bridge"), FakeK3s(), report)
+    world.restic = RESTIC
+    world.settings["vpn"] = {"create": False}
+    return world
+
+
+async def _life(lab: VirtualLab, seed: int, moves: Sequence[Move], is_verbose: bool) -> Result:
+    world = await new_world(lab, seed, is_verbose=is_verbose)
+    return await play_in(world, seed, moves, lab.directory / _LOGS)

@@ -1,0 +1,65 @@
+"""Chooses the plugins that simulated machines have, and imports them before any run."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import pkgutil
+import sys
+import warnings
+from contextlib import suppress
+from importlib import import_module
+from importlib.metadata import EntryPoint, EntryPoints
+
+from kairos_testing.virtual.system.clocks import hash_in_order
+from kairos_testing.virtual.system.kernel import replace
+
+LEFT_OUT = (
+    "kairos_net_",  # these need a kernel
+    "kairos_names",
+    "kairos_shares",
+    "kairos_engine_k0s",
+    "kairos_engine_kubeadm",
+    "kairos_deploy",
+    "kairos_os_provider",
+    "kairos_discovery_",  # these are replaced
+    "kairos_transport_tls",
+)
+"""The beginnings of module names. All other installed plugins run, including those of third parties."""
+
+_OWN = ("discovery", "transport")
+_ALWAYS = ("kairos_core", "kairos_sdk", "kairos_app", "kairos_testing.k3s", "kairos_testing.lifecycle")
+_NOT_IMPORTED = (".__main__", "kairos_core.testing")  # programs, and an alias of the whole test kit
+
+
+def install() -> list[str]:
+    """Replace the list of installed plugins. Return their top packages."""
+    installed = importlib.metadata.entry_points()
+    groups = sorted(group for group in installed.groups if group.startswith("kairos."))
+    kept = [each for group in groups for each in installed.select(group=group) if not each.module.startswith(LEFT_OUT)]
+    own = [EntryPoint(f"virtual_{name}", f"{__package__}.{name}", "kairos.plugins") for name in _OWN]
+    replace(importlib.metadata, entry_points=EntryPoints([*kept, *own]).select)
+    return sorted({*_ALWAYS, *(each.module.partition(".")[0] for each in kept)})
+
+
+def import_all(packages: list[str]) -> None:
+    """Import every module of these packages, so that no run pays for it, and none differs from the others."""
+    for name in (*packages, f"{__package__}.lab", *(f"{__package__}.{each}" for each in _OWN)):
+        _import_tree(name)
+    for name, module in list(sys.modules.items()):
+        if name.startswith((*packages, "kairos_testing")):
+            for each in list(vars(module).values()):
+                if isinstance(each, type) and each.__module__ == name and _is_hashed_by_address(each):
+                    hash_in_order(each)
+
+
+def _import_tree(name: str) -> None:
+    # Some modules are for other systems, and some are old names that warn.
+    with warnings.catch_warnings(action="ignore"), suppress(ImportError):
+        for module in pkgutil.iter_modules(getattr(import_module(name), "__path__", ()), f"{name}."):
+            if not module.name.endswith(_NOT_IMPORTED):
+                _import_tree(module.name)
+
+
+def _is_hashed_by_address(kind: type) -> bool:
+    own = {name for each in kind.__mro__[:-1] for name in vars(each)}  # without those of `object`
+    return "__dict__" in own and "__hash__" not in own

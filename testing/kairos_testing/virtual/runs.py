@@ -1,0 +1,122 @@
+"""Runs a scenario in virtual time. That needs an interpreter of its own, which `worker` is."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import pickle
+import subprocess
+import sys
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, Generic, Self, TypeVar
+
+from kairos_testing.lab.namespaces import LabError
+
+TESTED_PYTHONS = ((3, 11),)
+"""The simulation uses private names of the standard library, so each minor version needs a test."""
+
+_T = TypeVar("_T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Run(Generic[_T]):
+    """The end of a scenario. Two runs with the same `trace` had the same events at the same virtual times."""
+
+    result: _T
+    trace: str
+    seconds: float  # virtual ones
+    cpu: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """The scenario that a worker is to run. The worker imports it, and unpickles `arguments`, in the simulation."""
+
+    module: str
+    file: str
+    name: str
+    arguments: bytes
+    seed: int
+    keep: str
+
+
+class VirtualRunner:
+    """Runs scenarios one after the other, and imports Kairos only once for all. Use it in a `with` statement.
+
+    Raises LabError on a system where the simulation cannot run.
+    """
+
+    def __enter__(self) -> Self:
+        _check_requirements()
+        requests, self._requests = _pipe("wb")
+        answers, self._answers = _pipe("rb")
+        command = [sys.executable, "-m", "kairos_testing.virtual.worker", str(requests), str(answers)]
+        # The hash seed fixes the order of sets of strings.
+        environment = {"PYTHONHASHSEED": "0", "TZ": "UTC", "PYTHONPATH": os.pathsep.join(sys.path)}
+        try:
+            self._worker = subprocess.Popen(
+                command, env=os.environ | environment, stdin=subprocess.DEVNULL, pass_fds=(requests, answers)
+            )
+        finally:
+            os.close(requests)
+            os.close(answers)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._worker.terminate()
+        self._worker.wait()
+        self._requests.close()
+        self._answers.close()
+
+    def run(
+        self, scenario: Callable[..., Awaitable[_T]], *arguments: Any, seed: int = 1, keep: Path | None = None
+    ) -> Run[_T]:
+        """Run `await scenario(lab, *arguments)` with a new `VirtualLab`. Raises LabError with any traceback.
+
+        `scenario` must be a function at the top level of a module. Its arguments and result are pickled. `seed` fixes
+        all delays and keys. `keep` is a new directory for the machines' disks and logs, and the trace.
+        """
+        request = Request(
+            module=scenario.__module__,
+            file=inspect.getfile(scenario),
+            name=scenario.__name__,
+            arguments=pickle.dumps(arguments),
+            seed=seed,
+            keep=str(keep.absolute()) if keep else "",
+        )
+        try:
+            pickle.dump(request, self._requests)
+            self._requests.flush()
+            answer: Run[_T] | str = pickle.load(self._answers)
+        except (EOFError, OSError):
+            raise LabError(f"the simulation has exited with {self._worker.wait()}") from None
+        if isinstance(answer, str):
+            raise LabError(f"{scenario.__name__} has failed with the seed {seed}:\n{answer}")
+        return answer
+
+
+def run(scenario: Callable[..., Awaitable[_T]], *arguments: Any, seed: int = 1, keep: Path | None = None) -> Run[_T]:
+    """Run one scenario, as `VirtualRunner.run` does."""
+    with VirtualRunner() as runner:
+        return runner.run(scenario, *arguments, seed=seed, keep=keep)
+
+
+def _pipe(mode: str) -> tuple[int, Any]:
+    """Return the worker's end of a new pipe, and our end as a file."""
+    reading, writing = os.pipe()
+    if mode == "wb":
+        return reading, open(writing, mode)
+    return writing, open(reading, mode)
+
+
+def _check_requirements() -> None:
+    if sys.platform != "linux":
+        raise LabError("the virtual lab needs Linux")
+    if sys.version_info[:2] not in TESTED_PYTHONS:
+        tested = ", ".join(f"{major}.{minor}" for major, minor in TESTED_PYTHONS)
+        raise LabError(f"the virtual lab was not tested with Python {sys.version.split()[0]}. Use one of: {tested}")
+    if find_spec("greenlet") is None:
+        raise LabError("the virtual lab needs the package greenlet. Install the test kit with its extra `virtual`")

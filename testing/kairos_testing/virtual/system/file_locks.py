@@ -1,0 +1,84 @@
+"""Locks of files and SQLite databases. They are real, and are also released when their simulated process ends."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import sqlite3
+from contextlib import suppress
+from typing import Any
+
+from kairos_testing.virtual.system.files import disks, real, resolve
+from kairos_testing.virtual.system.kernel import kernel, replace, sleep
+
+RETRY = 0.01
+"""Seconds between two attempts to take a lock that another process holds."""
+
+_flock = fcntl.flock
+_connect = sqlite3.connect
+
+
+class _FileLock:
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._inode = real.fstat(descriptor).st_ino
+        self._process = kernel.process
+        if earlier := disks.on_close.get(descriptor):  # a file object has closed that descriptor
+            earlier()
+        self._process.resources[self] = None
+        disks.on_close[descriptor] = self._forget
+
+    def release(self) -> None:
+        self._forget()
+        with suppress(OSError):
+            if real.fstat(self._descriptor).st_ino == self._inode:  # otherwise the number belongs to another file
+                _flock(self._descriptor, fcntl.LOCK_UN)
+
+    def _forget(self) -> None:
+        self._process.resources.pop(self, None)
+        del disks.on_close[self._descriptor]
+
+
+def _lock(file: Any, operation: int) -> None:
+    descriptor = file if isinstance(file, int) else file.fileno()
+    while True:
+        try:
+            _flock(descriptor, operation | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if operation & fcntl.LOCK_NB:
+                raise
+            sleep(RETRY)
+        else:
+            _FileLock(descriptor)
+            return
+
+
+class _Database(sqlite3.Connection):
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self._process = kernel.process
+        self._process.resources[self] = None
+
+    def execute(self, query: str, parameters: Any = (), /) -> sqlite3.Cursor:
+        return super().execute(query, [resolve(parameters[0])] if query == "VACUUM INTO ?" else parameters)
+
+    def close(self) -> None:
+        self._process.resources.pop(self, None)
+        super().close()
+
+    release = close
+
+
+def _open_database(database: Any, *arguments: Any, **keywords: Any) -> sqlite3.Connection:
+    name = os.fspath(database)
+    if name.startswith("file:"):
+        name = "file:" + resolve("/" + name.removeprefix("file:").lstrip("/"))
+    elif name not in ("", ":memory:"):
+        name = resolve(name)
+    connection: sqlite3.Connection = _connect(name, *arguments, **keywords | {"factory": _Database})
+    return connection
+
+
+def install() -> None:
+    replace(fcntl, flock=_lock)
+    replace(sqlite3, connect=_open_database)

@@ -1,0 +1,163 @@
+"""The process behind a `VirtualRunner`. It replaces the operating system, imports Kairos, and forks for each run.
+
+Usage: python -m kairos_testing.virtual.worker REQUESTS ANSWERS, the descriptors of two pipes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import gc
+import http.server  # noqa: F401 - like the next ones, it must see the real standard library when it is imported
+import os
+import pickle
+import resource
+import shutil
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable
+from importlib import import_module
+from importlib.util import module_from_spec, spec_from_file_location
+from typing import Any, NoReturn
+
+import cryptography.x509.verification  # noqa: F401
+import pydantic  # noqa: F401
+import yaml  # noqa: F401
+
+from kairos_testing.virtual.system import clocks, files, processes
+from kairos_testing.virtual.system.files import real, real_open
+from kairos_testing.virtual.system.installation import install
+from kairos_testing.virtual.system.kernel import Thread, kernel
+
+_MEMORY_DISK = "/dev/shm"
+_ROOM = 2 << 30
+"""Free bytes that the directory in memory must have. In a container it is often tiny."""
+
+_PR_SET_PDEATHSIG = 1
+
+_cpu_time = time.process_time
+_set_signal = signal.signal
+_prctl = ctypes.CDLL(None).prctl
+
+
+def main(requests: int, answers: int) -> NoReturn:
+    _set_signal(signal.SIGINT, signal.SIG_IGN)  # the runner ends this process
+    _set_signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # killed processes keep their files open
+    has_room = os.access(_MEMORY_DISK, os.W_OK) and shutil.disk_usage(_MEMORY_DISK).free > _ROOM
+    place = tempfile.mkdtemp(prefix="kairos-virtual-", dir=_MEMORY_DISK if has_room else None)
+    try:
+        code = _prepare()
+        with real_open(requests, "rb") as asked, real_open(answers, "wb", buffering=0) as answered:
+            while asked.peek():
+                answered.write(_in_child(pickle.load(asked), place, code))
+    except Exception:
+        traceback.print_exc()
+    finally:
+        files.remove_tree(place)
+        os._exit(1)  # the normal exit would wait for a simulated lock
+
+
+def _prepare() -> list[str]:
+    """Install the simulation, and import Kairos. Return the paths of code, which every machine may read."""
+    freeze = gc.freeze
+    install()
+    from kairos_testing.virtual import plugins
+
+    packages = plugins.install()
+    from kairos_testing.agents import preload
+    from kairos_testing.virtual import programs
+
+    plugins.import_all(packages)
+    preload()
+    processes.finders.append(programs.find)
+    sys.executable = programs.PYTHON
+    tempfile.tempdir = "/tmp"
+    freeze()
+    modules = [sys.modules[name] for name in (*packages, "kairos_testing")]
+    own = [each for module in modules for each in getattr(module, "__path__", [module.__file__])]
+    return [f"{sys.prefix}/lib/python", f"{sys.base_prefix}/lib/python", *own]
+
+
+def _in_child(request: Any, place: str, code: list[str]) -> bytes:
+    """Return the pickled answer to a request. The child gets fresh modules, and leaks nothing."""
+    directory = f"{place}/lab"
+    file = f"{place}/answer"
+    real.mkdir(directory)
+    if not (child := real.fork()):
+        try:
+            _prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+            files.use(directory, code)
+            answer = pickle.dumps(_answer(request, directory))
+            with real_open(file, "wb") as output:
+                output.write(answer)
+            os._exit(0)
+        finally:
+            traceback.print_exc()
+            os._exit(1)
+    try:
+        status = real.waitpid(child, 0)[1]
+    except SystemExit:
+        real.kill(child, signal.SIGKILL)
+        real.waitpid(child, 0)
+        raise
+    if request.keep:
+        shutil.copytree(directory, request.keep, symlinks=True, ignore=_special_files, dirs_exist_ok=True)
+    files.remove_tree(directory)
+    if status:
+        return pickle.dumps(f"its process has exited with {os.waitstatus_to_exitcode(status)}")
+    with real_open(file, "rb") as output:
+        return bytes(output.read())
+
+
+def _answer(request: Any, directory: str) -> object:
+    """Run a scenario, and return a `Run` or a traceback."""
+    from kairos_testing.virtual.lab import VirtualLab
+    from kairos_testing.virtual.runs import Run
+
+    outcome: list[object] = []
+
+    def scenario() -> None:
+        try:
+            function = _import(request.module, request.file, request.name)
+            arguments = pickle.loads(request.arguments)
+            clocks.seed(request.seed)
+            Thread(kernel.process, clocks.collect_garbage)
+            result = asyncio.run(function(VirtualLab(), *arguments))
+            outcome.append(
+                Run(result=result, trace=kernel.digest.hexdigest()[:16], seconds=kernel.now, cpu=_cpu_time())
+            )
+        except BaseException:
+            outcome.append(traceback.format_exc())
+
+    with real_open(f"{directory}/trace", "wb") as trace:
+        kernel.trace_file = trace if request.keep else None
+        kernel.run(scenario)
+    return outcome[0]
+
+
+def _import(module: str, file: str, name: str) -> Callable[..., Any]:
+    """Import a function. A test's module may have a name that only its test runner can find."""
+    try:
+        found = import_module(module)
+    except ImportError:
+        found = None
+    if found is None or found.__file__ != file:
+        spec: Any = spec_from_file_location(module.replace("__main__", "scenario"), file)
+        found = sys.modules[spec.name] = module_from_spec(spec)
+        spec.loader.exec_module(found)
+    function: Callable[..., Any] = getattr(found, name)
+    return function
+
+
+def _special_files(directory: str, names: list[str]) -> list[str]:
+    paths = {name: os.path.join(directory, name) for name in names}
+    return [name for name, path in paths.items() if not (os.path.isfile(path) or os.path.isdir(path))]
+
+
+if __name__ == "__main__":
+    main(*map(int, sys.argv[1:]))
