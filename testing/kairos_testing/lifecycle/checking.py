@@ -11,7 +11,7 @@ from kairos_testing.agents import REST
 from kairos_testing.lifecycle.image_recovery import confirm_images, repair_images
 from kairos_testing.lifecycle.invariants import problems_of
 from kairos_testing.lifecycle.model import Violation
-from kairos_testing.lifecycle.volume_recovery import repair_volumes
+from kairos_testing.lifecycle.volume_recovery import confirm_volumes, repair_volumes
 from kairos_testing.lifecycle.world import POLL, World
 
 STEADY = 2
@@ -63,6 +63,7 @@ async def check(world: World) -> None:
         elif problems and (now - progressed > patience or now - began > world.engine.longest_wait):
             raise Violation("\n".join(problems))
         await asyncio.sleep(min(max(POLL, REST * (now - asked)), 5 * POLL))  # less often on a busy host
+    confirm_volumes(world, seen)
     await confirm_images(world, seen)
     require_no_crash(world)
     model.may_need_repair = False

@@ -17,6 +17,7 @@ from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lab import LabError, Machine
 from kairos_testing.lifecycle.adapter import processes
 from kairos_testing.lifecycle.archives import write_tree
+from kairos_testing.lifecycle.stored_backups import StoredBackup, read_backups
 
 CLUSTER = "lab"
 """The cluster's name on the laptop."""
@@ -47,6 +48,7 @@ class Host:
         self.installed_with = ""  # a version of Kubernetes, whose files stay on the disk
         self.checked_starts = 0  # of Kubernetes, from this disk
         self._agent = Agent(machine)
+        self._backups: frozenset[StoredBackup] = frozenset()
         self._read_until = 0  # in the agent's log
         self._service: asyncio.Task[None] | None = None
         self._state = machine.file_system(_STATE)
@@ -64,6 +66,16 @@ class Host:
             self._read_until += len(text)
             return text.decode(errors="replace")
         return ""
+
+    def backups_of(self, claim: str) -> frozenset[StoredBackup]:
+        """Return a claim's backups on the disk, also if the machine is off."""
+        self._read_backups()
+        return frozenset(each for each in self._backups if each.claim == claim)
+
+    def _read_backups(self) -> None:
+        if self.is_on:
+            with suppress(LabError, OSError):  # it is rebooting
+                self._backups = read_backups(self.machine)
 
     async def boot_blank(self) -> None:
         """Boot the machine with a new disk, so that programs can be installed."""
@@ -86,6 +98,7 @@ class Host:
         self._service = asyncio.create_task(self._serve())
 
     async def power_off(self) -> None:
+        self._read_backups()
         self.is_on = False
         if self._service is not None:
             self._service.cancel()
@@ -96,6 +109,7 @@ class Host:
         """Switch the machine off, and give it a blank disk."""
         await self.power_off()
         self._state.erase()
+        self._backups = frozenset()
         self.checked_starts = 0
         for part in ("disk", "overlays"):
             await asyncio.to_thread(shutil.rmtree, self.machine.directory / part, ignore_errors=True)

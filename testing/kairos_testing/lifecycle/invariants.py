@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Set
 
 from kairos_testing.lifecycle.adapter import KubernetesProcess
+from kairos_testing.lifecycle.copies import backups_have_copies, warnings_about_copies
 from kairos_testing.lifecycle.model import Definition, Model
 from kairos_testing.lifecycle.observation import Observation
 
@@ -27,7 +28,8 @@ def data_is_kept(model: Model, seen: Observation) -> Iterator[str]:
 
 def volumes_have_their_data(model: Model, seen: Observation) -> Iterator[str]:
     """A claim's directory on its node has the data of the last backup or later, while a copy of that exists."""
-    disks = {each.disk for each in seen.machines.values() if each.is_on}
+    live = {name for name, machine in seen.machines.items() if machine.is_on}
+    disks = {seen.machines[name].disk for name in live}
     for claim in sorted(model.contents.claims):
         volume = model.volumes[claim]
         view = seen.volumes.get(claim)
@@ -36,7 +38,7 @@ def volumes_have_their_data(model: Model, seen: Observation) -> Iterator[str]:
         elif view.data is None:
             if seen.machines[view.node].is_on:
                 yield f"the volume {claim} has no data on {view.node}"
-        elif view.data < volume.saved and disks & {volume.disk, *volume.holders}:
+        elif view.data < volume.saved and (volume.disk in disks or live & view.holders(*volume.good_backups)):
             yield f"the volume {claim} has the write {view.data} on {view.node}, but its last backup has {volume.saved}"
 
 
@@ -125,8 +127,9 @@ def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
     for word in known:
         if not any(word in each for each in seen.complaints):
             yield f"the status does not mention '{word}'"
+    judged = tuple(each["message"] for each in warnings_about_copies(seen))
     for each in seen.complaints:
-        if not any(word in each for word in known):
+        if not each.startswith(judged) and not any(word in each for word in known):
             yield f"the status says: {each}"
     for row in seen.members:
         machine = seen.machines.get(row["name"])
@@ -139,6 +142,7 @@ def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
 INVARIANTS: tuple[Invariant, ...] = (
     data_is_kept,
     volumes_have_their_data,
+    backups_have_copies,
     images_have_two_holders,
     machines_run_the_definition,
     nodes_match_members,

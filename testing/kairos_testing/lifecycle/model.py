@@ -45,14 +45,21 @@ class Backup:
 
 @dataclass(slots=True, kw_only=True)
 class Volume:
-    """The last backup of a claim's data, which is a growing number. `disk` and `holders` are the ids of disks."""
+    """The last backup of a claim's data, which is a growing number. `disk` is the id of the disk that had it."""
 
     export: Path
     exported: str = ""  # the id of the last backup in `export`
+    exported_number: int = 0
     backup: str = ""
+    time: int = 0  # of `backup`
     saved: int = 0
     disk: str = ""
-    holders: frozenset[str] = frozenset()
+    scheduled: frozenset[str] = frozenset()  # the ids of later backups, which Kairos has taken by itself
+
+    @property
+    def good_backups(self) -> frozenset[str]:
+        """The ids of the backups that are known to have the number `saved`, or a later one."""
+        return self.scheduled | {self.backup}
 
 
 @dataclass(slots=True, kw_only=True)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kairos_testing.lifecycle.adapter import KubernetesProcess
+from kairos_testing.lifecycle.stored_backups import StoredBackup
 
 Row = Mapping[str, Any]
 
@@ -47,6 +48,15 @@ class VolumeView:
 
     node: str
     data: int | None
+    backups: Mapping[str, frozenset[StoredBackup]] = field(default_factory=dict)  # by machine, also if that is off
+
+    @property
+    def newest(self) -> StoredBackup | None:
+        return max((backup for each in self.backups.values() for backup in each), default=None)
+
+    def holders(self, *ids: str) -> set[str]:
+        """Return the names of the machines that have one of these backups."""
+        return {name for name, backups in self.backups.items() if any(each.id in ids for each in backups)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +67,8 @@ class Observation:
     api: ApiView | str
     members: Sequence[Row] = ()  # the status' rows, without laptops
     complaints: Sequence[str] = ()  # what the status shows above its table, unless all is well
+    findings: Sequence[Row] = ()  # those below the status' summary. Each is also one of the complaints
+    unix_now: float = 0
     rollouts: Sequence[Row] = ()
     rollout_machines: Sequence[str] = field(default=())  # the names that a new rollout would plan
     key_holders: Sequence[str] | None = None  # the names in the list of the machines that have or had the keys

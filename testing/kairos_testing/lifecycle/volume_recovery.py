@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
 
 from kairos_testing.lifecycle.hosts import Host
-from kairos_testing.lifecycle.model import Violation
-from kairos_testing.lifecycle.observation import Row
+from kairos_testing.lifecycle.model import Violation, Volume
+from kairos_testing.lifecycle.observation import Observation, Row
+from kairos_testing.lifecycle.stored_backups import StoredBackup
 from kairos_testing.lifecycle.world import World
 
 
@@ -31,7 +31,7 @@ async def make_room(world: World, leaving: Host) -> None:
 async def require_recovered(world: World) -> None:
     """Check that the command that gave up a machine has restored each volume whose last backup is online."""
     for row in await listed_volumes(world):
-        if row["is_stranded"] and await _has_holder(world, row["claim"]):
+        if row["is_stranded"] and _restorable(world, row["claim"]):
             raise Violation(f"the command has left the volume {row['claim']} stranded")
 
 
@@ -44,11 +44,14 @@ async def repair_volumes(world: World) -> bool:
             continue
         if row["is_stranded"] or row["node"] not in world.hosts:
             volume = world.model.volumes[claim]
-            source = [volume.exported, "--from", str(volume.export)]
-            if await _has_holder(world, claim):
-                source = [volume.backup]
+            backup = _restorable(world, claim)
+            source = [backup.id] if backup else [volume.exported, "--from", str(volume.export)]
             options = ("--to", world.live[0].name, "--replace-existing", "--yes")
             await world.terminal.run("volume", "restore", claim, *source, *options)
+            if backup is None:
+                _fall_back(volume, volume.exported, volume.exported_number)
+            elif backup.id not in volume.good_backups:
+                volume.scheduled |= {backup.id}
             return True
         if problem and problem["is_wrong"] and problem["commands"][-1:] == [f"kairos volume backup {claim}"]:
             await world.terminal.attempt("volume", "backup", claim)
@@ -56,10 +59,27 @@ async def repair_volumes(world: World) -> bool:
     return False
 
 
-async def _has_holder(world: World, claim: str) -> bool:
-    """Return True if a live machine has a claim's last backup. Holders copy it to other machines by themselves."""
+def confirm_volumes(world: World, seen: Observation) -> None:
+    """Record the scheduled backups of a settled cluster, and the older data of a volume that has lost its backup."""
+    for claim, view in seen.volumes.items():
+        volume = world.model.volumes[claim]
+        if view.data is None:
+            continue
+        if view.data < volume.saved:
+            _fall_back(volume, "", view.data)
+        volume.scheduled |= {each.id for held in view.backups.values() for each in held if each.time > volume.time}
+
+
+def _fall_back(volume: Volume, backup: str, number: int) -> None:
+    """Record that a volume has older data, because no live machine had its last backup."""
+    volume.backup = backup
+    volume.saved = number
+    volume.disk = ""
+
+
+def _restorable(world: World, claim: str) -> StoredBackup | None:
+    """Return the best backup on a live machine that is no older than the last one that the operator has taken."""
     volume = world.model.volumes[claim]
-    rows = json.loads(await world.terminal.read("volume", "list", claim, "--json") or "[]")
-    names = {name for row in rows if row["id"] == volume.backup for name in row["holders"]}
-    volume.holders |= {host.disk for host in world.live if host.name in names}
-    return any(host.disk in volume.holders for host in world.live)
+    held = [each for host in world.live for each in host.backups_of(claim)]
+    known = [each for each in held if each.id in volume.good_backups]
+    return max(known or [each for each in held if each.time > volume.time], default=None)

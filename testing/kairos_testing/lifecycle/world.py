@@ -174,6 +174,8 @@ class World:
             images={each["name"]: each for each in images if each["state"] == "current"},
             members=members,
             complaints=complaints_of(status),
+            findings=status["findings"] if status else (),
+            unix_now=time.time(),
             rollouts=rollouts["rollouts"],
             rollout_machines=[each["name"] for each in rollouts["machines"]],
         )
@@ -188,7 +190,8 @@ class World:
                 data = None
                 with suppress(OSError, ValueError):
                     data = int(host.machine.path(str(data_file(claim))).read_text()) if host and host.is_on else None
-                found[claim] = VolumeView(node=node, data=data)
+                backups = {name: each.backups_of(claim) for name, each in self.hosts.items()}
+                found[claim] = VolumeView(node=node, data=data, backups=backups)
         return found
 
     def _with_key_files(self, machines: dict[str, MachineView]) -> dict[str, MachineView]:

@@ -10,6 +10,7 @@ from kairos_testing.lifecycle.checking import advised_commands
 from kairos_testing.lifecycle.invariants import problems_of
 from kairos_testing.lifecycle.model import Contents, Definition, Halt, Image, Model, Volume
 from kairos_testing.lifecycle.observation import ApiView, MachineView, Node, Observation, VolumeView
+from kairos_testing.lifecycle.stored_backups import StoredBackup
 
 MASTER = KubernetesProcess(version="v1.34.1", is_master=True, max_pods=120, has_shared_settings=True)
 API = ApiView(uid="ours", nodes={"one": Node(is_cordoned=True)}, objects=frozenset({"item-1"}))
@@ -60,20 +61,23 @@ def test_damage_is_found_and_a_healthy_status_is_then_wrong(model, damage, probl
 
 
 @pytest.mark.parametrize(
-    ("node", "data", "holder", "problem"),
+    ("node", "data", "held", "problem"),
     [
-        ("one", 5, "a", ""),
-        ("one", 6, "a", ""),
-        ("one", 4, "lost", ""),
-        ("one", 4, "a", "has the write 4 on one, but its last backup has 5"),
-        ("one", None, "lost", "has no data on one"),
-        ("gone", None, "a", "is on no machine"),
+        ("one", 5, "last", ""),
+        ("one", 6, "last", ""),
+        ("one", 4, "older", ""),
+        ("one", 4, "last", "has the write 4 on one, but its last backup has 5"),
+        ("one", 4, "later", "has the write 4 on one, but its last backup has 5"),
+        ("one", None, "older", "has no data on one"),
+        ("gone", None, "last", "is on no machine"),
     ],
 )
-def test_a_volume_needs_the_data_of_its_last_backup_while_a_copy_exists(model, node, data, holder, problem):
+def test_a_volume_needs_the_data_of_its_last_backup_while_a_copy_exists(model, node, data, held, problem):
     model.contents = replace(model.contents, claims=frozenset({"shop/db"}))
-    model.volumes["shop/db"] = Volume(export=Path(), saved=5, disk="lost", holders=frozenset({holder}))
-    found = problems_of(model, replace(SOUND, volumes={"shop/db": VolumeView(node=node, data=data)}))
+    scheduled = frozenset({"later"})
+    model.volumes["shop/db"] = Volume(export=Path(), saved=5, disk="lost", backup="last", scheduled=scheduled)
+    backups = {"one": frozenset({StoredBackup(time=1, id=held, claim="shop/db")})}
+    found = problems_of(model, replace(SOUND, volumes={"shop/db": VolumeView(node=node, data=data, backups=backups)}))
     assert found[:1] == ([f"volumes_have_their_data: the volume shop/db {problem}"] if problem else [])
 
 

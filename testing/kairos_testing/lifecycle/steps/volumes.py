@@ -186,13 +186,16 @@ async def _remember_backup(world: World, claim: str, host: Host, saved: int) -> 
     async def find() -> bool:
         rows = json.loads(await world.terminal.read("volume", "list", "--json") or "[]")
         backup = next((row["backup"] for row in rows if (row["claim"], row["node"]) == (claim, host.name)), None)
-        if backup is None or backup["id"] == volume.backup:
+        if backup is None or backup["id"] in volume.good_backups:
             return False
-        holders = frozenset(each.disk for each in world.live if each.name in backup["holders"])
+        stored = [each for holder in world.live for each in holder.backups_of(claim) if each.id == backup["id"]]
+        if not stored:
+            return False
         volume.backup = backup["id"]
+        volume.time = stored[0].time
         volume.saved = saved
         volume.disk = host.disk
-        volume.holders = holders
+        volume.scheduled = frozenset()
         return True
 
     await world.until(f"the list shows {claim} on {host.name}, with a new backup", find)
@@ -204,11 +207,13 @@ async def _export(world: World, claim: str, *, is_main: bool = False) -> str:
     words = ("volume", "export", str(volume.export), "--claim", claim)
     output = await _run(world, *words, is_main=is_main, needs=_holders(world, claim))
     volume.exported, repository = re.findall(r"the backup (\w+) .* is in (\S+)", output)[-1]
+    volume.exported_number = volume.saved
     return str(repository)
 
 
 def _holders(world: World, claim: str) -> list[Host]:
-    return [host for host in world.live if host.disk in world.model.volumes[claim].holders]
+    backup = world.model.volumes[claim].backup
+    return [host for host in world.live if any(each.id == backup for each in host.backups_of(claim))]
 
 
 async def _require_data(world: World, claim: str, number: int) -> None:

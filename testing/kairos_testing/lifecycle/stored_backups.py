@@ -1,0 +1,34 @@
+"""Reads the backups of volumes from a machine's disk, so that no check must trust the product's own lists."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from contextlib import suppress
+from dataclasses import dataclass
+
+from kairos_testing.lab import Machine
+
+_RECORDS = "/var/lib/kairos/volumes/holder/records"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, order=True)
+class StoredBackup:
+    """A backup of a claim. `author` is the peer id of the machine that has taken it. Later backups sort last."""
+
+    time: int
+    id: str
+    claim: str
+    author: str = ""
+
+
+def read_backups(machine: Machine) -> frozenset[StoredBackup]:
+    """Return the backups that a machine holds. Raises LabError if it is off."""
+    found = set()
+    for file in machine.path(_RECORDS).glob("*/[0-9]*.json"):
+        with suppress(FileNotFoundError):  # it has expired meanwhile
+            text = json.loads(file.read_bytes())["record"]["text"]
+            record = json.loads(text)
+            name = record.get("group") or hashlib.sha256(text.encode()).hexdigest()[:8]
+            found.add(StoredBackup(time=record["time"], id=name, claim=record["claim"], author=record["author"]))
+    return frozenset(found)
