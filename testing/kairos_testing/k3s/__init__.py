@@ -3,7 +3,7 @@
 Tests use it where the real k3s cannot run or be downloaded. It listens with TLS on the k3s ports, writes `node-token`
 and `k3s.yaml`, admits only nodes with the right token, keeps its state across restarts, and deploys the objects in
 `server/manifests` by name. Its version string is `VERSION`. It serves only nodes, health checks and the kinds in
-`objects.py`. Its servers copy each other's state instead of electing a leader.
+`objects.py`. Its servers copy each other's state, and pass the writes of those objects to one of them (`leader.py`).
 """
 
 from __future__ import annotations

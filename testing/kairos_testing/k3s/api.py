@@ -19,6 +19,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from kairos_testing.k3s import flannel, running_version
+from kairos_testing.k3s.access import Access
 from kairos_testing.k3s.identity import issue_identity
 from kairos_testing.k3s.log import log
 from kairos_testing.k3s.store import Heartbeat, Store
@@ -67,11 +68,21 @@ class Api:
         """Return True if a majority of the servers is reachable, as etcd requires."""
         if not self.is_member:
             return False
-        return self.store.kind != "etcd" or 2 * self._answering() > len(self.store.members())
+        return self.store.kind != "etcd" or 2 * len(self._answering()) > len(self.store.members())
 
-    def _answering(self) -> int:
+    def connect_to_leader(self) -> Access | None:
+        """Return a client for the server that decides writes, or None if this server does."""
+        servers = self._answering()
+        leader = min(servers, default=self._name)
+        if self.store.kind != "etcd" or leader == self._name:
+            return None
+        return Access(servers[leader], self.store.certificate(""), "member", self.store.server_authority())
+
+    def _answering(self) -> dict[str, str]:
+        """Return the URLs of this server and of those that it has heard from lately, by name."""
         recent = time.monotonic() - SILENT
-        return sum(name == self._name or self.heard.get(name, recent) > recent for name in self.store.members())
+        members = self.store.members().items()
+        return {name: url for name, url in members if name == self._name or self.heard.get(name, recent) > recent}
 
     def is_admitted(self, user: str, login: str, node: str = "") -> bool:
         """Return True if an Authorization header holds the join token, or the password issued to the given node."""
@@ -124,7 +135,7 @@ class Api:
     def add_member(self, name: str, url: str) -> None:
         """Add a server and mark it as reachable. Raises ErrorAnswer while another server is unreachable."""
         members = self.store.members()
-        if self.store.kind == "etcd" and name not in members and self._answering() < len(members):
+        if self.store.kind == "etcd" and name not in members and len(self._answering()) < len(members):
             raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, UNHEALTHY)
         self.heard[name] = time.monotonic()
         self.store.add_member(name, url)

@@ -13,7 +13,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, ClassVar
 
-from kairos_testing.k3s import objects, running_version
+from kairos_testing.k3s import leader, objects, running_version
 from kairos_testing.k3s.api import Api, ErrorAnswer
 from kairos_testing.k3s.guest import keep_to_loopback
 from kairos_testing.k3s.lists import Collection
@@ -106,6 +106,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             return self._members(body)
         if path == "/stand-in/objects":
             return json.dumps(self.api.store.objects())
+        if self.command != "GET":
+            return _encode(leader.write(self.api, self.command, self.path, body))
         answer = objects.answer(self.api.store, self.command, self.path, body)
         if "items" in answer and "as=PartialObjectMetadataList" in self.headers.get("Accept", ""):
             answer = {**answer, "items": [{"metadata": each["metadata"]} for each in answer["items"]]}
@@ -152,6 +154,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         if path == "member" and self.command == "POST":
             self.api.add_member(str(body.get("name")), str(body.get("url")))
             return json.dumps(self.api.store.copy())
+        if path == "write" and self.command == "POST":
+            return json.dumps(leader.write_for_follower(self.api, body))
         if path == "token" and self.command == "PUT":
             self.api.rotate(str(body.get("newToken", "")))
             return ""

@@ -118,6 +118,10 @@ class Store:
         key = self._state["secrets"]["server-ca.key"].encode()
         return hmac.new(key, node.encode(), "sha256").hexdigest()
 
+    def server_authority(self) -> str:
+        """Return the certificate of the CA that issues the certificates of servers."""
+        return str(self._state["secrets"]["server-ca.crt"])
+
     def client_authority(self) -> Pair:
         """Return the CA that issues the client certificates of kubelets and administrators."""
         secrets = self._state["secrets"]

@@ -9,6 +9,7 @@ import signal
 import ssl
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -16,6 +17,7 @@ import pytest
 
 from kairos_testing.database_files import read_leases
 from kairos_testing.k3s import install_fake_k3s
+from kairos_testing.k3s.kubeconfig import Administrator
 from kairos_testing.ports import free_port
 from tests.testing.k3s.process.node import JOINED, Node, started_again
 
@@ -206,3 +208,25 @@ def test_etcd_data_needs_the_right_release_before_an_upgrade_and_allows_no_downg
         node.start("server", "--cluster-init")
         node.wait(words)
         node.kill()
+
+
+def test_only_one_of_two_servers_wins_a_create_or_a_conflicting_update(server: Node, second: Node) -> None:
+    secrets = "/api/v1/namespaces/default/secrets"
+    clients = [Administrator.read(each.root / "etc/rancher/k3s/k3s.yaml") for each in (server, second)]
+
+    def race(method: str, path: str, metadata: dict[str, str]) -> None:
+        def send(client: Administrator) -> int:
+            return client.ask(method, path, {"metadata": metadata, "data": {method: client.server}})[0]
+
+        with ThreadPoolExecutor() as pool:
+            answers = list(pool.map(send, clients))
+        assert sorted(answers) == [200, 409]
+        winner = clients[answers.index(200)].server
+        for client in clients:
+            assert json.loads(client.ask("GET", f"{secrets}/key")[1])["data"][method] == winner
+
+    second.until(lambda: all(client.ask("GET", "/readyz")[0] == 200 for client in clients))
+    race("POST", secrets, {"name": "key"})
+    race("PATCH", f"{secrets}/key", {"resourceVersion": "1"})
+    server.kill()
+    assert clients[1].ask("POST", secrets, {"metadata": {"name": "other"}})[0] == 503
