@@ -39,8 +39,8 @@ LAN_FIRST = 1.0
 delays remote nodes by the same time."""
 
 LEAVE_TIMEOUT = 0.5
-"""Seconds allowed at shutdown for marking this node's records as left. A higher value delays shutdown if the DHT is
-slow; a lower value leaves stale records, which peers then try to connect to."""
+"""Seconds that a shutdown waits for the latest address lists, before it marks this node's records as left. A higher
+value delays shutdown if the DHT is slow; with a lower one, DHT nodes refuse more writes as outdated."""
 
 CHECK_INTERVAL = 1.0
 """Seconds between checks of whether the node is searching for peers."""
@@ -163,6 +163,8 @@ class DhtDriver:
         with suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT):
                 await self._run_timers()
+        self._rendezvous.finish_departure(self._now(), time.time())
+        self._flush()
 
     async def _run_timers(self) -> None:
         rendezvous = self._rendezvous

@@ -78,19 +78,22 @@ class RecordPoller:
                 self._queries.ask(address, b"get", {b"target": self._lookup.target, **known}, now, then)
         return self._lookup.is_done(now)
 
-    def end(self, now: float, random: Random) -> None:
+    def end(self, now: float, random: Random, *, is_last: bool = False) -> None:
         """Finish the lookup, and store the address list in the DHT.
 
-        If no DHT node can store the list, fall back to plain BitTorrent peer announcements (BEP 5).
+        If no DHT node can store the list, fall back to plain BitTorrent peer announcements (BEP 5). With `is_last`,
+        no lookup follows, so the list also goes to the late nodes that gave a write token in the previous lookup.
         """
         assert self._lookup is not None
         lookup = self._lookup
         self._lookup = None
-        closest = lookup.closest()
+        closest = [*lookup.closest()]
         self._silent = lookup.silent()
+        if is_last:
+            closest += [(contact, token) for contact, token in self._closest if contact.address in self._silent]
         self.rounds = self.rounds + 1
         self.is_answered = lookup.has_node_answers
-        self._closest = [*closest] or self._closest
+        self._closest = closest or self._closest
         if self._uses_announcements:
             self._announce(now)
             if now >= self._fallback_end:

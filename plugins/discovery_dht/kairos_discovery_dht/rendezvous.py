@@ -284,6 +284,13 @@ class Rendezvous:
             for poller in family.readings.values():
                 poller.due = now
 
+    def finish_departure(self, now: float, unix_now: float) -> None:
+        """Write the departure now, without waiting for the DHT nodes that have not replied yet."""
+        self.handle_timer(now, unix_now)  # every lookup is running after this
+        for family in self._families:
+            for name in list(family.readings):
+                self._end(family, name, now, unix_now)
+
     @property
     def has_departed(self) -> bool:
         """Whether this node's address has been removed from all address lists."""
@@ -320,7 +327,7 @@ class Rendezvous:
         self._update_record(family, page, unix_now, is_wanted=is_wanted)
         if page.records and not page.relays.addresses:
             page.name_relays(self.named_relays)
-        poller.end(now, self._random)
+        poller.end(now, self._random, is_last=self._is_leaving)
         if family.bootstrap and not poller.is_answered:
             family.unanswered += 1
         if page.item and not self._policy.is_public:

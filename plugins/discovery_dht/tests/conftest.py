@@ -46,6 +46,7 @@ class Internet:
         self.now, self.delay, self.loss = 0.0, delay, loss
         self.chance = random.Random(seed)
         self.hosts: dict[Address, Host] = {}
+        self.slow: dict[Address, float] = {}  # the delay of the datagrams from these hosts
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
 
@@ -89,7 +90,8 @@ class Internet:
         sender.asked[destination] += 1
         sender.spoken_to.add(destination.host)
         if self.chance.random() >= self.loss:
-            self._after(self.delay * self.chance.uniform(1, 1.4), lambda: self._arrive(data, sender, destination))
+            delay = self.slow.get(sender.address, self.delay)
+            self._after(delay * self.chance.uniform(1, 1.4), lambda: self._arrive(data, sender, destination))
 
     def wake(self, host: Host) -> None:
         """Run a host's timers after a test has changed its state."""

@@ -62,7 +62,6 @@ def test_dht_discovery_passes_the_discovery_contract_tests():
         await check_discovery(lambda: make(SERVER), wire=wire)
         await ended(server)
 
-    # A DHT node that replies late is not told of a departure, and keeps the old address until the next lookup.
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         runner.run(check())
 

@@ -125,6 +125,32 @@ def test_a_departed_node_is_removed_from_the_address_lists(internet):
     assert one.address not in late.found
 
 
+@pytest.mark.parametrize("slow_nodes", [1, 2])
+def test_a_dht_node_that_replies_late_learns_of_a_departure(internet, slow_nodes):
+    net = internet(1)
+    bootstrap = dht(net, 2)
+    one = net.add(1, "token", bootstrap)
+    net.run(20)
+    slow = [net.hosts[address] for address in bootstrap[:slow_nodes]]
+    net.slow = {host.address: 2.0 for host in slow}
+    one.rendezvous.depart(net.now)
+    net.wake(one)
+    net.run(0.5, lambda: one.rendezvous.has_departed)
+    one.rendezvous.finish_departure(net.now, one.clock + net.now)
+    assert one.rendezvous.has_departed
+    net.wake(one)
+    net.run(0.001)
+    one.is_dead = True
+    net.run(5)
+    net.slow = {}
+    for address in bootstrap[slow_nodes:]:
+        net.hosts[address].is_dead = True
+    two, three = (net.add(n, "token", bootstrap) for n in (2, 3))
+    net.run(20)
+    assert two.address in three.found
+    assert one.address not in {*two.found, *three.found}
+
+
 def test_a_node_with_peers_sends_few_queries(internet):
     net = internet(1)
     bootstrap = dht(net, 3)
