@@ -24,6 +24,7 @@ from kairos_engine_kubeadm.pod_network import NodeWatch, PodNetwork
 from kairos_engine_kubeadm.programs import require
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
+from kairos_sdk.engine.health import server_health
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 from kairos_sdk.service.apply import converge_service
@@ -243,6 +244,16 @@ class Reconciler:
             await self.pod_network.converge(self.plan, self._nodes.subnets)
 
     async def _keep_addons(self) -> None:
+        try:
+            await self._apply_addons()
+        except EngineError as error:
+            server = await server_health(self._disk.read(paths.ADMIN_KUBECONFIG) or "")
+            if not server.trouble:
+                raise
+            # The status reports the API server. Each failure of kubectl has another text, and would be logged anew.
+            _log.debug("the manifests wait for the API server: %s", error)
+
+    async def _apply_addons(self) -> None:
         plan = replace(self.plan, rejoin=None)
         settings = self.settings
         record = self._bootstrap.record()

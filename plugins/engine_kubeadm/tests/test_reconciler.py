@@ -11,6 +11,7 @@ from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_core import Address, EngineError, Role
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
+from kairos_testing.k3s.in_process import api_server
 from kairos_testing.plans import NETWORKS, plan_of
 from kairos_testing.supervisors import FakeSupervisor
 
@@ -42,6 +43,20 @@ async def test_a_master_resets_a_removed_kubelet_key_for_new_nodes_at_once(work,
     await work._keep_addons()
     assert "10250" in (tmp_path / "patch").read_text()
     assert "maxPods" not in (tmp_path / "patch").read_text()
+
+
+async def test_a_failure_of_kubectl_is_an_error_only_while_the_api_server_is_ready(work, tmp_path):
+    disk = Disk(paths.HOME, tmp_path)
+    disk.write(File("/usr/bin/kubectl", "#!/bin/sh\nexit 1", 0o755))
+    work._is_member.set()
+    with api_server(tmp_path / "server") as kubeconfig:
+        disk.write(File(paths.ADMIN_KUBECONFIG, kubeconfig))
+        with pytest.raises(EngineError, match="kubectl apply failed"):
+            await work._keep_addons()
+    await work._keep_addons()
+    disk.write(File("/usr/bin/kubectl", f"#!/bin/sh\necho $@ >> {tmp_path}/calls", 0o755))
+    await work._keep_addons()
+    assert "apply" in (tmp_path / "calls").read_text()
 
 
 async def test_a_join_waits_for_its_old_node_but_reports_other_failures(work, monkeypatch):
