@@ -201,6 +201,15 @@ class JobHost(ABC):
         return EngineState.ABSENT
 
     @property
+    def is_engine_pending(self) -> bool:
+        """True until this node has tried to apply its latest plan, and while it restores, stops or upgrades Kubernetes.
+
+        Meanwhile, `engine_state` can be `starting` whether the service runs or not, and a job must not restart it.
+        `changes` does not yield when only this changes.
+        """
+        return False
+
+    @property
     def has_automatic_roles(self) -> bool:
         """False if `p2p.auto.enable` is false, or if Kubernetes runs standalone. This node then elects no cluster."""
         return True

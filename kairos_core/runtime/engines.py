@@ -82,6 +82,11 @@ class EngineRunner:
         """True if Kubernetes is installed or configured on this machine. It keeps running after the agent exits."""
         return self._plan is not None or self._restore is not None or (self._was_installed and not self._is_dismissing)
 
+    @property
+    def is_pending(self) -> bool:
+        """True while there is no plan, or the engine has not finished its attempt to apply the latest one."""
+        return self._plan is None or self._new_plan.is_set() or self._changing.locked()
+
     def follow(self, plan: NodePlan) -> None:
         """Set the desired Kubernetes state (the plan) that the engine must apply from now on."""
         if plan != self._plan:

@@ -142,6 +142,10 @@ class NodeJobHost(JobHost):
         return self._reconciler.engine.status.state if self._reconciler.engine else EngineState.ABSENT
 
     @property
+    def is_engine_pending(self) -> bool:
+        return self._reconciler.engine is not None and self._reconciler.engine.is_pending
+
+    @property
     def has_automatic_roles(self) -> bool:
         return self._reconciler.spec.automatic
 

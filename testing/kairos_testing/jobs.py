@@ -30,6 +30,7 @@ class FakeJobHost(JobHost):
     cluster: ClusterInfo | None = None
     engine: Engine | None = None
     engine_state: EngineState = EngineState.ABSENT
+    is_engine_pending: bool = False
     arguments_error: str = ""
     identity: Identity = Identity(bytes(32))
     operator: PeerId | None = None

@@ -302,3 +302,19 @@ async def test_the_kubernetes_configuration_is_applied_only_after_a_maintenance_
         assert (runner.status.state, runner.status.message, applied) == (EngineState.STARTING, "upgrading", [PLAN])
     assert applied == [PLAN, PLAN]
     await until(EngineState.READY)
+
+
+async def test_the_engine_is_pending_until_it_has_tried_the_latest_plan(run):
+    runner, _, until = run(FakeEngine())
+    assert runner.is_pending
+    runner.follow(PLAN)
+    assert runner.is_pending
+    await until(EngineState.READY)
+    assert not runner.is_pending
+    async with runner.maintenance("upgrading"):
+        assert runner.is_pending
+    assert not runner.is_pending
+    runner.restore(Restore("origin", PLAN))
+    await asyncio.sleep(0.02)  # it waits for the snapshot
+    assert runner.status.state is EngineState.STARTING
+    assert runner.is_pending

@@ -53,6 +53,14 @@ async def restart_with(node, certificates):
     await node.start()
 
 
+def report(node, state):
+    async def status():
+        return EngineStatus(state)
+
+    node.engine_state = state
+    node.engine.status = status
+
+
 def waits_for(node):
     return node.jobs["fleet"].facts().get("restart", "").partition(": ")[2]
 
@@ -142,7 +150,7 @@ async def test_expired_certificates_are_renewed_although_no_master_is_ready(netw
     monkeypatch.setattr("kairos_fleet.inventory.publisher.LONGEST_START", 0)
     (first, second), log = await masters(network, 2), []
     await second.stop()
-    first.engine_state = EngineState.FAILED
+    report(first, EngineState.FAILED)
     await restart_with(first, FakeCertificates(-1, log))
     await network.until(lambda: log == ["begin", "end"])
 
@@ -162,6 +170,27 @@ async def test_after_a_boot_expired_certificates_are_renewed_as_soon_as_the_serv
     assert log[log.index("begin") - 1] is EngineState.STARTING
 
 
+@pytest.mark.parametrize(("days_then", "expected"), [(-1, ["begin", "end"]), (365, [])])
+async def test_a_renewal_waits_for_a_pending_plan_and_is_left_out_if_the_start_has_renewed(
+    network, monkeypatch, days_then, expected
+):
+    monkeypatch.setattr("kairos_fleet.certificates.renewal.SHORTEST_PAUSE", 1e9)
+    monkeypatch.setattr("kairos_fleet.job.LONGEST_WAIT", 0)
+    [node] = await masters(network, 1)
+    log = []
+    certificates = FakeCertificates(-1, log)
+    report(node, EngineState.STARTING)
+    node.is_engine_pending = True
+    await restart_with(node, certificates)
+    await network.until(lambda: "expired on" in node.jobs["fleet"].facts().get("certs", ""))
+    await asyncio.sleep(0.1)  # ten polls
+    assert log == []
+    certificates.end = time.time() + days_then * DAY
+    node.is_engine_pending = False
+    await network.until(lambda: log == expected and (log or "expire on" in node.jobs["fleet"].facts()["certs"]))
+    assert log == expected
+
+
 async def test_a_refused_renewal_of_expired_certificates_is_repeated_after_a_short_pause(network):
     [node], log = await masters(network, 1), []
     certificates = FakeCertificates(-1, log)
@@ -170,7 +199,8 @@ async def test_a_refused_renewal_of_expired_certificates_is_repeated_after_a_sho
         del certificates.renew
         raise EngineError("the service is restarting")
 
-    node.engine_state, certificates.renew = EngineState.STARTING, refuse_once
+    report(node, EngineState.STARTING)
+    certificates.renew = refuse_once
     await restart_with(node, certificates)
     await network.until(lambda: log == ["begin", "end"])
 

@@ -130,17 +130,21 @@ class Renewal:
         if not await self._is_due(certificates):
             return False
         is_urgent = self._own.ends < time.time() or self._unfinished.exists()
-        return (is_urgent and await self._is_broken()) or self._host.engine_state is EngineState.READY
+        if not is_urgent:
+            return self._host.engine_state is EngineState.READY
+        is_running = await self._is_broken() or self._host.engine_state is EngineState.READY
+        return is_running and await self._is_due(certificates)  # k3s and k0s renew them when they start
 
     async def _is_broken(self) -> bool:
         """Return True if the engine's service has been started, but Kubernetes is not ready.
 
-        After a boot, the agent can report `starting` or `failed` before it starts the service. Wait for that start,
-        because an engine refuses to renew the certificates of a stopped service.
+        The agent also reports `starting` or `failed` before it starts the service, and during a restore or an upgrade.
+        Wait for the end of those: a renewal restarts the service, and an engine refuses that for a stopped one.
         """
         assert self._host.engine is not None
         while self._host.engine_state in (EngineState.STARTING, EngineState.FAILED):
-            if (await self._host.engine.status()).state is not EngineState.STOPPED:
+            state = (await self._host.engine.status()).state
+            if state in (EngineState.STARTING, EngineState.FAILED) and not self._host.is_engine_pending:
                 return True
             await asyncio.sleep(POLL)
         return False
