@@ -170,6 +170,18 @@ async def test_killing_a_lab_process_does_not_signal_its_children(lab: Lab) -> N
     assert (await one.run("kill", "-0", child.read_text().strip())).code == 0
 
 
+async def test_a_machine_powers_off_after_its_processes_were_stopped_as_in_a_shutdown(lab: Lab) -> None:
+    machine = await lab.add("node")
+    process = await machine.start("sleep", "600")
+    pid = await process.pid()
+    parent = Path(f"/proc/{pid}/stat").read_text().split()[3]
+    os.kill(pid, signal.SIGSTOP)
+    while Path(f"/proc/{parent}/stat").read_text().split()[2] != "T":  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    await machine.power_off()
+    assert not process.is_running
+
+
 async def test_orphaned_processes_on_a_lab_machine_leave_no_zombies(lab: Lab) -> None:
     one = await lab.add("one")
     await one.run("sh", "-c", "(sleep 0.05 &) ; true")

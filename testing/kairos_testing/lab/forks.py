@@ -20,7 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO
 
-from kairos_testing.lab.namespaces import LabError, Output
+from kairos_testing.lab.namespaces import EXIT_TIMEOUT, LabError, Output
 
 MAX_COMMAND_LINE = 2048
 """The bytes of its command line that a fork can show in /proc. A longer one is truncated."""
@@ -210,7 +210,8 @@ class ForkServer:
                     code = await followed.wait()
             except BaseException as error:
                 followed.kill()
-                await followed.wait()
+                with suppress(TimeoutError):  # the first error says more
+                    await asyncio.wait_for(followed.wait(), EXIT_TIMEOUT)
                 if isinstance(error, TimeoutError):
                     raise LabError(f"{' '.join(command[:2])} did not finish within {timeout:g} s") from None
                 raise

@@ -129,13 +129,13 @@ class Machine:
             raise LabError(f"{self.name}: systemd did not boot within {systemd.BOOT_TIMEOUT:g} s") from None
 
     async def power_off(self) -> None:
-        """Cut the power: all processes are killed immediately, and the disk is kept."""
+        """Cut the power: all processes are killed immediately, and the disk is kept. Raises LabError."""
         if self._namespaces is not None:
             with suppress(LabError):  # the link was already deleted
                 await self.link.down()  # a busy kernel lets the namespace answer for a while after its last process
             await self._namespaces.close(at_once=True)
             self._namespaces = None
-        await asyncio.gather(*(process.wait() for process in self._processes))
+        await asyncio.gather(*(process.wait_for_exit() for process in self._processes))
         self._processes.clear()
 
     async def reboot(self, timeout: float = 120.0) -> None:

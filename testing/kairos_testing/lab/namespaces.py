@@ -13,8 +13,8 @@ import signal
 import subprocess
 import tempfile
 from asyncio.subprocess import DEVNULL, PIPE
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,6 +29,12 @@ _PROGRAMS = {
     "nsenter": "util-linux",
 }
 _TUN = "/dev/net/tun"
+
+START_TIMEOUT = 120.0
+"""Seconds in which namespaces must be ready. It takes less than one on an idle host."""
+
+EXIT_TIMEOUT = 300.0
+"""Seconds in which a process must exit after a signal. It exceeds every orderly shutdown, and only ends a hang."""
 
 NO_CGROUPS = "cannot create cgroups in /sys/fs/cgroup. In a container, use: docker run --privileged --cgroupns=host"
 
@@ -105,13 +111,15 @@ class Namespaces:
         )
         assert holder.stdout is not None
         try:
-            word, _, pid = (await holder.stdout.readline()).decode().partition(" ")
-            if word != "ready":
-                raise LabError(await _refusal(holder, rootless))
+            async with _time_limit(START_TIMEOUT, "the namespaces were not ready"):
+                word, _, pid = (await holder.stdout.readline()).decode().partition(" ")
+                if word != "ready":
+                    raise LabError(await _refusal(holder, rootless))
         except BaseException:
             with suppress(ProcessLookupError):
                 holder.kill()
-            await holder.communicate(b"")
+            async with _time_limit(EXIT_TIMEOUT, "unshare did not exit"):
+                await holder.communicate(b"")
             raise
         return cls(int(pid), rootless, holder)
 
@@ -140,12 +148,22 @@ class Namespaces:
     async def close(self, *, at_once: bool = False) -> None:
         """Stop all processes in these namespaces, and wait until they have exited. May be called twice.
 
-        `at_once` kills it like a power cut. Otherwise its script runs to the end.
+        `at_once` kills it like a power cut. Otherwise its script runs to the end. Raises LabError.
         """
         if at_once and self._holder.returncode is None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, signal.SIGKILL)
-        await self._holder.communicate(b"")  # closes its standard input
+        async with _time_limit(EXIT_TIMEOUT, f"the namespaces of process {self.pid} did not end"):
+            await self._holder.communicate(b"")  # closes its standard input
+
+
+@asynccontextmanager
+async def _time_limit(seconds: float, failure: str) -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        raise LabError(f"{failure} within {seconds:g} s") from None
 
 
 async def _refusal(holder: asyncio.subprocess.Process, rootless: bool) -> str:
@@ -186,7 +204,8 @@ async def run(
         # The command has its own session, so this also kills the child of nsenter.
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
-        await process.communicate()
+        async with _time_limit(EXIT_TIMEOUT, f"{_shown(command)} did not exit"):
+            await process.communicate()
         if isinstance(error, TimeoutError):
             raise LabError(f"{_shown(command)} did not finish within {timeout:g} s") from None
         raise

@@ -10,7 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
-from kairos_testing.lab.namespaces import LabError
+from kairos_testing.lab.namespaces import EXIT_TIMEOUT, LabError
+
+_STOP_CHECK = 1.0
+"""Seconds between two checks whether `nsenter` is stopped."""
 
 
 class Started(Protocol):
@@ -32,6 +35,7 @@ class Entered:
 
     def __init__(self, nsenter: asyncio.subprocess.Process) -> None:
         self._nsenter = nsenter
+        asyncio.get_running_loop().call_later(_STOP_CHECK, self._continue_with_child)
 
     @property
     def returncode(self) -> int | None:
@@ -46,6 +50,20 @@ class Entered:
 
     async def wait(self) -> int:
         return await self._nsenter.wait()
+
+    def _continue_with_child(self) -> None:
+        """Continue `nsenter` when its child is not stopped any more, until it exits.
+
+        It stops itself when its child is stopped, and systemd stops all processes for a moment when it shuts down. A
+        stopped `nsenter` does not reap its child, and the machine cannot end before that.
+        """
+        if self.returncode is not None:
+            return
+        if _is_stopped(self._nsenter.pid):
+            child = _child_of(self._nsenter.pid)
+            if child is None or not _is_stopped(child):
+                self._nsenter.send_signal(signal.SIGCONT)
+        asyncio.get_running_loop().call_later(_STOP_CHECK, self._continue_with_child)
 
 
 class Process:
@@ -82,11 +100,21 @@ class Process:
         raise LabError(f"{self.name} has exited ({self._started.returncode}): {self.last_lines()}")
 
     async def kill(self, number: signal.Signals = signal.SIGKILL) -> int:
-        """Signal the process (not its children), wait until it exits, and return its exit code."""
+        """Signal the process (not its children), wait until it exits, and return its exit code.
+
+        Raises LabError if it does not exit.
+        """
         if self.is_running:
             with suppress(LabError, ProcessLookupError):
                 os.kill(await self.pid(), number)
-        return await self.wait()
+        return await self.wait_for_exit()
+
+    async def wait_for_exit(self) -> int:
+        """Return the exit code of a process that was told to end. Raises LabError if it does not exit."""
+        try:
+            return await self.wait(EXIT_TIMEOUT)
+        except TimeoutError:
+            raise LabError(f"{self.name} did not exit within {EXIT_TIMEOUT:g} s: {self.last_lines()}") from None
 
     async def wait(self, timeout: float | None = None) -> int:
         """Wait for the exit code (negative: killed by that signal). Raises TimeoutError."""
@@ -98,14 +126,24 @@ class Process:
         return "\n".join(text.splitlines()[-count:])
 
 
+def _is_stopped(pid: int) -> bool:
+    with suppress(OSError):
+        return _status_fields(pid)[0] == "T"
+    return False
+
+
+def _status_fields(pid: int) -> list[str]:
+    """Return the fields after the name in /proc/PID/stat: the state, the parent's pid, and so on. Raises OSError."""
+    # The name in parentheses may hold anything, so fields are counted from its end. proc(5)
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+
+
 def _child_of(pid: int) -> int | None:
     # /proc/PID/task/PID/children would be simpler; not every kernel is built with it.
     for entry in Path("/proc").iterdir():
         if not entry.name.isdecimal():
             continue
         with suppress(OSError):
-            # The name in parentheses may hold anything, so fields are counted from its end. proc(5)
-            fields = (entry / "stat").read_text().rpartition(")")[2].split()
-            if int(fields[1]) == pid:
+            if int(_status_fields(int(entry.name))[1]) == pid:
                 return int(entry.name)
     return None
