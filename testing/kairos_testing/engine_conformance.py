@@ -30,6 +30,7 @@ from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Rol
 from kairos_core.registry.registry import load_plugins
 from kairos_core.settings import SecretStr
 from kairos_sdk.engine.health import server_health
+from kairos_testing.agent_tasks import agent_tasks
 from kairos_testing.agents import CONFIG, Agent, Network
 from kairos_testing.datastores import check_datastore
 from kairos_testing.engines import PLAN, check_engine
@@ -108,8 +109,9 @@ class Conformance:
         assert pods.own, "the engine must report the pod subnet of its node"
         assert pods.interface == self.plan.attachment.interface, f"pods must use the plan's interface: {pods}"
         restarted = self.make()
-        await restarted.apply(self.plan)
-        again = (await restarted.status()).pods
+        async with agent_tasks():
+            await restarted.apply(self.plan)
+            again = (await restarted.status()).pods
         assert again in (None, pods), f"a restarted agent must not withdraw the pod networks: {again}"
 
     async def _check_cluster_settings(self, engine: Engine) -> None:

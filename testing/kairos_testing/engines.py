@@ -25,6 +25,7 @@ from kairos_core.model import Attachment, EngineState, EngineStatus, Join, NodeP
 from kairos_core.settings import SecretStr
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
+from kairos_testing.agent_tasks import agent_tasks
 from kairos_testing.database_files import read_database, write_database
 
 CLUSTER_TOKEN = "conformance-cluster-token"
@@ -49,7 +50,8 @@ async def check_engine(
 
     Each call of `make` returns a new engine object for the same machine, which must be clean at first. The check really
     starts Kubernetes, waits up to `patience` seconds per start, and removes it again. The default plan is a single
-    master on this machine's LAN address. `then` runs more checks before the removal.
+    master on this machine's LAN address. `then` runs more checks before the removal. The tasks of an engine object are
+    cancelled when the next one takes over, as when an agent exits.
     """
     plan = plan or replace(PLAN, attachment=lan_attachment().merged(PLAN.attachment))
     engine = make()
@@ -58,22 +60,31 @@ async def check_engine(
     assert (await engine.status()).state is EngineState.ABSENT, "before apply() the state must be absent"
     await _check_impossible_plans(engine, plan)
     try:
-        await engine.apply(plan)
-        first = await _ready(engine, patience)
-        _check_master(first, plan)
-        await engine.apply(plan)
-        again = await engine.status()
-        assert again.state is EngineState.READY, f"applying an equal plan must change nothing: {again.message}"
-        assert again.join_token == first.join_token, "applying an equal plan must not change the join token"
-        await _check_restarted_agent(make(), plan, first)
-        await _check_service(make(), plan, first)
+        async with agent_tasks():
+            first = await _check_first_start(engine, plan, patience)
+        async with agent_tasks():
+            await _check_restarted_agent(make(), plan, first)
+            await _check_service(make(), plan, first)
         if then is not None:
-            await then()
+            async with agent_tasks():
+                await then()
     finally:
         await engine.remove()
     assert (await engine.status()).state is EngineState.ABSENT, "after remove() the state must be absent"
     assert await make().service() is None, "after remove() there must be no service"
     await engine.remove()  # removing twice is allowed
+
+
+async def _check_first_start(engine: Engine, plan: NodePlan, patience: float) -> EngineStatus:
+    """Start a master, and return its status when it is ready."""
+    await engine.apply(plan)
+    first = await _ready(engine, patience)
+    _check_master(first, plan)
+    await engine.apply(plan)
+    again = await engine.status()
+    assert again.state is EngineState.READY, f"applying an equal plan must change nothing: {again.message}"
+    assert again.join_token == first.join_token, "applying an equal plan must not change the join token"
+    return first
 
 
 async def _check_impossible_plans(engine: Engine, plan: NodePlan) -> None:

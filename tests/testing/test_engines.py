@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -14,6 +15,25 @@ from kairos_testing.engines import PLAN, FakeCluster, FakeEngine, FakeService, c
 async def test_the_fake_engine_passes_the_engine_check() -> None:
     engine = FakeEngine(delay=2)
     await check_engine(lambda: engine)
+
+
+async def test_the_engine_check_ends_the_tasks_of_each_engine_object_and_no_others() -> None:
+    tasks = []
+
+    class Busy(FakeEngine):
+        async def apply(self, plan: NodePlan) -> None:
+            await super().apply(plan)
+            tasks.append(asyncio.create_task(asyncio.Event().wait()))
+
+    async def then() -> None:
+        assert [task.cancelled() for task in tasks] == [True] * 3
+        await engine.apply(PLAN)
+
+    engine = Busy()
+    unrelated = asyncio.create_task(asyncio.Event().wait())
+    await check_engine(lambda: engine, then=then)
+    assert [task.cancelled() for task in tasks] == [True] * 4
+    assert unrelated.cancel()
 
 
 async def test_a_fake_engine_joins_only_with_the_cluster_token() -> None:

@@ -12,7 +12,7 @@ import math
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from itertools import combinations, groupby, permutations
 from pathlib import Path
@@ -26,6 +26,8 @@ from kairos_testing.lab import LabError
 from kairos_testing.vm import Stream, VirtualAgent, VirtualLab, VirtualMachine
 
 pytestmark = [pytest.mark.vm, pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(1200)]
+
+Start = Callable[..., Stream]
 
 ROOT = Path(__file__).parents[2]
 UNIT = """[Service]
@@ -126,9 +128,17 @@ async def eventually(holds: Callable[[], Awaitable[bool]], what: str, timeout: f
         await asyncio.sleep(0.5)
 
 
-def stream(sender: Node, receiver: Node, blocks: int = ENDLESS, pause: float = 0.0) -> Stream:
-    """Send through the VPN."""
-    return Stream(sender.machine, receiver.machine, receiver.address, blocks=blocks, pause=pause)
+@pytest_asyncio.fixture(loop_scope="module")
+async def stream() -> AsyncIterator[Start]:
+    """Yield a function that sends through the VPN. The streams of a failed test would slow down the next tests."""
+    async with AsyncExitStack() as stack:
+
+        def start(sender: Node, receiver: Node, blocks: int = ENDLESS, pause: float = 0.0) -> Stream:
+            started = Stream(sender.machine, receiver.machine, receiver.address, blocks=blocks, pause=pause)
+            stack.push_async_callback(started.close)
+            return started
+
+        yield start
 
 
 def most_lost(number: int, cables: int) -> float:
@@ -240,13 +250,13 @@ async def test_reordered_datagrams_are_delivered_once(nodes: list[Node]) -> None
         assert arrived != sorted(arrived)
 
 
-async def test_tcp_streams_between_all_machines_arrive_intact(nodes: list[Node]) -> None:
+async def test_tcp_streams_between_all_machines_arrive_intact(nodes: list[Node], stream: Start) -> None:
     for one, other in combinations(nodes, 2):
         streams = [stream(one, other, BLOCKS), stream(other, one, BLOCKS)]
         assert [await each.whole() for each in streams] == [BLOCKS, BLOCKS]
 
 
-async def test_sessions_are_rekeyed_during_traffic_without_loss(nodes: list[Node]) -> None:
+async def test_sessions_are_rekeyed_during_traffic_without_loss(nodes: list[Node], stream: Start) -> None:
     pairs = [(nodes[0], nodes[1]), (nodes[1], nodes[2]), (nodes[2], nodes[0])]
     streams = [stream(sender, receiver, pause=0.2) for sender, receiver in pairs]
     for each in streams:
@@ -262,7 +272,9 @@ async def test_sessions_are_rekeyed_during_traffic_without_loss(nodes: list[Node
 
 
 @pytest.mark.parametrize("number", range(len(NAMES)), ids=NAMES)
-async def test_transfers_continue_when_traffic_switches_to_a_relay_and_back(nodes: list[Node], number: int) -> None:
+async def test_transfers_continue_when_traffic_switches_to_a_relay_and_back(
+    nodes: list[Node], stream: Start, number: int
+) -> None:
     third = nodes[number]
     one, other = (node for node in nodes if node is not third)
     await has_path(one, other, "direct")

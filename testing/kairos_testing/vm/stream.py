@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from itertools import count
 
 from kairos_testing.lab import LabError
@@ -68,7 +69,7 @@ class Stream:
 
     `blocks` is the number of blocks to send, and `pause` is the seconds between two blocks.
 
-    Create it in a running event loop, and wait for it with `whole` or `end`.
+    Create it in a running event loop, and wait for it with `whole` or `end`. After a failure, call `close`.
     """
 
     def __init__(
@@ -119,6 +120,14 @@ class Stream:
         self._require_running()
         await self._sender.run("touch", f"/run/enough-{self._port}")
         return await self.whole()
+
+    async def close(self) -> None:
+        """Stop the sender, and discard the result. It raises nothing, and may be called after `whole` or `end`."""
+        for end in self._ends:
+            end.cancel()
+        await asyncio.gather(*self._ends, return_exceptions=True)
+        with suppress(LabError):  # the machine is off
+            await self._sender.run("touch", f"/run/enough-{self._port}")
 
     def _require_running(self) -> None:
         for end in self._ends:
