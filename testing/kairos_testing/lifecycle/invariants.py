@@ -94,10 +94,12 @@ def nodes_match_members(model: Model, seen: Observation) -> Iterator[str]:
 
 
 def rollouts_are_at_rest(model: Model, seen: Observation) -> Iterator[str]:
-    """No rollout still runs, and one that has halted has touched no further machine."""
+    """No rollout still runs. One is halted only if the operator has left it so, and has touched no further machine."""
     for each in seen.rollouts:
         if each["status"] == "running":
             yield f"the rollout '{each['title']}' is running: {each['message']}"
+        if each["status"] == "halted" and not model.tolerates_halt:
+            yield f"the rollout '{each['title']}' has halted"
         if model.halt and each["id"] == model.halt.id:
             failed = {row["name"] for row in each["machines"] if row["step"] == "failed"}
             if each["status"] not in ("halted", "aborted") or failed - model.halt.failed:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
@@ -135,7 +137,10 @@ async def take_over(world: World, host: Host) -> None:
         return Outcome("", 0, "") if is_done else await world.terminal.attempt(*words)
 
     is_undisturbed = world.fault is None
-    await perform(world, *words, needs=[host], again=again)
+    output = await perform(world, *words, needs=[host], again=again)
+    world.model.replaced.add(host.name)
+    if kept := re.search(r"keep its own Node (\S+)", output):  # the only master cannot join again under another name
+        world.model.kept_nodes[kept[1]] = host.name
     if is_undisturbed:
         await require_recovered(world)
 

@@ -99,6 +99,8 @@ class Model:
     images: dict[str, Image] = field(default_factory=dict)  # by tag; a restore of the cluster keeps them
     undoable: dict[str, Contents] = field(default_factory=dict)  # by kind of rollout: the contents before the last one
     recent: set[Definition] = field(default_factory=set)  # those that were in force since the last check
+    replaced: set[str] = field(default_factory=set)  # the machines that have taken over from a namesake
+    kept_nodes: dict[str, str] = field(default_factory=dict)  # machines by Node, where `node replace` kept a suffix
     halt: Halt | None = None
     tolerates_halt: bool = False  # the operator knows of it, and does something else first
     may_need_repair: bool = False  # the operator has left machines different, so the status may ask for a command

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from kairos_testing.kubernetes.kubectl import is_ready
 from kairos_testing.lifecycle.adapter import KubernetesProcess
 from kairos_testing.lifecycle.stored_backups import StoredBackup
 
@@ -79,6 +80,21 @@ class Observation:
 def members_of(status: Row | None) -> list[Row]:
     """Return the rows of a status that are not laptops."""
     return [each for each in status["machines"] if each["kind"] == "node"] if status else []
+
+
+def nodes_by_machine(nodes: Sequence[Row], kept: Mapping[str, str]) -> dict[str, Node]:
+    """Return the Nodes by the names of their machines. `kept` has the machines of the Nodes with a suffix.
+
+    A machine's second Node keeps its own name, so that an invariant reports it.
+    """
+    found = {
+        each["metadata"]["name"]: Node(is_ready=is_ready(each), is_cordoned="unschedulable" in each["spec"])
+        for each in nodes
+    }
+    for node, machine in kept.items():
+        if node in found and machine not in found:
+            found[machine] = found.pop(node)
+    return found
 
 
 def complaints_of(status: Row | None) -> list[str]:

@@ -42,7 +42,7 @@ async def repair_volumes(world: World) -> bool:
         problem = row["problem"]
         if row["progress"] or row["is_switching"]:
             continue
-        if row["is_stranded"] or row["node"] not in world.hosts:
+        if row["is_stranded"] or world.machine_of(row["node"]) not in world.hosts:
             volume = world.model.volumes[claim]
             backup = _restorable(world, claim)
             source = [backup.id] if backup else [volume.exported, "--from", str(volume.export)]

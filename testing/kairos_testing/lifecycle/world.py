@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 
 from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_testing.agents import Network
-from kairos_testing.kubernetes.kubectl import is_ready
 from kairos_testing.lab import Lab, Process
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.hosts import Host
@@ -30,6 +29,7 @@ from kairos_testing.lifecycle.observation import (
     VolumeView,
     complaints_of,
     members_of,
+    nodes_by_machine,
 )
 from kairos_testing.lifecycle.terminal import Terminal
 
@@ -89,6 +89,23 @@ class World:
     @property
     def live(self) -> list[Host]:
         return [host for host in self.hosts.values() if host.is_on]
+
+    def machine_of(self, node: str) -> str:
+        """Return the name of the machine that a Node should belong to."""
+        return self.model.kept_nodes.get(node, node)
+
+    async def node_of(self, host: Host) -> str:
+        """Return the name of a machine's Node. Raises Violation if the API server does not answer."""
+        kept = {node for node, name in self.model.kept_nodes.items() if name == host.name}
+        if not kept:
+            return host.name
+
+        async def listed() -> set[str]:
+            with suppress(ApiUnavailable):
+                return {each["metadata"]["name"] for each in (await self.api.ask("GET", "/api/v1/nodes"))["items"]}
+            return set()
+
+        return min(kept & await self.until("the API lists the Nodes", listed), default=host.name)
 
     async def members(self) -> list[Row]:
         return members_of(await self.laptop.get("status"))
@@ -186,6 +203,7 @@ class World:
         with suppress(ApiUnavailable):
             for claim in self.model.contents.claims:
                 [node] = nodes_of(await self.api.ask("GET", f"/api/v1/persistentvolumes/{claim.partition('/')[2]}"))
+                node = self.machine_of(node)
                 host = self.hosts.get(node)
                 data = None
                 with suppress(OSError, ValueError):
@@ -226,10 +244,7 @@ class World:
         names = (each["metadata"]["name"] for each in objects)
         return ApiView(
             uid=system["metadata"]["uid"],
-            nodes={
-                each["metadata"]["name"]: Node(is_ready=is_ready(each), is_cordoned="unschedulable" in each["spec"])
-                for each in nodes
-            },
+            nodes=nodes_by_machine(nodes, self.model.kept_nodes),
             objects=frozenset(name for name in names if name.startswith(OBJECT_PREFIX)),
             colleagues=frozenset(each["metadata"]["labels"]["kairos.io/user"] for each in accounts),
         )

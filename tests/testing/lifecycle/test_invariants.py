@@ -9,7 +9,7 @@ from kairos_testing.lifecycle import KubernetesProcess
 from kairos_testing.lifecycle.checking import advised_commands
 from kairos_testing.lifecycle.invariants import problems_of
 from kairos_testing.lifecycle.model import Contents, Definition, Halt, Image, Model, Volume
-from kairos_testing.lifecycle.observation import ApiView, MachineView, Node, Observation, VolumeView
+from kairos_testing.lifecycle.observation import ApiView, MachineView, Node, Observation, VolumeView, nodes_by_machine
 from kairos_testing.lifecycle.stored_backups import StoredBackup
 
 MASTER = KubernetesProcess(version="v1.34.1", is_master=True, max_pods=120, has_shared_settings=True)
@@ -129,3 +129,26 @@ def test_a_lost_or_outdated_image_is_found(model, images, problem):
     model.images["shop:1"] = Image(archive=Path("shop.tar"), digest="new")
     assert problems_of(model, replace(SOUND, images={"shop:1": {"digest": "new", "holders": ["one"]}})) == []
     assert problem in problems_of(model, replace(SOUND, images=images))[0]
+
+
+def test_a_halted_rollout_needs_repair_although_its_failed_machine_is_off(model):
+    seen = replace(
+        SOUND,
+        machines={**SOUND.machines, "two": MachineView(disk="b", is_on=False)},
+        members=[ROW, {**ROW, "name": "two", "alive": False, "state": "offline"}],
+        rollout_machines=["one", "two"],
+        rollouts=[HALTED],
+        complaints=["two is offline", "the rollout 'Apply' has halted: two: Kubernetes is not ready"],
+    )
+    assert problems_of(model, seen) == ["rollouts_are_at_rest: the rollout 'Apply' has halted"]
+    model.tolerates_halt = True
+    assert problems_of(model, seen) == []
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"),
+    [(["one-a1"], {"one"}), (["one-b2"], {"one-b2"}), (["one", "one-a1"], {"one", "one-a1"})],
+)
+def test_a_node_with_a_suffix_counts_only_if_it_was_kept_and_is_its_machines_only_one(names, expected):
+    nodes = [{"metadata": {"name": name}, "spec": {}, "status": {"conditions": []}} for name in names]
+    assert nodes_by_machine(nodes, {"one-a1": "one"}).keys() == expected

@@ -28,10 +28,21 @@ async def replace(world: World) -> None:
     """A machine loses its disk, is installed again, and takes over its own name."""
     host = await _dispensable(world)
     if world.random.random() < 0.3:
-        await world.refuse("node", "replace", host.name, "--yes")
+        await _replace_while_online(world, host)
     await membership.switch_off(world, host, loses_disk=True)
     await membership.install(world, host)
     await membership.take_over(world, host)
+
+
+async def _replace_while_online(world: World, host: Host) -> None:
+    """The command changes nothing. It is refused, unless it can report that an earlier replacement is complete."""
+    words = ("node", "replace", host.name, "--yes")
+    if host.name not in world.model.replaced:
+        await world.refuse(*words)
+        return
+    before = await world.fingerprint()
+    outcome = await world.terminal.attempt(*words)
+    await world.require_unchanged(before, outcome.line)
 
 
 async def remove(world: World) -> None:

@@ -31,7 +31,7 @@ async def write(world: World) -> None:
         cordons[host.name] = host.disk
     patch = {"metadata": {}, "spec": {"unschedulable": is_cordoning or None}}
     verb = "cordon" if is_cordoning else "uncordon"
-    await _change(world, f"{verb} {host.name}", "PATCH", f"/api/v1/nodes/{host.name}", patch)
+    await _change(world, f"{verb} {host.name}", "PATCH", f"/api/v1/nodes/{await world.node_of(host)}", patch)
     model.contents = replace(model.contents, cordons=cordons)
 
 

@@ -61,7 +61,8 @@ async def move(world: World) -> None:
     words = ("volume", "move", claim, target.name, "--yes")
 
     async def again() -> Outcome:
-        is_done = any(row["claim"] == claim and row["node"] == target.name for row in await listed_volumes(world))
+        rows = await listed_volumes(world)
+        is_done = any(row["claim"] == claim and world.machine_of(row["node"]) == target.name for row in rows)
         return Outcome("", 0, "") if is_done else await world.terminal.attempt(*words)
 
     await perform(world, *words, seconds=8, needs=[host, target], again=again)
@@ -150,7 +151,7 @@ async def _create(world: World, host: Host) -> None:
     host.machine.path(str(data_file(claim).parent)).mkdir(parents=True)
     body = claim_object(name, storageClassName="", volumeName=name)
     uid = (await world.api.ask("POST", "/api/v1/namespaces/default/persistentvolumeclaims", body))["metadata"]["uid"]
-    body = volume_object(name, host.name, str(data_file(claim).parent), uid=uid)
+    body = volume_object(name, await world.node_of(host), str(data_file(claim).parent), uid=uid)
     await world.api.ask("POST", "/api/v1/persistentvolumes", body)
     await asyncio.sleep(REPLICATION)
     model.volumes[claim] = Volume(export=world.new_path("export"))
@@ -185,7 +186,8 @@ async def _remember_backup(world: World, claim: str, host: Host, saved: int) -> 
 
     async def find() -> bool:
         rows = json.loads(await world.terminal.read("volume", "list", "--json") or "[]")
-        backup = next((row["backup"] for row in rows if (row["claim"], row["node"]) == (claim, host.name)), None)
+        rows = [row for row in rows if row["claim"] == claim and world.machine_of(row["node"]) == host.name]
+        backup = rows[0]["backup"] if rows else None
         if backup is None or backup["id"] in volume.good_backups:
             return False
         stored = [each for holder in world.live for each in holder.backups_of(claim) if each.id == backup["id"]]
