@@ -271,19 +271,24 @@ class RolloutClient:
         return [general_warning()]
 
     def _poll(self, order: Order) -> Summary:
+        """Return a rollout's summary. The agent omits it while it knows none of the rollout's machines."""
         deadline = time.monotonic() + PATIENCE
         while True:
             try:
-                summary = next((each for each in self.summaries() if each.kind == order.kind), None)
-                break
+                if summary := next((each for each in self.summaries() if each.id == order.id), None):
+                    return summary
+                signed = read_orders(Signer.signed_values(self.api, self._prefix)).get(order.kind)
             except ControlError:
                 if time.monotonic() > deadline:
                     raise
                 self._remind("waiting for this machine's agent to answer")
-                time.sleep(POLL)
-        if summary is None or summary.id != order.id:
-            raise FleetError("another operator has replaced this rollout. See: kairos rollout status")
-        return summary
+            else:
+                if signed is not None and signed.id != order.id:
+                    raise FleetError("another operator has replaced this rollout. See: kairos rollout status")
+                if time.monotonic() > deadline:
+                    raise FleetError("the machines of this rollout are no longer in the cluster. See: kairos status")
+                self._remind("waiting for the machines of this rollout to be listed")
+            time.sleep(POLL)
 
     def _require_idle(self, *, only_warn: bool = False) -> None:
         for each in self.summaries():

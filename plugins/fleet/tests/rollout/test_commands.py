@@ -205,3 +205,27 @@ async def test_a_rollout_continues_after_the_timeout_of_its_command(cluster):
     assert advice in await cluster.rollout("status", "--watch", "--timeout=0")
     gate.set()
     assert "The rollout is complete" in await cluster.rollout("status", "settings", "--watch", "--timeout=5m")
+
+
+async def test_a_command_follows_a_rollout_that_the_agent_omits_for_a_moment(cluster, monkeypatch):
+    summaries = RolloutClient.summaries
+    gaps = [[], []]
+
+    def with_gaps(client):
+        found = summaries(client)
+        return gaps.pop() if found and gaps else found
+
+    monkeypatch.setattr(RolloutClient, "summaries", with_gaps)
+    assert (await cluster.start(), gaps) == ("", [])
+
+
+async def test_a_command_blames_another_operator_only_if_the_signed_order_differs(cluster, monkeypatch):
+    await cluster.start()
+    client = await asyncio.to_thread(RolloutClient, cluster)
+    order = client.orders()["settings"]
+    with pytest.raises(FleetError, match="another operator has replaced this rollout"):
+        await asyncio.to_thread(client.watch, replace(order, id="earlier"))
+    monkeypatch.setattr("kairos_fleet.cli.rollout_client.PATIENCE", -1)
+    monkeypatch.setattr(client, "summaries", list)
+    with pytest.raises(FleetError, match="no longer in the cluster"):
+        await asyncio.to_thread(client.watch, order)
