@@ -375,7 +375,9 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     due = min((end for peer, end in ends.items() if peer not in lost), default=float("inf"))
     base = replace(base, wake_at=min(base.wake_at, due))
     last = roles.assigned(view, decision)
-    if roles.assigner(view, decision, lost) == view.me:
+    # The command resets the former masters' roles just before a restore, and that news may arrive second.
+    is_restoring = continuation.must_restore(decision, base.local.durable)
+    if roles.assigner(view, decision, lost) == view.me and not is_restoring:
         before = last
         last = master_replacement.renewed(view, decision)
         if last == before and base.local.engine.state is EngineState.READY:

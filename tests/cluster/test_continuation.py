@@ -155,3 +155,13 @@ def test_without_an_operator_key_nodes_republish_a_restore_instead_of_holding_an
     published = step(view(C, RESTORED, mandate=None, continued=RESTORED), local(C)).publish
     assert [each.value for each in published if each.bucket == "continuations"] == [RESTORED.encode()]
     assert "generations" not in {each.bucket for each in published}
+
+
+@pytest.mark.parametrize(("origin", "is_assigned"), [("", False), ("x1", True)])
+def test_a_restored_master_adds_no_master_before_it_has_the_data(origin: str, is_assigned: bool) -> None:
+    decision = replace(RESTORED, init=A, masters=0)
+    forced = {C: Role.HA}
+    state = view(A, decision, overrides=forced, mandate=OrderedState(cluster=decision, roles=forced))
+    before = local(A)
+    actions = step(state, before, durable=replace(before.durable, origin=origin))
+    assert any(each.bucket == "assignments" and each.value for each in actions.publish) is is_assigned

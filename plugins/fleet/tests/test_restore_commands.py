@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from kairos_fleet.backup.record import Listed, Record
 from kairos_fleet.cli import restore as commands
 from kairos_fleet.cli.backup_client import BackupClient, BackupFile
+from kairos_fleet.cli.restore_choices import forced_masters
 from kairos_fleet.restore_requests import Progress
 
 from kairos_app.cli.signing import Signer
@@ -24,10 +25,13 @@ class FakeApi:
 
     def __init__(self) -> None:
         self.request, self.candidates = None, [str(WORKER)]
+        self.roles = {}
 
     def get(self, *route):
         if route == ("rollouts",):
             return {"cluster": "kairos", "machines": [], "rollouts": []}
+        if route == ("ledger", "roles"):
+            return dict(self.roles)
         if route == ("fleet", "candidates"):
             return {"peers": self.candidates}
         progress = Progress(request=self.request["id"], state="done") if self.request else Progress()
@@ -41,8 +45,11 @@ class FakeApi:
     def put(self, value, *_):
         self.request = value
 
-    def delete(self, *_):
-        self.request = None
+    def delete(self, _, bucket, key):
+        if bucket == "roles":
+            del self.roles[key]
+        else:
+            self.request = None
 
 
 def listed(serial: int, *copies) -> Listed:
@@ -65,6 +72,30 @@ def api(monkeypatch) -> FakeApi:
 def test_a_refused_restore_tells_the_node_to_delete_the_decrypted_backup(api) -> None:
     result = CliRunner().invoke(commands.restore, ["--yes"])
     assert (str(result.exception), api.request) == ("the order is refused", None)
+
+
+def test_only_valid_master_roles_count_as_forced() -> None:
+    requests = {str(MASTER): {"role": "master/ha"}, str(WORKER): {"role": "worker"}, "x": {"role": "master"}}
+    assert forced_masters(requests) == [str(MASTER)]
+    for malformed in (5, None, [], {}, {"role": ""}, {"role": []}):
+        assert forced_masters({str(MASTER): malformed}) == []
+
+
+def test_a_restore_resets_the_master_roles_of_all_other_machines_before_it_begins(api, monkeypatch) -> None:
+    api.roles = {str(peer): {"role": "master/ha"} for peer in (MASTER, WORKER)}
+    plan = CliRunner().invoke(commands.restore, ["--dry-run"]).output
+    assert f"The role that was set for {MASTER.short} goes back to auto" in plan
+    assert len(api.roles) == 2
+    at_order = []
+
+    def post(body, *_):
+        if not body.get("dry_run"):
+            at_order.extend(api.roles)
+        return {"generation": 1}
+
+    monkeypatch.setattr(api, "post", post)
+    CliRunner().invoke(commands.restore, ["--yes", "--timeout=0"])
+    assert at_order == [str(WORKER)]
 
 
 def test_a_machine_that_no_master_has_seen_gets_the_backup_only_if_it_is_named(api) -> None:

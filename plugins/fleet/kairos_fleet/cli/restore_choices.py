@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Any
 
-from kairos_core import ControlError, PeerId, safe_name, unknown_name_message
+from kairos_core import ControlError, PeerId, Role, safe_name, unknown_name_message
 from kairos_fleet.restore_requests import Progress
 
 
@@ -91,6 +93,16 @@ def choose_target(cluster: Cluster, spares: Collection[str], known: Collection[s
             f"cluster's keys. If {name} ({workers[0].peer[-8:]}) is yours, run the command again with: --to {name}"
         )
     raise ControlError("no node is online to restore the cluster on. Start one, then check: kairos status")
+
+
+def forced_masters(requests: Mapping[str, Any]) -> list[str]:
+    """Return the peer ids with a master role, given the requests of `kairos role set`. Skips malformed ones."""
+    found = []
+    for peer, request in sorted(requests.items()):
+        with suppress(ValueError, TypeError, KeyError):
+            if Role(request["role"]).is_master:
+                found.append(str(PeerId.parse(peer)))
+    return found
 
 
 def restarted_pods(cluster: Cluster, target: Machine) -> list[str]:

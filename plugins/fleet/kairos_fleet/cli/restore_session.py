@@ -6,19 +6,19 @@ import secrets
 import threading
 import time
 from base64 import b64encode
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.progress import Reminder
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
 from kairos_fleet import older_agents
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.cli.backup_client import BackupClient
-from kairos_fleet.cli.restore_choices import Cluster, Machine
+from kairos_fleet.cli.restore_choices import Cluster, Machine, forced_masters
 from kairos_fleet.restore_requests import NO_RELEASE, PREFIX, WORK, Operation, Progress, Request, State, Task
 from kairos_fleet.restore_requests import Progress as NodeProgress
 from kairos_sdk.blobs.store import Blob
@@ -30,6 +30,12 @@ SILENCE = 60.0
 
 START = 600.0
 """Seconds that a command waits for new masters. They continue without the command."""
+
+_ROLE_ORDER = "role"
+"""The kind of the signed orders of `kairos role set`."""
+
+_ROLES = "roles"
+"""The ledger bucket to which that command writes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +114,9 @@ class Session:
     def order(self, **change: Any) -> None:
         """Begin a new cluster generation with this change of masters, and wait until the local agent has adopted it."""
         try:
+            if "restore" in change:
+                self.check(**change)
+                self._reset_roles(self.forced_masters(change["restore"]))
             draft = self.client.post({"after": self._generation, **change}, "cluster", "continue")
         except ControlError:
             with suppress(KairosError):  # after a timeout, the generation may have begun, and needs that backup
@@ -122,6 +131,25 @@ class Session:
             for _ in self._polls(SILENCE, "the agent does not follow the order. See: kairos status"):
                 if self.cluster.generation >= self._generation:
                     return
+
+    def forced_masters(self, target: str) -> dict[str, str]:
+        """Return the names, by peer id, of the machines other than `target` that `kairos role set` makes masters."""
+        requests: Mapping[str, Any] = {}
+        if self.signer:
+            orders = Signer.require(self.client, "set a role").book.of(_ROLE_ORDER)  # `self.signer` may be outdated
+            requests = {peer: order.body for peer, order in orders.items()}
+        else:
+            with suppress(NotFoundError):  # no role was ever set
+                requests = self.client.get("ledger", _ROLES)
+        names = {each.peer: each.name for each in self.cluster.machines}
+        return {peer: names.get(peer, peer[-8:]) for peer in forced_masters(requests) if peer != target}
+
+    def _reset_roles(self, peers: Collection[str]) -> None:
+        """Undo `kairos role set`. Otherwise these machines would join the restored master's etcd at once."""
+        for peer in peers:
+            if self.signer:
+                self.signer.send(self.signer.sign(_ROLE_ORDER, peer, {"role": ""}))
+            self.client.delete("ledger", _ROLES, peer)  # versions without signed orders read only this
 
     @contextmanager
     def paused(self) -> Iterator[None]:
