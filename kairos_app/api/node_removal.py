@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -10,6 +11,8 @@ from starlette.responses import Response
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_app.api.schema import shape
 from kairos_app.api.v1 import find_named
+from kairos_app.control.interface import MachineStatus
+from kairos_app.health.summary import MachineState
 from kairos_core.model import PeerId
 
 
@@ -58,14 +61,23 @@ class ReplacementShape:
     message: str
 
 
+def listed_names(machines: Sequence[MachineStatus], text: str) -> dict[PeerId, str]:
+    """Return the machines' names. Of those named `text`, the removed ones are left out if another one remains."""
+    namesakes = [each for each in machines if each.name == text]
+    removed = {each.peer for each in namesakes if each.state is MachineState.REMOVED}
+    if len(removed) == len(namesakes):
+        removed = set()
+    return {each.peer: each.name for each in machines if each.peer not in removed}
+
+
 def _find(call: Call) -> PeerId:
     """Return the peer id of the machine that a request names.
 
     If a removed or long-offline machine has the same name, the machine that the status lists is chosen. Among
     the others, one whose removal is finished comes last.
     """
-    listed = {machine.peer: machine.name for machine in call.control.status().machines}
     text = call.parameters["node"]
+    listed = listed_names(call.control.status().machines, text)
     absent = call.control.absent_machines()
     is_listed = any(text in (name, peer.short) for peer, name in listed.items())
     if len(namesakes := [peer for peer, name in absent.items() if name == text]) > 1:

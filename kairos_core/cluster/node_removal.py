@@ -17,7 +17,7 @@ disk until the administrator tells this machine to leave.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import accumulate
 from typing import Any
 
@@ -48,6 +48,8 @@ class NodeRemoval:
     """True if Kubernetes has stopped on the node."""
     is_revoked: bool = False
     """True if the node is revoked. It may register again, so its removal is repeated."""
+    is_offline: bool = field(default=False, kw_only=True, compare=False)
+    """True if the machine's agent does not answer. Its kubelet may still run."""
 
 
 def request(view: View, durable: DurableState, *, stopped: bool = False) -> tuple[Entry, ...]:
@@ -148,7 +150,7 @@ def offline_removals(view: View, decision: Decision) -> list[NodeRemoval]:
         each for peer, each in sorted(leave_requests.requested(view, decision).items()) if peer not in view.alive
     )
     return [
-        NodeRemoval(decision.cluster_id, each.peer, each.node)
+        NodeRemoval(decision.cluster_id, each.peer, each.node, is_offline=True)
         for each in machines
         if each.node and not any(status.is_done for status in statuses_of(view, decision, each.peer))
         if leave_requests.deletable_name(view, each)

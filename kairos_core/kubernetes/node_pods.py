@@ -10,8 +10,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlencode
@@ -30,8 +32,19 @@ authorizer of each API server to see the deletion. Lowering it may report succes
 ROUNDS = 5
 """Maximum rounds of deletion. Pods that remain or reappear after them cause an error."""
 
+LEASE_OVERDUE = 15.0
+"""Seconds after which the kubelet of an offline machine counts as dead. It renews its Lease every 10 seconds."""
+
 MAX_REASON = 120
 """Maximum length of the API server's message in an error, which must fit into a removal status."""
+
+
+def is_overdue(lease: Object, unix_now: float) -> bool:
+    """Return True if a kubelet has missed the renewal of its Lease. A missing or malformed Lease proves nothing."""
+    try:
+        return unix_now - datetime.fromisoformat(lease["spec"]["renewTime"]).timestamp() >= LEASE_OVERDUE
+    except (KeyError, TypeError, ValueError):
+        return False
 
 
 class NodePods:
@@ -87,6 +100,19 @@ class NodePods:
             await asyncio.sleep(SETTLE)
             with suppress(EngineError):
                 await self.delete(await self.list())
+
+    async def keep_finishing_evictions(self) -> None:
+        """Until cancelled, delete the evicted pods whenever no kubelet runs that could stop them.
+
+        A pod that a disruption budget protects is not evicted, and so stays. So does one with a finalizer.
+        """
+        path = path_of("coordination.k8s.io/v1/Lease", "kube-node-lease", self._name)
+        while True:
+            await asyncio.sleep(SETTLE)
+            with suppress(EngineError):
+                if is_overdue(await self._request("GET", path), time.time()):
+                    evicted = (pod for pod in await self.list() if "deletionTimestamp" in pod["metadata"])
+                    await self.delete([pod for pod in evicted if not pod["metadata"].get("finalizers")])
 
     async def remove(self) -> None:
         """Delete the node's pods, and wait until all are gone and none is recreated there. Raises EngineError."""

@@ -122,7 +122,7 @@ class NodeRemovalDriver:
         try:
             if self.prepare and not each.is_revoked and not await self.prepare(each):
                 return RemovalStatus(is_done=True, stopped=each.stopped)
-            await self._engine.expel(each.node_name)
+            await self._expel(each)
             if not each.is_revoked:
                 await self._delete_remaining_pods(each.node_name)
         except EngineError as error:
@@ -134,6 +134,20 @@ class NodeRemovalDriver:
             return RemovalStatus(is_done=True, stopped=each.stopped)
         logger.error("%s", reason)
         return RemovalStatus(is_done=False, message=shortened(reason))
+
+    async def _expel(self, each: NodeRemoval) -> None:
+        """Drain and delete a Node. The drain of a dead machine would wait until Kubernetes notices, for 50 seconds."""
+        from kairos_core.kubernetes.node_pods import NodePods  # noqa: PLC0415 - few networks ever need it
+
+        if not each.is_offline or self.kubeconfig is None:
+            return await self._engine.expel(each.node_name)
+        pods = NodePods(self.kubeconfig.get_secret_value(), each.node_name)
+        finishing = asyncio.create_task(pods.keep_finishing_evictions())
+        try:
+            return await self._engine.expel(each.node_name)
+        finally:
+            finishing.cancel()
+            await asyncio.gather(finishing, return_exceptions=True)
 
     async def _delete_remaining_pods(self, node_name: str) -> None:
         """Delete the pods that a drain skips, such as those of DaemonSets. After a failure, Kubernetes does it later.

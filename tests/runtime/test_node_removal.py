@@ -198,3 +198,43 @@ async def test_the_node_of_a_machine_that_has_rejoined_meanwhile_is_not_removed(
     await draining.wait()
     remover.want((SECOND,))
     assert ((await reported.get())[0], engine.asked) == (SECOND, [SECOND.node_name])
+
+
+@pytest.mark.parametrize(
+    ("lease", "is_overdue"),
+    [
+        ({"spec": {"renewTime": "1970-01-01T00:01:00.000000Z"}}, True),
+        ({"spec": {"renewTime": "1970-01-01T00:01:30.000000Z"}}, False),
+        ({"spec": {"renewTime": "soon"}}, False),
+        ({"spec": None}, False),
+        ({}, False),
+    ],
+)
+def test_only_a_missed_renewal_shows_that_a_kubelet_is_dead(lease: dict, is_overdue: bool) -> None:
+    assert node_pods.is_overdue(lease, 100.0) is is_overdue
+
+
+async def test_the_drain_of_a_dead_machine_does_not_wait_for_its_evicted_pods(
+    cluster: str, remover: NodeRemovalDriver, engine: RemovingEngine, reported, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    objects = ClusterObjects(cluster, "test")
+    evicted = {"deletionTimestamp": "2100-01-01T00:00:00Z"}
+    for name, marks in (("protected", {}), ("held", {**evicted, "finalizers": ["a.b/c"]}), ("evicted", evicted)):
+        metadata = {"name": name, "namespace": "default", **marks}
+        await objects.apply({"kind": "Pod", "metadata": metadata, "spec": {"nodeName": FIRST.node_name}})
+    await objects.apply({"kind": "Namespace", "metadata": {"name": "kube-node-lease"}})
+    lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {"renewTime": "2000-01-01T00:00:00Z"}}
+    await objects.apply({**lease, "metadata": {"name": FIRST.node_name, "namespace": "kube-node-lease"}})
+    remaining = {"evicted"}
+
+    async def drain(_: str) -> None:
+        while "evicted" in remaining:
+            listed = await objects.list("Pod")
+            remaining.clear()
+            remaining.update(pod["metadata"]["name"] for pod in listed)
+
+    monkeypatch.setattr(engine, "expel", drain)
+    remover.kubeconfig = SecretStr(cluster)
+    remover.want((replace(FIRST, is_offline=True),))
+    assert (await reported.get())[1].is_done
+    assert remaining == {"protected", "held"}

@@ -26,12 +26,12 @@ from kairos_testing.k3s.store import Store
 
 _PATH = re.compile(
     r"/(?:api|apis/(?:apps|batch|(?:admissionregistration|apiextensions|discovery|gateway\.networking|networking"
-    r"|rbac\.authorization|storage)\.k8s\.io))/v1"
+    r"|coordination|rbac\.authorization|storage)\.k8s\.io))/v1"
     r"(?:/namespaces/([^/]+))?"
     r"/(clusterrolebindings|configmaps|cronjobs|customresourcedefinitions|daemonsets|deployments|endpointslices|events"
     r"|gateways|httproutes|ingressclasses|ingresses|jobs|namespaces|persistentvolumeclaims|persistentvolumes|pods"
     r"|replicasets|rolebindings|secrets|serviceaccounts|services|controllerrevisions|statefulsets|storageclasses"
-    r"|validatingadmissionpolicies|validatingadmissionpolicybindings)"
+    r"|leases|validatingadmissionpolicies|validatingadmissionpolicybindings)"
     r"(?:/([^/]+)(/token|/status)?)?"
 )
 _NAMES = {"services": r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?", "namespaces": r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"}

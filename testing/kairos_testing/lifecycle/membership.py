@@ -118,9 +118,9 @@ async def remove(world: World, host: Host) -> None:
     is_undisturbed = world.fault is None
     await make_room(world, host)
     names = [host.name]
-    namesakes = [each for each in await world.members() if each["name"] == host.name]
-    if len(namesakes) > 1 and not host.is_on:  # the command asks for a peer id then
-        names = [each["peer"] for each in namesakes if each["state"] != "removed"]
+    namesakes = [each for each in await world.members() if each["name"] == host.name and each["state"] != "removed"]
+    if len(namesakes) > 1 and not host.is_on:  # a reinstalled machine has died before it took over
+        names = [each["peer"] for each in namesakes]
     for name in names:
         await perform(world, "node", "remove", name, "--yes", needs=[host])
     await forget(world, host)  # first, because a removed machine serves no backups, even if it is still on
