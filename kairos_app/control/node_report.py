@@ -22,6 +22,7 @@ from kairos_core.agent.agent import Node
 from kairos_core.cluster.election import guarantee, largest_needed_to_start
 from kairos_core.gossip.wire import Life
 from kairos_core.health.connectivity import examine_reach
+from kairos_core.health.master_reports import examine_cordons
 from kairos_core.health.situation import Situation
 from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network
@@ -160,6 +161,7 @@ class NodeReport:
         if not (self._reconciler.spec.datastore or reported.has_external_datastore):
             among += tuple(examine_etcd_size(situation))
         among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
+        among += tuple(examine_cordons(reported))
         rotation = node.enrollment.examine() if node.enrollment else ()
         return (*rotation, *among, *around, *([quota] if quota else ()), *node.leases.examine())
 

@@ -69,6 +69,7 @@ if TYPE_CHECKING:
     from kairos_core.crypto.identity import Identity
     from kairos_core.node.enrollment import TrustState
     from kairos_core.runtime.enrollment_driver import EnrollmentDriver
+    from kairos_core.runtime.node_sync import NodeSync
     from kairos_core.runtime.signed_orders_driver import OrderFile, SignedOrdersDriver
 
 logger = logging.getLogger(__name__)
@@ -124,6 +125,7 @@ class Node:
         self.nat_traversal = NatTraversal(self.parts.discoveries)
         self.discovery_errors: dict[str, str] = {}
         self._outside: Address | None = None
+        self._node_sync: NodeSync | None = None
         engine = assembly.engine_offer(config, plugins) if kind == "node" else None
         spec = assembly.make_spec(config, keyring, durable, kind, engine)
         trust_state = None if orders is None else self._load_trust_state(orders, terms, (identity, *keys))
@@ -321,7 +323,7 @@ class Node:
             works.append(self.enrollment.run())
         if self.kind == "node":
             works.append(publish_reach(self.driver, [each for each, _ in self.parts.networks], self.reconciler.look))
-            works.append(publish_master_report(self.driver, self.reconciler))
+            works.append(publish_master_report(self.driver, self.reconciler, self._stale_cordons))
         works += [each.run() for each in (self.reconciler.engine, self.reconciler.expeller) if each is not None]
         shared = SharedResources(
             self._host, self.parts.transport.send, sessions.knock, self._state.path, self._set_external_address
@@ -342,8 +344,12 @@ class Node:
 
         assert self.reconciler.expeller is not None
         sync = NodeSync(self.reconciler)
+        self._node_sync = sync
         self.reconciler.expeller.prepare = sync.prepare
         await sync.run(self.driver, self.trust.book if self.trust else None)
+
+    def _stale_cordons(self) -> frozenset[str]:
+        return self._node_sync.stale_cordons if self._node_sync else frozenset()
 
     async def _run_if_not_clone(self, work: Callable[[], Work]) -> None:
         """Run a task only after confirming that this machine is not a disk clone with another node's identity."""

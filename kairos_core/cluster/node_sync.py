@@ -51,6 +51,7 @@ class Record:
     """The machine that a Node belongs to; None if it was joined by hand. `cluster` is the cluster's ID at that time.
 
     A removal first saves the Node's labels, taints and cordon here, for the next Node of that machine or its successor.
+    The cordon that the removal then sets does not count for `was_cordoned`.
     """
 
     uid: str
@@ -157,6 +158,38 @@ def is_in_step(it: Machines, node: Node, record: Record | None) -> bool:
 
 def decide(it: Machines, node: Node, record: Record | None, *, is_settled: bool) -> Verdict:
     """Decide about one Node. `is_settled`: it was seen with its member for so long that Ready proves a kubelet."""
+    if it.is_just_restored and node.is_cordoned and record and record.machine in it.view.revoked:
+        record = replace(record, is_saved=True)  # a revocation cordons at once, and saves nothing
+    verdict = _decide_owner(it, node, record, is_settled=is_settled)
+    member = it.member_for(node, record)
+    if verdict.action is Action.DELETE or verdict.patch or member is None:
+        return verdict
+    if record is None or not has_stale_cordon(it, node, record):
+        return verdict
+    # The machine has joined again since the backup. Its pods need not wait until the Node is proved to be its own.
+    if verdict.record == record:
+        if node.is_silent or not it.is_ready(member.peer):
+            return verdict
+        # Without the saved fields, a later cordon counts as the user's.
+        verdict = replace(verdict, record=Record(uid=node.uid, machine=record.machine, cluster=record.cluster))
+    return replace(verdict, patch={"spec": {"unschedulable": None}})
+
+
+def has_stale_cordon(it: Machines, node: Node, record: Record | None) -> bool:
+    """Return True if a removal has cordoned a Node, and no master will continue that removal."""
+    if record is None or record.uid != node.uid or not node.is_cordoned:
+        return False
+    if not record.is_saved or record.was_cordoned:
+        return False
+    view = it.view
+    member = it.member_for(node, record)
+    if member is None:
+        return not any(record.machine in each for each in (view.nodes, view.leave_requests, view.revoked))
+    is_other_online = record.machine != member.peer and record.machine in view.alive
+    return it.is_staying(member.peer) and not is_other_online
+
+
+def _decide_owner(it: Machines, node: Node, record: Record | None, *, is_settled: bool) -> Verdict:
     member = it.member_for(node, record)
     own = record if record and record.uid == node.uid else None
     if it.is_just_restored and CONTROL_PLANE in node.labels and not _is_of_master(it, node):

@@ -2,27 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from kairos_core.cluster.machine_names import is_safe_name
+from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Report, View
-from kairos_core.model import PeerId, Role
+from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Role, Severity
 
 MAX_DELETED = 256
 """Maximum deleted machines in one ledger entry, which holds 16 KiB. Further ones are reported as unresponsive."""
+
+MAX_CORDONS = 4
+"""Maximum stale cordons in that entry, and in the status. Further ones appear when these are gone."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MasterReport:
     """The facts that a master publishes for the health checks of other members.
 
-    `deleted` lists the offline machines whose Kubernetes Node was deleted.
+    `deleted` lists the offline machines whose Kubernetes Node was deleted. `stale_cordons` names the Nodes that a
+    removal has cordoned, if that removal does not continue.
     """
 
     deleted: frozenset[PeerId] = frozenset()
     has_external_datastore: bool = False
+    stale_cordons: frozenset[str] = frozenset()
 
     @classmethod
     def decode(cls, content: object) -> MasterReport:
@@ -33,35 +40,75 @@ class MasterReport:
         for text in texts[:MAX_DELETED] if isinstance(texts, list | tuple) else ():
             with suppress(ValueError):
                 deleted.add(PeerId.parse(str(text)[:64]))
-        return cls(deleted=frozenset(deleted), has_external_datastore=fields.get("external_datastore") is True)
+        names = fields.get("stale_cordons")
+        cordons = names[:MAX_CORDONS] if isinstance(names, list | tuple) else ()
+        return cls(
+            deleted=frozenset(deleted),
+            has_external_datastore=fields.get("external_datastore") is True,
+            stale_cordons=frozenset(filter(is_safe_name, cordons)),
+        )
 
     def encode(self) -> dict[str, Any] | None:
         """Return the value to publish, or None (which deletes the entry) if there is nothing to report."""
         fields = {
             "deleted": sorted(map(str, self.deleted))[:MAX_DELETED],
             "external_datastore": self.has_external_datastore,
+            "stale_cordons": sorted(self.stale_cordons)[:MAX_CORDONS],
         }
         return {name: value for name, value in fields.items() if value} or None
+
+
+def examine_cordons(report: MasterReport) -> Iterator[Finding]:
+    """Yield a finding for each cordon of a removal that the masters can neither undo nor finish."""
+    for name in sorted(report.stale_cordons)[:MAX_CORDONS]:
+        message = f"the Node {name} is still cordoned by an earlier removal, so it gets no pods"
+        delete = Command(f"kubectl delete node {name}")
+        remedy = Remedy("to use it: ", Command(f"kubectl uncordon {name}"), "; if its machine is gone: ", delete)
+        yield Finding("removal", Severity.WRONG, message, remedy, code="stale-cordon", subject=name)
 
 
 class DeletedNodes:
     """Finds the offline machines whose Kubernetes Node was deleted, by comparing lists of Node names over time.
 
-    An engine's arguments can give a Node a name that Kairos does not know. So a missing name proves a deletion only if
-    it was listed earlier, or if every Node belongs to a known machine.
+    A missing name proves nothing: the machine may have died before it registered, a restored backup may be older than
+    its Node, and an engine's arguments can give a Node another name. So the Node must have been listed earlier, in the
+    same data. The exception is a lost master, because the restore that has replaced it deletes its Node.
     """
 
     def __init__(self, earlier: Collection[PeerId] = ()) -> None:
         self._listed = set(earlier)
+        self._origin: str | None = None
 
-    def find(self, view: View, node_names: Collection[str]) -> frozenset[PeerId]:
-        """Return the offline machines that ran Kubernetes and have no Node among `node_names`."""
+    def find(self, view: View, node_names: Collection[str], decision: Decision | None = None) -> frozenset[PeerId]:
+        """Return the offline machines whose Node is gone. `node_names` must be those since the latest restore."""
+        origin = decision.origin if decision else ""
+        if self._origin not in (None, origin):
+            self._listed = set()
+        self._origin = origin
         present = set(node_names)
-        names = {peer: node.node.lower() for peer, node in view.nodes.items() if node.node}
-        self._listed = {peer for peer, name in names.items() if name in present or peer in self._listed}
-        candidates = names.keys() if present <= set(names.values()) else self._listed
-        return frozenset(
-            peer
-            for peer in candidates - view.alive
-            if names[peer] not in present and view.reports.get(peer, Report()).role not in ("", Role.NONE)
-        )
+        members = {peer for peer, node in view.nodes.items() if node.node and _has_role(view, peer)}
+        missing = {peer for peer in members if view.nodes[peer].node.lower() not in present}
+        # A restored Node may be that of an earlier machine with the name, or from the machine's time as a master.
+        owners = {peer for peer in members - missing if not origin or _is_ready_since_restore(view, peer)}
+        deleted = {peer for peer in missing & self._listed if not _is_registering(view, peer)}
+        self._listed = owners | deleted
+        lost = {peer for peer in missing if decision and _is_lost_master(view, decision, peer)}
+        return frozenset((deleted | lost) - view.alive)
+
+
+def _has_role(view: View, peer: PeerId) -> bool:
+    return view.reports.get(peer, Report()).role not in ("", Role.NONE)
+
+
+def _is_ready_since_restore(view: View, peer: PeerId) -> bool:
+    return peer in view.claims and view.reports[peer].engine == EngineState.READY
+
+
+def _is_registering(view: View, peer: PeerId) -> bool:
+    return peer in view.alive and view.reports[peer].engine in (EngineState.ABSENT, EngineState.STARTING)
+
+
+def _is_lost_master(view: View, decision: Decision, peer: PeerId) -> bool:
+    """Return True if a machine was a master before the latest restore, and has not been online since."""
+    node = view.nodes[peer]
+    return node.serves == decision.cluster_id and node.origin != decision.origin and peer not in view.claims

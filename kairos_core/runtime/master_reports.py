@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 
+from kairos_core.cluster.continuation import has_current_data
 from kairos_core.health.master_reports import DeletedNodes, MasterReport
 from kairos_core.health.situation import Situation
 from kairos_core.ledger.buckets import MASTER_REPORTS
@@ -18,18 +20,25 @@ REPORT_INTERVAL = 5.0
 """Seconds between updates. They use the Node names from the engine's last health check, and send no request."""
 
 
-async def publish_master_report(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
+async def publish_master_report(
+    driver: GossipDriver, reconciler: ReconcilerDriver, stale_cordons: Callable[[], frozenset[str]] = frozenset
+) -> None:
     """Keep this node's entry in the ledger bucket `master-reports` up to date while it is a ready master."""
     deleted: DeletedNodes | None = None
     while True:
         await asyncio.sleep(REPORT_INTERVAL)
-        status = reconciler.actions.local.engine
+        local = reconciler.actions.local
+        decision = reconciler.actions.decision
+        status = local.engine
         if status.state is not EngineState.READY or not status.nodes:
+            continue
+        if decision and not has_current_data(decision, local.durable):  # the names are from before a restore
             continue
         deleted = deleted or DeletedNodes(_report_of(driver, driver.me).deleted)
         report = MasterReport(
-            deleted=deleted.find(reconciler.look(), status.nodes),
+            deleted=deleted.find(reconciler.look(), status.nodes, decision),
             has_external_datastore=reconciler.spec.datastore is not None,
+            stale_cordons=stale_cordons(),
         )
         try:
             driver.publish(MASTER_REPORTS, str(driver.me), report.encode())
@@ -43,6 +52,7 @@ def read_master_reports(driver: GossipDriver, it: Situation) -> MasterReport:
     return MasterReport(
         deleted=frozenset().union(*(each.deleted for each in reports)),
         has_external_datastore=any(each.has_external_datastore for each in reports),
+        stale_cordons=frozenset().union(*(each.stale_cordons for each in reports)),
     )
 
 

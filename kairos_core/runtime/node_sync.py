@@ -65,6 +65,8 @@ class NodeSync:
         self._seen: dict[str, tuple[PeerId | None, float]] = {}
         self._suspects: set[str] = set()
         self._revoked_since: float | None = None
+        self.stale_cordons: frozenset[str] = frozenset()
+        """The Nodes that keep the cordon of an abandoned removal after the last check."""
 
     async def run(self, driver: GossipDriver, book: OrderBook | None) -> None:
         """Check the Nodes after every relevant change, until cancelled."""
@@ -86,6 +88,7 @@ class NodeSync:
             if state is None:
                 checked = None
                 self._seen = {}
+                self.stale_cordons = frozenset()
                 _publish_saved_labels(driver, Machines(view=self._reconciler.view, decision=None), ())
             await asyncio.sleep(PAUSE)
 
@@ -140,7 +143,7 @@ class NodeSync:
                 _publish_saved_labels(driver, it, (records | changes).values())
             if errors:
                 raise errors[0]
-            return all(each.action is Action.KEEP for each in verdicts.values())
+            return not self.stale_cordons and all(each.action is Action.KEEP for each in verdicts.values())
 
     async def _check_each(
         self, api: NodeRecords, it: Machines, records: Mapping[str, Record | None]
@@ -150,14 +153,20 @@ class NodeSync:
         self._suspects = set()
         verdicts = {}
         errors = []
+        cordoned = set()
         for name, record in records.items():
             try:
                 if node := await api.node(name):
                     verdict = node_sync.decide(it, node, record, is_settled=self._is_settled(it, node, record))
+                    if node_sync.has_stale_cordon(it, node, record):
+                        cordoned.add(name)
                     await self._carry_out(api, node, verdict, is_suspect=name in suspects)
+                    if verdict.patch or verdict.action is Action.DELETE:
+                        cordoned.discard(name)
                     verdicts[name] = verdict
             except EngineError as error:
                 errors.append(error)
+        self.stale_cordons = frozenset(cordoned)
         return verdicts, errors
 
     def _is_settled(self, it: Machines, node: Node, record: Record | None) -> bool:

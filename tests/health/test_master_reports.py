@@ -5,21 +5,75 @@ from dataclasses import replace
 import pytest
 
 from kairos_app.health.etcd_latency import examine_etcd_size
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.paxos import Continuation, Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
-from kairos_core.health.master_reports import DeletedNodes, MasterReport
+from kairos_core.health.master_reports import DeletedNodes, MasterReport, examine_cordons
 from kairos_core.health.situation import Situation
-from kairos_core.model import PeerId
+from kairos_core.model import PeerId, Severity
 
 A, B, C = (PeerId(bytes([number]) * 32) for number in range(1, 4))
 NODES = {peer: NodeEntry(peer, name, node=name) for peer, name in ((A, "a"), (B, "b"), (C, "C"))}
 VIEW = View(A, nodes=NODES, alive=frozenset((A, B)), reports=dict.fromkeys(NODES, Report(role="worker")))
+FIRST = Decision("kairos-1", A, "1")
+RESTORED = replace(FIRST, generation=2, continues=Continuation("backup"))
+WITH_NODE = ("a", "b", "c")
+WITHOUT_NODE = ("a", "b")
 
 
-def test_a_machine_counts_as_deleted_only_if_offline_and_without_a_kubernetes_node() -> None:
-    assert DeletedNodes().find(VIEW, ("a", "b", "c")) == set()
-    assert DeletedNodes().find(VIEW, ("a",)) == {C}
-    assert DeletedNodes().find(replace(VIEW, reports={C: Report(role="none")}), ("a",)) == set()
+def online(engine: str, role: str = "worker") -> View:
+    """Return the view while C is online, and knows of the restore."""
+    reports = {**VIEW.reports, C: Report(role=role, engine=engine)}
+    return replace(VIEW, alive=frozenset(NODES), reports=reports, claims={C: RESTORED})
+
+
+def offline(view: View) -> View:
+    return replace(view, alive=VIEW.alive)
+
+
+def test_a_machine_counts_as_deleted_only_if_it_is_offline_and_its_node_has_disappeared() -> None:
+    nodes = DeletedNodes()
+    assert nodes.find(VIEW, WITH_NODE) == set()
+    assert nodes.find(VIEW, ("a",)) == {C}
+    assert nodes.find(replace(VIEW, reports={C: Report(role="none")}), ("a",)) == set()
+
+
+def test_a_machine_that_has_died_before_it_had_a_node_does_not_count_as_deleted() -> None:
+    assert DeletedNodes().find(VIEW, WITHOUT_NODE, FIRST) == set()
+
+
+def test_a_machine_that_the_backup_lacks_does_not_count_as_deleted() -> None:
+    nodes = DeletedNodes()
+    nodes.find(VIEW, WITH_NODE, FIRST)
+    assert nodes.find(VIEW, WITHOUT_NODE, RESTORED) == set()
+
+
+@pytest.mark.parametrize(
+    ("view", "deleted"),
+    [
+        pytest.param(replace(offline(online("ready")), claims={}), set(), id="off during the restore"),
+        pytest.param(online("failed"), set(), id="refused by Kubernetes"),
+        pytest.param(online("ready"), {C}, id="its own Node"),
+    ],
+)
+def test_the_deletion_of_a_restored_node_counts_only_if_the_machine_has_used_it(view: View, deleted: set) -> None:
+    nodes = DeletedNodes()
+    nodes.find(view, WITH_NODE, RESTORED)
+    assert nodes.find(offline(view), WITHOUT_NODE, RESTORED) == deleted
+
+
+@pytest.mark.parametrize(("engine", "deleted"), [("failed", {C}), ("starting", set())])
+def test_a_deletion_counts_until_the_machine_starts_kubernetes_again(engine: str, deleted: set) -> None:
+    nodes = DeletedNodes()
+    nodes.find(online("ready"), WITH_NODE, FIRST)
+    nodes.find(online(engine), WITHOUT_NODE, FIRST)
+    assert nodes.find(offline(online(engine)), WITHOUT_NODE, FIRST) == deleted
+
+
+def test_a_restore_removes_a_lost_master_but_not_one_that_restarts_after_it_has_handed_over() -> None:
+    former = {**NODES, C: replace(NODES[C], serves=FIRST.cluster_id)}
+    restarting = replace(offline(online("stopped", "master")), nodes=former)
+    assert DeletedNodes().find(restarting, WITHOUT_NODE, RESTORED) == set()
+    assert DeletedNodes().find(replace(restarting, claims={}), WITHOUT_NODE, RESTORED) == {C}
 
 
 def test_with_unknown_node_names_a_node_counts_as_deleted_only_if_it_was_seen_before() -> None:
@@ -50,3 +104,15 @@ def test_two_etcd_members_raise_a_warning_but_one_or_three_do_not() -> None:
     assert one == three == []
     assert two[0].message.startswith("etcd has two members, a and b")
     assert two[0].remedy.endswith("kairos role set C master/ha")
+
+
+def test_a_stale_cordon_reaches_the_status_with_commands_that_end_it() -> None:
+    report = MasterReport.decode(MasterReport(stale_cordons=frozenset({"two"})).encode())
+    [finding] = examine_cordons(report)
+    assert (finding.code, finding.subject, finding.verdict) == ("stale-cordon", "two", Severity.WRONG)
+    assert finding.commands == ("kubectl uncordon two", "kubectl delete node two")
+
+
+@pytest.mark.parametrize("names", [5, "two", [5, {}, "x; reboot", ""]])
+def test_a_malformed_list_of_stale_cordons_is_ignored(names: object) -> None:
+    assert MasterReport.decode({"stale_cordons": names}) == MasterReport()

@@ -4,11 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from kairos_core import ClusterObjects, EngineState, EngineStatus, PeerId, Role, SecretStr
+from kairos_core import ClusterObjects, EngineError, EngineState, EngineStatus, PeerId, Role, SecretStr
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.node_sync import Machines
 from kairos_core.cluster.paxos import Continuation, Decision
-from kairos_core.cluster.view import Departure, NodeEntry, RemovalStatus, Replacement, Report, View
+from kairos_core.cluster.view import Departure, NodeEntry, OrderedState, RemovalStatus, Replacement, Report, View
 from kairos_core.crypto.identity import Identity
 from kairos_core.kubernetes import node_pods
 from kairos_core.kubernetes.node_records import NodeRecords
@@ -280,6 +280,72 @@ async def test_an_unfinished_removal_leaves_only_the_users_own_cordon(cluster, b
     cluster.view = staying
     await cluster.check()
     assert (await cluster.api.node("two")).is_cordoned is by_user
+
+
+async def restore_during_removal(cluster, *, by_user=False):
+    """Leave the Node `two` as a backup has it that was taken during the drain, and forget its machine."""
+    cluster.join(OLD, "two")
+    await cluster.check()
+    cluster.store.patch("two", is_cordoned=by_user, labels={})
+    await cluster.sync.prepare(NodeRemoval("c", OLD, "two"))
+    cluster.store.cordon("two")
+    cluster.forget(OLD)
+    cluster.restore()
+
+
+async def is_cordoned(cluster):
+    await cluster.check()
+    return (await cluster.api.node("two")).is_cordoned
+
+
+@pytest.mark.parametrize("settle", [0, HOUR])
+@pytest.mark.parametrize("by_user", [False, True])
+async def test_a_restored_removal_leaves_a_rejoined_machine_only_the_users_cordon(
+    cluster, monkeypatch, by_user, settle
+):
+    monkeypatch.setattr(node_sync, "SETTLE", settle)
+    await restore_during_removal(cluster, by_user=by_user)
+    cluster.join(NEW, "two")
+    assert await is_cordoned(cluster) is by_user
+    assert not cluster.sync.stale_cordons
+    cluster.store.cordon("two")
+    assert await is_cordoned(cluster), "the user's later cordon"
+
+
+async def test_the_restored_cordon_of_a_revocation_goes_once_the_reinstalled_machine_is_ready(cluster):
+    cluster.join(OLD, "two")
+    await cluster.check()
+    cluster.store.cordon("two")
+    cluster.forget(OLD)
+    cluster.silent.clear()
+    cluster.view = replace(cluster.view, mandate=OrderedState(revoked={OLD: "two"}))
+    cluster.restore()
+    cluster.introduce(NEW, "two", "starting")
+    assert await is_cordoned(cluster)
+    cluster.join(NEW, "two")
+    assert not await is_cordoned(cluster)
+
+
+async def test_a_restored_cordon_without_any_known_machine_is_reported_until_the_user_ends_it(cluster):
+    await restore_during_removal(cluster)
+    assert await is_cordoned(cluster)
+    assert cluster.sync.stale_cordons == {"two"}
+    assert not await cluster.sync.check(cluster.api, Machines(view=cluster.view, decision=cluster.decision))
+    cluster.store.patch("two", is_cordoned=False, labels={})
+    await cluster.check()
+    assert not cluster.sync.stale_cordons
+
+
+async def test_a_cordon_that_cannot_be_undone_is_reported(cluster, monkeypatch):
+    async def refuse(*_):
+        raise EngineError("a webhook denies it")
+
+    await restore_during_removal(cluster)
+    cluster.join(NEW, "two")
+    monkeypatch.setattr(cluster.api, "patch", refuse)
+    with pytest.raises(EngineError):
+        await cluster.check()
+    assert cluster.sync.stale_cordons == {"two"}
 
 
 async def test_only_volumes_that_are_bound_to_one_node_are_local(cluster):

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import os
+import shutil
 import time
 from dataclasses import replace
 from types import SimpleNamespace
@@ -459,3 +460,26 @@ async def test_a_cancelled_move_returns_the_volumes_only_after_the_deleted_pod_h
     await world.direct()
     assert usable_meanwhile == [[]] * 5
     assert await world.outcomes() == {CANCELLED}
+
+
+async def test_a_new_order_finishes_the_volumes_that_a_lost_order_has_withdrawn(world):
+    async def cut_power(request):
+        if request["request"] == "last_backup":
+            raise PowerCut
+
+    answer = world.on_request
+    world.on_request = cut_power
+    with pytest.raises(PowerCut):
+        await world.direct()
+    assert not world.usable()
+    world.on_request = answer
+    world.target._steps = steps.Steps()
+    for staged in world.directory.glob(".kairos-*"):  # the first target was lost with its order
+        shutil.rmtree(staged)
+    group = tuple(f"new-{name}" for name in NAMES)
+    world.orders = {
+        f"new-{name}": replace(order, id=f"new-{name}", group=group, is_move=False)
+        for name, order in world.orders.items()
+    }
+    await world.direct()
+    assert {outcome[:2] for outcome in await world.outcomes()} == {(NEW.node, "done")}

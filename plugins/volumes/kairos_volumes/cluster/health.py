@@ -60,6 +60,8 @@ class Facts:
     has_key: bool
     known_for: float
     unix_now: float
+    ordered: Collection[str] = ()
+    """The UIDs of the claims that have a restore order."""
 
     @property
     def copies(self) -> list[str]:
@@ -84,8 +86,7 @@ def problem_of(it: Facts) -> Problem | None:
     """Return the most important problem of a volume. Those that keep its pods from starting come first."""
     volume = it.volume
     if volume.is_switching:
-        reason = "is being restored or moved, so its pods are stopped"
-        return Problem(False, reason, Command("kairos volume list"), code="volume-switching")
+        return _of_switching(it)
     if volume.is_stranded:
         return _of_stranded(it)
     if volume.is_lost:
@@ -97,6 +98,17 @@ def problem_of(it: Facts) -> Problem | None:
     if problem := _of_setup(it):
         return problem
     return (_of_data(it) or _of_backups(it)) if volume.owner else _without_owner(it)
+
+
+def _of_switching(it: Facts) -> Problem:
+    """A backup of the cluster can bring back the middle of a move whose order the network does not have."""
+    volume = it.volume
+    if volume.uid in it.ordered:
+        reason = "is being restored or moved, so its pods are stopped"
+        return Problem(False, reason, Command("kairos volume list"), code="volume-switching")
+    reason = "is left from a restore or a move that no master continues, so its pods cannot start"
+    remedy = _restore(volume) if it.has_key else Remedy(_NO_KEY.remedy, "; then: ", _restore(volume))
+    return Problem(True, reason, remedy, code="volume-switch-abandoned")
 
 
 def _of_stranded(it: Facts) -> Problem:

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from kairos_core import JobHost, Member
+from kairos_volumes import orders
 from kairos_volumes.cluster.discovery import Inventory
 from kairos_volumes.cluster.health import Facts, facts_of, summarize
 from kairos_volumes.topics import REPORTS, report_key
@@ -67,6 +68,7 @@ class Summary:
         }
         short = {peer[-8:] for peer in members}
         shared = {"is_enabled": is_enabled, "has_key": self._host.operator is not None, "members": short}
+        shared["ordered"] = {each.uid for each in orders.restores(self._host).values()}
         if has_time_passed or shared != self._shared:
             stale.update(self._known)
         else:
