@@ -17,7 +17,10 @@ LONGEST_PAUSE = 60.0
 
 
 class BroadcastDiscovery(Discovery):
-    """Announces `PORT NAME...` in datagrams. A member that hears a name that it accepts connects to the sender."""
+    """Broadcasts `query PORT NAME...`, to which all others reply with `answer PORT NAME...`.
+
+    A member that hears a name that it accepts connects to the sender.
+    """
 
     async def run(self, beacon: DiscoveryHost) -> None:
         loop = asyncio.get_running_loop()
@@ -28,16 +31,22 @@ class BroadcastDiscovery(Discovery):
             try:
                 pause = 1.0
                 while True:
-                    lan.sendto(" ".join((str(beacon.port), *beacon.names().announce)).encode(), (BROADCAST, PORT))
+                    lan.sendto(_message("query", beacon), (BROADCAST, PORT))
                     await asyncio.sleep(pause)
                     pause = min(2 * pause, WAITING_PAUSE if beacon.is_waiting else LONGEST_PAUSE)
             finally:
                 loop.remove_reader(lan)
 
 
+def _message(kind: str, beacon: DiscoveryHost) -> bytes:
+    return " ".join((kind, str(beacon.port), *beacon.names().announce)).encode()
+
+
 def _receive(lan: socket.socket, beacon: DiscoveryHost) -> None:
     data, (host, _) = lan.recvfrom(1500)
-    port, *names = data.decode().split()
+    kind, port, *names = data.decode().split()
+    if kind == "query":
+        lan.sendto(_message("answer", beacon), (host, PORT))
     if not beacon.names().accept.isdisjoint(names):
         beacon.found(Address(host, int(port)))
 

@@ -35,6 +35,8 @@ class VirtualLab(Lab):
     def __init__(self) -> None:
         self.machines = []
         self.directory = Path(files.LAB)
+        self.programs = self.directory / "bin"
+        self.programs.mkdir()
 
     async def add(self, name: str) -> SimulatedMachine:
         machine = SimulatedMachine(name, len(self.machines) + 1, self.directory / name)

@@ -22,7 +22,7 @@ from kairos_testing.virtual.system.processes import Program, execute
 
 PYTHON = "/usr/bin/python3"
 RESTIC = "/usr/bin/restic"
-PATH = "/usr/local/bin:/usr/bin"
+PATH = "/lab/bin:/usr/local/bin:/usr/bin"
 
 _KAIROS_START = (0.15, 0.5)
 _PYTHON_START = (0.05, 0.3)

@@ -106,6 +106,8 @@ class PlainTransport(Transport):
             self._datagrams.sendto(datagram, (destination.host, destination.port))
 
     async def connect(self, address: Address) -> Stream:
+        if self._server is None:
+            raise TransportError(f"cannot reach {address}: the transport is not running")
         stream = None
         try:
             async with asyncio.timeout(DIAL_TIME):

@@ -76,6 +76,7 @@ def _prepare() -> list[str]:
     preload()
     processes.finders.append(programs.find)
     sys.executable = programs.PYTHON
+    os.environ["PATH"] = ""  # the scenario must find no real program either
     tempfile.tempdir = "/tmp"
     freeze()
     modules = [sys.modules[name] for name in (*packages, "kairos_testing")]

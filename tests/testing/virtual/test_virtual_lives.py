@@ -1,0 +1,28 @@
+"""Lives of a cluster in virtual time. `./run lifecycle --virtual` plays more."""
+
+import pytest
+
+from kairos_testing.lifecycle import Move, generate
+from kairos_testing.lifecycle.sequence import without
+from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, play_virtual
+from kairos_testing.virtual import VirtualRunner
+
+
+def moves(text):
+    return [Move.parse(word) for word in text.split()]
+
+
+def test_a_seed_gives_the_same_trace_in_another_interpreter_and_another_timing_does_not(runner):
+    life = moves("image-push:1+partition volume-fetch:1 access:1 restore-elsewhere:1+power-cut")
+    first = play_virtual(runner, 1, life)
+    assert not first.failure, first.describe()
+    with VirtualRunner() as other:
+        again = play_virtual(other, 1, life)
+    assert (again.trace, again.transcript) == (first.trace, first.transcript)
+    assert play_virtual(runner, 1, [], timing=1).trace != play_virtual(runner, 1, []).trace
+
+
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(3, 13))])
+def test_a_life_keeps_the_invariants(runner, seed):
+    result = play_virtual(runner, seed, without(generate(seed, 12), NEEDS_A_KERNEL))
+    assert not result.failure, result.describe()
