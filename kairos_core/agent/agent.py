@@ -346,6 +346,7 @@ class Node:
         sync = NodeSync(self.reconciler)
         self._node_sync = sync
         self.reconciler.expeller.prepare = sync.prepare
+        self.reconciler.expeller.has_passed_on = sync.has_passed_on
         await sync.run(self.driver, self.trust.book if self.trust else None)
 
     def _stale_cordons(self) -> frozenset[str]:

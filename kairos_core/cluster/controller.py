@@ -368,7 +368,8 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     if decision.masters is None:
         return base
     silent = master_replacement.missing(view, decision)
-    absent = {peer: base.local.absent.get(peer, moment.now) for peer in silent}
+    # Time in which this node was frozen says nothing about the others.
+    absent = {peer: max(base.local.absent.get(peer, moment.now), moment.awake_since) for peer in silent}
     base = replace(base, local=replace(base.local, absent=absent))
     ends = {peer: since + master_replacement.delay(view, peer, spec.patience) for peer, since in absent.items()}
     lost = [peer for peer, end in ends.items() if moment.now >= end]

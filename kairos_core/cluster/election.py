@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from math import inf
 from typing import Any
 
 from kairos_core import older_agents
@@ -79,6 +80,8 @@ class Moment:
 
     now: float
     draw: Callable[[], float]
+    awake_since: float = field(default=-inf, kw_only=True)
+    """The end of this node's last freeze or suspend."""
 
 
 def elect(view: View, rules: Rules, ballots: Ballots, candidacy: Candidacy, moment: Moment) -> Election:

@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import cached_property
+from math import inf
 from typing import Any
 
 from kairos_core.cluster import leave_requests, node_removal, roles, succession
@@ -90,6 +91,7 @@ class Machines:
     left: Collection[PeerId] = ()  # have run `kairos leave`
     is_just_restored: bool = False  # no master has checked all Nodes since the last restore
     unknown_since: float | None = None  # Nodes of no member that are created from then on may use a stolen token
+    unknown_until: float = inf  # a Node from after that time shows that this clock is behind, so ages mean nothing
     node_names: Collection[str] = ()  # of all Nodes
 
     @cached_property
@@ -260,7 +262,8 @@ def _is_gone(it: Machines, record: Record) -> bool:
         return not record.cluster
     if machine := it.view.nodes.get(record.machine):
         return bool(machine.node) and machine.node.lower() in it.node_names and it.is_ready(machine.peer)
-    return record.machine in it.removed or record.machine in it.left or record.cluster != it.cluster
+    is_of_another_cluster = it.decision is not None and record.cluster != it.cluster
+    return record.machine in it.removed or record.machine in it.left or is_of_another_cluster
 
 
 def _is_of_master(it: Machines, node: Node) -> bool:
@@ -275,7 +278,9 @@ def _is_renamed(it: Machines, machine: NodeEntry, node: Node) -> bool:
 
 
 def _is_unknown(it: Machines, node: Node) -> bool:
-    if it.unknown_since is None or node.created < int(it.unknown_since) or {CONTROL_PLANE, KEEP} & node.labels.keys():
+    if it.unknown_since is None or not int(it.unknown_since) <= node.created <= it.unknown_until:
+        return False
+    if {CONTROL_PLANE, KEEP} & node.labels.keys():
         return False
     return not any(_is_renamed(it, machine, node) for machine in it.by_name.values())
 

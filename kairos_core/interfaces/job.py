@@ -210,6 +210,15 @@ class JobHost(ABC):
         return False
 
     @property
+    def is_catching_up(self) -> bool:
+        """True for ten minutes after a start, a freeze, a suspend or a change of the clock.
+
+        Entries of other members may then be missing although those members are well, so postpone all cleaning up.
+        `changes` does not yield when this changes.
+        """
+        return False
+
+    @property
     def has_automatic_roles(self) -> bool:
         """False if `p2p.auto.enable` is false, or if Kubernetes runs standalone. This node then elects no cluster."""
         return True
@@ -287,7 +296,10 @@ class JobHost(ABC):
 
     @abstractmethod
     def members(self) -> Sequence[Member]:
-        """Return all members, including this node, sorted by peer ID. Removed and replaced machines are omitted."""
+        """Return all members, including this node, sorted by peer ID. Removed and replaced machines are omitted.
+
+        So are machines that have been offline for a day. A missing member is therefore not known to be gone.
+        """
 
     @abstractmethod
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:

@@ -168,7 +168,8 @@ class Reconciler:
             is_stopped=seen.is_stopped,
             restored=seen.restored,
         )
-        actions = reconcile(self.view, self.spec, local, Moment(self._replica.now, self._sources.random.random))
+        moment = Moment(self._replica.now, self._sources.random.random, awake_since=self._replica.awake_since)
+        actions = reconcile(self.view, self.spec, local, moment)
         if actions.local.durable == before.durable:  # nothing to save, so nothing to wait for
             self._act(actions, tokens, seen)
         else:

@@ -17,7 +17,6 @@ from kairos_core.gossip.state_machine import Event, Gossip, PeerAlive, SyncWante
 from kairos_core.ledger.bucket_index import BucketIndex
 from kairos_core.ledger.buckets import CARRIED, LEASES, ORDERS, VPN_PEERS, Policy, policy_of
 from kairos_core.ledger.entry import Entry, decode_entry, pack
-from kairos_core.ledger.hybrid_clock import MAX_AHEAD
 from kairos_core.ledger.ledger import Change, draft, is_visible
 from kairos_core.model import Address, PeerId
 from kairos_core.node.dialer import Dialer, SyncRequest
@@ -31,6 +30,13 @@ HOUSEKEEPING = 60.0
 INTRODUCTION = 3.0
 """Seconds that a lease request or a newly approved node waits for the first sync. A higher value avoids conflicts with
 unknown leases; a lower one lets a single machine start sooner."""
+
+CATCHING_UP = 600.0
+"""Seconds after a start or a leap of time in which the entries of peers may be missing. A higher value gives slow
+machines more time to return after a blackout; a lower one cleans up sooner."""
+
+STALL = 2 * HOUSEKEEPING
+"""Seconds between two inputs from which on the node cannot have been running, or its clock was set."""
 
 _PLANNED = (CARRIED, LEASES, ORDERS)
 """Buckets whose expired entries are not simply signed again: another node may have taken over meanwhile."""
@@ -47,6 +53,8 @@ class Replica:
         self.clock = clock
         self.now = 0.0
         self.unix_now = 0.0
+        self.awake_since = 0.0
+        """The monotonic time of the start, or of the last leap of time. This node has observed nothing before."""
         self.screen = PeerFilter(self.me)
         self.dialler = Dialer(gossip)
         self._index = BucketIndex(self.ledger)
@@ -66,11 +74,20 @@ class Replica:
 
     def tick(self, now: float, unix_now: float) -> None:
         """Set the current time in all parts of the node. Call this before each input; see `NetworkTime.read`."""
-        self._has_leapt |= self.unix_now > 0 and abs(unix_now - self.unix_now) > MAX_AHEAD
+        if not self.unix_now:
+            self.awake_since = now
+        elif max(now - self.now, abs(unix_now - self.unix_now)) > STALL:
+            self.awake_since = now
+            self._has_leapt = True
         self.now = now
         self.unix_now = unix_now
         if self.clock.take_jump():
             self._query_clocks()
+
+    @property
+    def is_catching_up(self) -> bool:
+        """True for some minutes after a start, a freeze, a suspend or a change of the clock."""
+        return self.now - self.awake_since < CATCHING_UP
 
     # -- output ---------------------------------------------------------------------------------------------------
 

@@ -172,6 +172,11 @@ class NodeJobHost(JobHost):
     def operator(self) -> PeerId | None:
         return self._book.operator if self._book is not None else None
 
+    @property
+    def is_catching_up(self) -> bool:
+        self._driver.tick()
+        return self._driver.replica.is_catching_up
+
     def network_secret(self, purpose: str) -> bytes:
         # The prefix keeps a job's secrets apart from the core's.
         return self._keyring.secret(f"job {purpose}") if self._keyring else super().network_secret(purpose)

@@ -32,6 +32,8 @@ class NodeRemovalDriver:
         self._engine = engine
         self._publish = tell
         self.kubeconfig: SecretStr | None = None
+        self.has_passed_on: Callable[[NodeRemoval], Awaitable[bool]] | None = None
+        """Returns True if a revoked machine's name now belongs to the Node of another one."""
         self.prepare: Callable[[NodeRemoval], Awaitable[bool]] | None = None
         """Awaited before a removal, unless the node is revoked. If it returns False, the Node is left alone."""
         self._wanted: tuple[NodeRemoval, ...] = ()
@@ -95,6 +97,11 @@ class NodeRemovalDriver:
 
         if self.kubeconfig is None:
             return await self._remove(each)
+        try:
+            if self.has_passed_on and await self.has_passed_on(each):
+                return RemovalStatus(is_done=True, stopped=each.stopped)
+        except EngineError as error:
+            return RemovalStatus(is_done=False, message=shortened(str(error)))
         pods = NodePods(self.kubeconfig.get_secret_value(), each.node_name)
         is_listed = False
         with suppress(EngineError):  # `remove` reports it; a master must leave etcd in any case

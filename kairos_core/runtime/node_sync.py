@@ -44,6 +44,9 @@ SETTLE = 120.0
 MAX_AGE = LEASE / 2
 """Nodes older than this many seconds are never deleted: they may belong to a member whose entries have expired."""
 
+CLOCK_SLACK = 3600.0
+"""Seconds by which the clock of the master that has registered a Node may be ahead of this one's."""
+
 
 def sweep_start(book: OrderBook, known_for: float, unix_now: float, offset: float = 0.0) -> float:
     """Return the time of the first revocation. Only unknown nodes created since then are deleted.
@@ -117,7 +120,12 @@ class NodeSync:
         if book is not None and book.revoked:
             self._revoked_since = self._revoked_since or time.monotonic()
             since = sweep_start(book, time.monotonic() - self._revoked_since, time.time(), driver.clock.offset)
-        return Machines(view=self._reconciler.look(), decision=self._reconciler.actions.decision, unknown_since=since)
+        return Machines(
+            view=self._reconciler.look(),
+            decision=self._reconciler.actions.decision,
+            unknown_since=since,
+            unknown_until=time.time() + CLOCK_SLACK,
+        )
 
     async def check(self, api: NodeRecords, it: Machines, driver: GossipDriver | None = None) -> bool:
         """Bring the Nodes in step once. Return False if a Node must be checked again. Raises EngineError."""
@@ -194,6 +202,20 @@ class NodeSync:
                     "for machines outside the network",
                     node.name,
                 )
+
+    async def has_passed_on(self, removal: NodeRemoval) -> bool:
+        """Return True if the Node with a revoked machine's name belongs to another machine. Raises EngineError.
+
+        That machine is in no ledger once it has been offline for a day, so only the record shows this.
+        """
+        name = removal.node_name.lower()
+        if (api := self._api()) is None:
+            raise EngineError(f"cannot check whose Node {name} is, because Kubernetes is not ready on this master")
+        record = (await api.load())[0].get(name)
+        if record is None or record.machine in (None, removal.peer, *self._reconciler.look().revoked):
+            return False
+        node = await api.node(name)
+        return node is not None and node.uid == record.uid
 
     async def prepare(self, removal: NodeRemoval) -> bool:
         """Save a Node's labels before its removal. Return False if another machine has a Node of that name by now.

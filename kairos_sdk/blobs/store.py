@@ -225,6 +225,10 @@ class BlobStore:
         with suppress(OSError):
             self._delete(self.path(blob))
 
+    def digests(self) -> set[str]:
+        """Return the hashes of all complete files, for a pin that cannot tell which are needed. Raises OSError."""
+        return set(filter(_DIGEST.fullmatch, self._names()))
+
     def sweep(self) -> None:
         """Delete the files that have been unused for a day."""
         with suppress(OSError):

@@ -103,6 +103,8 @@ class Blobs:
 
     async def run(self) -> None:
         """Delete unused files regularly, until cancelled."""
+        if self._host.is_catching_up:  # the signed values that pin files may have yet to arrive
+            await asyncio.sleep(SWEEP_INTERVAL)
         while True:
             self.store.sweep()
             await asyncio.sleep(SWEEP_INTERVAL)

@@ -13,7 +13,7 @@ from kairos_sdk.kubernetes.cache import Cache, Query
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.tables import Table
 
-__all__ = ["NodeMachines", "NodeTables", "follow_nodes", "read_machine"]
+__all__ = ["NodeMachines", "NodeTables", "follow_nodes", "read_machine", "read_nodes"]
 
 Records = Mapping[str, tuple[str, PeerId | None]]
 """The UID and the machine of each recorded Node, by name."""
@@ -58,7 +58,10 @@ class NodeMachines:
         return is_same_cluster and self._recorded == other._recorded
 
     def is_gone(self, node: str) -> bool:
-        """Return True if a Node does not exist, or its recorded machine is no longer a member."""
+        """Return True if a Node does not exist, or its recorded machine is no longer a member.
+
+        That includes a machine that has been offline for a day. Before you delete anything, ask `nodes_of`.
+        """
         return node not in self.nodes or (node in self._recorded and self._recorded[node] not in self.members)
 
 
@@ -102,3 +105,10 @@ async def read_machine(api: KubernetesClient, node: Object, members: Iterable[Me
     records = _records(await api.get("ConfigMap", NAMESPACE, NAME) or {})
     name = node["metadata"]["name"]
     return NodeMachines({name: uid_of(node)}, records, members).machine_of(name)
+
+
+async def read_nodes(api: KubernetesClient, members: Iterable[Member]) -> NodeMachines:
+    """Return the machines of all Nodes, without a watch. Raises EngineError."""
+    records = _records(await api.get("ConfigMap", NAMESPACE, NAME) or {})
+    nodes = {node["metadata"]["name"]: uid_of(node) for node in await api.list("Node", only_metadata=True)}
+    return NodeMachines(nodes, records, members)

@@ -71,6 +71,15 @@ def test_a_lost_master_is_removed_before_a_worker_replaces_it(lost: PeerId, name
     assert masters & {D.public_key, E.public_key}
 
 
+def test_the_time_in_which_a_master_was_frozen_does_not_count_against_another() -> None:
+    state = view(A, C)
+    before = actions_for(state, local(A))
+    thaw = 10 * REPLACE_AFTER
+    waiting = reconcile(state, Spec("n", Rules("kairos", "1")), before.local, Moment(thaw, float, awake_since=thaw))
+    assert waiting.expel == ()
+    assert actions_for(state, waiting.local, thaw + REPLACE_AFTER).expel == (NodeRemoval(ID, C, "c"),)
+
+
 def test_a_master_in_maintenance_is_replaced_an_hour_later_than_other_masters() -> None:
     state = view(A, C)
     state = replace(state, nodes={**state.nodes, C: replace(state.nodes[C], maintenance="planned")})

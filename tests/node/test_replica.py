@@ -10,7 +10,7 @@ from kairos_core.gossip.state_machine import Gossip
 from kairos_core.ledger.buckets import LEASES
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.node.network_time import NetworkTime
-from kairos_core.node.replica import Replica
+from kairos_core.node.replica import CATCHING_UP, Replica
 from kairos_testing.transports import token_for_test
 
 START = 1.8e9
@@ -44,3 +44,15 @@ def test_deleted_entries_and_expired_address_leases_do_not_return_after_a_freeze
     replica.tick(2 * DAY, START + 2 * DAY)
     replica.keep_house()
     assert replica.snapshot() == {}
+
+
+@pytest.mark.parametrize(
+    ("monotonic", "wall"), [(DAY, DAY), (0, DAY), (0, -DAY)], ids=["freeze", "suspend", "set back"]
+)
+def test_a_node_catches_up_after_its_start_and_after_each_leap_of_time(replica, monotonic, wall):
+    for _ in range(2):
+        assert replica.is_catching_up
+        for _ in range(10):
+            replica.tick(replica.now + CATCHING_UP / 10, replica.unix_now + CATCHING_UP / 10)
+        assert not replica.is_catching_up
+        replica.tick(replica.now + monotonic, replica.unix_now + wall)

@@ -238,3 +238,20 @@ async def test_the_drain_of_a_dead_machine_does_not_wait_for_its_evicted_pods(
     remover.want((replace(FIRST, is_offline=True),))
     assert (await reported.get())[1].is_done
     assert remaining == {"protected", "held"}
+
+
+async def test_a_revocation_spares_a_node_that_is_or_may_be_that_of_another_machine(
+    remover: NodeRemovalDriver, engine: RemovingEngine, reported
+) -> None:
+    failures = [EngineError("the API server does not answer")]
+
+    async def has_passed_on(_: NodeRemoval) -> bool:
+        if failures:
+            raise failures.pop()
+        return True
+
+    remover.kubeconfig = SecretStr("unused")
+    remover.has_passed_on = has_passed_on
+    remover.want((replace(FIRST, is_revoked=True),))
+    assert [(await reported.get())[1].is_done for _ in range(2)] == [False, True]
+    assert engine.asked == []

@@ -357,3 +357,34 @@ async def test_only_volumes_that_are_bound_to_one_node_are_local(cluster):
         await objects.apply({"kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec})
     await objects.apply({"kind": "PersistentVolume", "metadata": {"name": "nfs"}, "spec": {}})
     assert await local_volumes(cluster.kubeconfig, "two") == ["here (shop/db)"]
+
+
+async def test_the_node_of_a_long_absent_machine_stays_while_the_master_knows_no_cluster(cluster):
+    cluster.join(OLD, "away")
+    await cluster.check()
+    cluster.forget(OLD)
+    cluster.decision = None
+    assert await cluster.check() == ["away", "one"]
+
+
+async def test_a_master_whose_clock_is_behind_takes_no_node_for_a_new_one(cluster):
+    cluster.register("by-hand", "10.1.0.9")
+    long_ago = time.time() - 1000 * HOUR
+    for _ in range(2):
+        assert await cluster.check(unknown_since=long_ago, unknown_until=long_ago + HOUR) == ["by-hand", "one"]
+
+
+async def test_the_name_of_a_revoked_machine_passes_on_with_the_record_of_its_node(cluster):
+    removal = NodeRemoval("c", OLD, "Shop", is_revoked=True)
+    cluster.join(OLD, "shop")
+    await cluster.check()
+    assert not await cluster.sync.has_passed_on(removal)
+    cluster.forget(OLD)
+    await cluster.api.node("shop")
+    await cluster.api.delete("shop")
+    cluster.join(NEW, "shop")
+    await cluster.check()
+    cluster.forget(NEW)
+    assert await cluster.sync.has_passed_on(removal)
+    cluster.view = replace(cluster.view, mandate=SimpleNamespace(revoked={OLD: "shop", NEW: "shop"}))
+    assert not await cluster.sync.has_passed_on(removal)
