@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import EngineError, Snapshot
+from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import make_directory, write_file
 
 _ROOT = "fleet/restore"
@@ -33,15 +34,16 @@ class Staging:
         self._root = state_directory / _ROOT
 
     async def load(self) -> None:
-        """Find the complete snapshots of an earlier process, and delete incomplete ones."""
-        await asyncio.to_thread(self._load)
+        """Find the complete snapshots of an earlier process, and delete incomplete ones. Raises FleetError."""
+        with disk_errors(f"read {self._root}"):
+            await asyncio.to_thread(self._load)
 
     def _load(self) -> None:
         for directory in self._root.glob("*"):
             try:
                 snapshot = Snapshot.from_json(json.loads((directory / _DESCRIPTION).read_bytes()))
                 self.staged[directory.name] = directory / "data", snapshot
-            except (OSError, ValueError, EngineError):
+            except (FileNotFoundError, NotADirectoryError, ValueError, EngineError):
                 shutil.rmtree(directory, ignore_errors=True)
 
     def directory(self, origin: str) -> Path:

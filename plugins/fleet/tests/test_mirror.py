@@ -60,3 +60,22 @@ async def test_nothing_is_written_below_a_missing_mount(network, tmp_path, monke
     with pytest.raises(FleetError, match="my nas is not mounted"):
         mirror_directory.store(nas, record, boss.store.path(record.blob))
     assert not list(nas.iterdir())
+
+
+async def test_records_without_their_files_make_no_backup_expire(network, tmp_path):
+    [boss] = await network.with_master()
+    first, *lost, last = [boss.record(time=number) for number in range(RECENT + 1)]
+    for record in (first, *lost):
+        mirror_directory.store(tmp_path, record, boss.store.path(record.blob))
+    for record in lost:
+        next(tmp_path.glob(f"kairos-*/*-{record.id}.age")).unlink()
+    mirror_directory.store(tmp_path, last, boss.store.path(last.blob))
+    assert {path.stem[-8:] for path in tmp_path.glob("kairos-*/*")} == {first.id, last.id}
+
+
+async def test_the_backups_of_a_lost_cluster_with_a_higher_generation_displace_no_new_one(network, tmp_path):
+    [boss] = await network.with_master()
+    records = [boss.record(time=number, generation=9 if number < RECENT else 0) for number in range(RECENT + 2)]
+    for record in records:
+        mirror_directory.store(tmp_path, record, boss.store.path(record.blob))
+    assert {path.stem[-8:] for path in tmp_path.glob("kairos-*/*.age")} == {each.id for each in records}

@@ -7,8 +7,10 @@ backup, so a worker cannot make one expire.
 from __future__ import annotations
 
 import asyncio
+import fnmatch
 import json
 import logging
+import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -33,13 +35,9 @@ class Catalogue:
         self._lock = asyncio.Lock()
         self.shared_key = shared_key
         """The key of the backups that every member can open."""
-        for file in directory.glob("[0-9a-f]*.json"):
-            try:
-                record = Record.from_json(json.loads(file.read_bytes()))
-                self._records[record.blob.digest] = record
-            except (OSError, ValueError, ProtocolError):
-                logger.warning("ignoring the damaged backup metadata file %s", file)
-        store.pins.append(self._records.keys)
+        self._unread: set[str] = set()  # the hashes of the files that may be backups with unreadable metadata
+        self._load()
+        store.pins.append(lambda: self._records.keys() | self._unread)
         store.backups = self._records.keys()
 
     def __bool__(self) -> bool:
@@ -75,6 +73,24 @@ class Catalogue:
     def make_work_room(self, size: int) -> int:
         """Delete older backups as `make_room` does, so that working files fit on the disk. Return the missing bytes."""
         return self._free(size - spare_space(self._store.directory, self._store.engine), self.held()[1:])
+
+    def _load(self) -> None:
+        names = []
+        try:
+            names = os.listdir(self._directory)  # `glob` would hide an error
+        except (FileNotFoundError, NotADirectoryError):
+            pass
+        except OSError as error:
+            logger.warning("cannot read the backup metadata in %s: %s", self._directory, error.strerror)
+            with suppress(OSError):
+                self._unread = self._store.digests()
+        for file in (self._directory / name for name in fnmatch.filter(names, "[0-9a-f]*.json")):
+            try:
+                record = Record.from_json(json.loads(file.read_bytes()))
+                self._records[record.blob.digest] = record
+            except (OSError, ValueError, ProtocolError):
+                logger.warning("ignoring the damaged backup metadata file %s. Delete it to free its backup", file)
+                self._unread.add(file.stem)
 
     def _free(self, needed: int, spare: list[Record]) -> int:
         missing = needed

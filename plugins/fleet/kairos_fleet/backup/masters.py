@@ -34,12 +34,8 @@ class KnownMasters:
         self.generations: dict[PeerId, int] = {}
         """The last generation in which each machine of the list was a master, or NEVER."""
         self._until: dict[PeerId, int] = {}  # for each former master, the highest serial of a valid backup
-        with suppress(OSError, ValueError, LookupError, TypeError):
-            saved = json.loads(file.read_bytes())
-            self._cluster = str(saved["cluster"])
-            self._generation = int(saved["generation"])
-            self.learn(saved["masters"])
-            self._until = dict(_entries(saved.get("until")))
+        self._is_read = False
+        self._read()
         self._saved = self._encode()
 
     def trusts(self, record: Record) -> bool:
@@ -85,10 +81,23 @@ class KnownMasters:
 
     async def save(self) -> None:
         """Save the list of known masters to its file, if the list has changed. Raises FleetError."""
+        if not self._is_read:  # after a passing error, the file has machines that this list lacks
+            self._read()
         if (data := self._encode()) != self._saved:
             with disk_errors(f"write {self._file}"):
                 await asyncio.to_thread(write_file, self._file, data)
             self._saved = data
+            self._is_read = True
+
+    def _read(self) -> None:
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            saved = json.loads(self._file.read_bytes())
+            if not self._cluster:
+                self._cluster = str(saved["cluster"])
+                self._generation = int(saved["generation"])
+            self.learn(saved["masters"])
+            self._until |= _entries(saved.get("until"))
+            self._is_read = True
 
     def _add(self, masters: Mapping[PeerId, int]) -> None:
         merged = dict(self.generations)

@@ -34,11 +34,18 @@ def store(mirror: Path, record: Record, source: Path) -> None:
         if not (file.exists() and file_digest(file) == record.blob.digest):
             _copy(source, file, record.blob.digest)
         write_file(file.with_suffix(".json"), json.dumps(record.to_json()).encode())
-        found = dict(_records(directory))
-        kept = retained(found.values(), lambda _: True)
+        # A record without its file replaces nothing. Nor do those of a cluster that had reached a higher generation.
+        found = {path: each for path, each in _records(directory) if each.rank <= record.rank}
+        kept = retained((each for path, each in found.items() if _has_file(path, each)), lambda _: True)
         for path in (path for path, each in found.items() if each not in kept):
             path.with_suffix(".age").unlink(missing_ok=True)
             path.unlink()
+
+
+def _has_file(path: Path, record: Record) -> bool:
+    with suppress(FileNotFoundError):
+        return path.with_suffix(".age").stat().st_size >= record.blob.size
+    return False
 
 
 def _require_mounted(mirror: Path) -> None:
