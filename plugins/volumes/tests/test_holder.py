@@ -79,6 +79,25 @@ async def test_a_list_that_was_damaged_at_the_start_takes_no_files_from_other_ba
     assert set(holder.holder._shelf.uses.values()) == {1}
 
 
+@pytest.mark.parametrize("part", ["directory", "record", "list"])
+async def test_a_backup_that_is_unreadable_for_a_while_keeps_its_files(node, holder, part, monkeypatch, tmp_path):
+    monkeypatch.setattr("kairos_sdk.blobs.store.KEEP_UNPINNED", 0)
+    digest = await node.back_up([holder], b"precious")
+    [files] = set(holder.file(b"").parent.iterdir()) - {holder.file(b"precious")}
+    [record] = holder.state_directory.glob("volumes/holder/records/*/*.json")
+    path = {"directory": record.parent, "record": record, "list": files}[part]
+    aside = path.rename(tmp_path / "aside")
+    path.symlink_to(path.name)  # reading it fails, even for root
+    holder.file(b"leftover").write_bytes(b"leftover")
+    holder.restart()
+    await holder.holder.expire()
+    assert (holder.held(), holder.file(b"precious").exists()) == ([], True)
+    path.unlink()
+    aside.rename(path)
+    await holder.holder.expire()
+    assert (holder.held(), holder.file(b"leftover").exists()) == ([digest], False)
+
+
 async def test_a_node_cannot_store_backups_of_volumes_that_are_not_its_own(site, node, holder):
     other = site.add()
     site.assign(other, "other")

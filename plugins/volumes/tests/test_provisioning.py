@@ -281,6 +281,16 @@ async def test_a_moved_volume_waits_for_its_new_machine_until_that_is_removed(cl
     assert (old_copy / "data").exists()
 
 
+async def test_a_volume_waits_for_a_machine_whose_entries_have_expired_until_its_node_is_deleted(cluster):
+    volume, _ = await cluster.released(metadata={"annotations": {MACHINES: str(OTHER.peer)}})
+    cluster.host.others = []
+    assert not await cluster.reconcile()
+    assert (await cluster.event()).startswith("node-2: it is offline")
+    await cluster.api.remove({**await cluster.api.get("Node", "", "node-2"), "kind": "Node"})
+    assert await cluster.reconcile()
+    assert await cluster.api.current(volume) is None
+
+
 async def test_a_link_in_place_of_the_directory_is_not_followed(cluster, tmp_path):
     _, directory = await cluster.released()
     directory.symlink_to(directory.rename(tmp_path / "elsewhere"))

@@ -124,9 +124,20 @@ class Owner:
         for history in arrived:  # or each restart would begin the wait for the first backup again
             with suppress(OSError):
                 await asyncio.to_thread(history.save)
-        for work in self._directory.glob("*"):
-            if work.name not in mine and not self._runs.is_busy(work.name):
-                await asyncio.to_thread(shutil.rmtree, work, ignore_errors=True)
+        with suppress(KairosError):  # the next change tries again
+            await self._delete_former_histories()
+
+    async def _delete_former_histories(self) -> None:
+        """Delete the state of the volumes that are deleted or on another machine. Raises KairosError.
+
+        A master may list no volumes for a machine that has just returned after a day, so only its whole list counts.
+        """
+        if former := [work for work in self._directory.glob("*") if work.name not in self._volumes]:
+            volumes = map(Volume.from_json, (await ask_master(self._parts))["volumes"])
+            here = {each.uid for each in volumes if each.owner in ("", str(self._parts.me))}
+            for work in former:
+                if work.name not in here and not self._runs.is_busy(work.name):
+                    await asyncio.to_thread(shutil.rmtree, work, ignore_errors=True)
 
     async def _look_after(self, assignment: _Assignment) -> None:
         uids = assignment.uids

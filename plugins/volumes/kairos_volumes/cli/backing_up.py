@@ -171,6 +171,11 @@ def disable(api: str | None) -> None:
 def forget(claim: str, older_than: float, yes: bool, api: str | None) -> None:
     """Delete the backups of a claim from all machines, also from those that are offline now."""
     client = VolumeClient(api)
+    if older_than and any(each.get("code") == "clock-skew" for each in client.status.get("findings", ())):
+        raise ControlError(
+            "cannot tell the age of the backups, because the clock of this machine differs from the network's. "
+            "Set it, for example with: timedatectl set-ntp true"
+        )
     before = max(time.time() - older_than, 0)
     send = client.orders("delete backups")
     backups = client.backups(claim)

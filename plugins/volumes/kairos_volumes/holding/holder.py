@@ -87,7 +87,7 @@ class Holder:
 
     async def expire(self) -> None:
         """Delete the backups that are forgotten or have expired, and the files that nothing needs."""
-        await self._shelf.load()
+        await self._shelf.read_again()
         for claim in self._shelf.claims():
             async with self._shelf.changing:
                 await self._expiry.forget(claim)

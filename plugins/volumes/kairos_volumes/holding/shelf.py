@@ -13,7 +13,7 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -56,7 +56,23 @@ class Shelf:
         self._listed_at = 0
         self._lost: set[str] = set()
         self._counted: set[str] = set()  # a record whose list was damaged is not in `uses`, and must not lower it
+        self._unreadable: set[Path] = set()  # the directories with a record or a list that could not be read
+        self._doubtful: set[str] = set()  # the files that such a backup may need
         store.pins.append(lambda: self.uses)
+        store.pins.append(lambda: self._doubtful)
+
+    async def read_again(self) -> None:
+        """Try the directories again in which something could not be read. Raises OperationError."""
+        async with self.changing:
+            paths = self._unreadable
+            self._unreadable = set()
+            for series in [each for known in self._authors.values() for each in known if self._path(each) in paths]:
+                await self._load(series)
+            if paths:
+                self._listed_at = 0
+        await self.load()
+        async with self.changing:
+            self._doubtful = self._doubtful - self.uses.keys() if self._unreadable else set()
 
     async def load(self, claim: str = "") -> None:
         """Read the directories that are new, or only those of one claim. This is cheap if there are none."""
@@ -196,24 +212,56 @@ class Shelf:
         names = {f"{series.author}.{series.uid}" for each in known for series in each}
 
         def find() -> list[Series | None]:
-            return [_series_in(self._directory / name) for name in os.listdir(self._directory) if name not in names]
+            return [
+                self._series_in(self._directory / name) for name in os.listdir(self._directory) if name not in names
+            ]
 
         for series in filter(None, await asyncio.to_thread(find)):
             self._unread.setdefault(series.claim, []).append(series)
         self._listed_at = listed_at
 
+    def _series_in(self, directory: Path) -> Series | None:
+        with self._reading(directory):
+            for number in _numbers(directory):
+                with self._reading(directory):
+                    content = json.loads((directory / f"{number:012}.json").read_bytes())
+                    series = Series.of(Record.from_json(content["record"]))
+                    if directory.name == f"{series.author}.{series.uid}":
+                        return series
+        return None
+
     async def _load(self, series: Series) -> None:
-        for number in await asyncio.to_thread(_numbers, self._path(series)):
-            with suppress(*_DAMAGED):
-                entry, blobs = await asyncio.to_thread(self._read, series, number)
-                self._remember(series, entry, number, blobs)
+        path = self._path(series)
+        with self._reading(path):
+            for number in await asyncio.to_thread(_numbers, path):
+                with self._reading(path):
+                    entry, blobs = await asyncio.to_thread(self._read, series, number)
+                    self._remember(series, entry, number, blobs)
+
+    @contextmanager
+    def _reading(self, directory: Path) -> Iterator[None]:
+        """Skip what is missing or damaged. Note any other error, which may pass."""
+        try:
+            yield
+        except _DAMAGED as error:
+            self._note_failure(directory, error)
+
+    def _note_failure(self, directory: Path, error: Exception) -> None:
+        if isinstance(error, OSError) and not isinstance(error, FileNotFoundError | NotADirectoryError):
+            logger.warning("cannot read a backup of a volume, so all files that it may need are kept: %s", error)
+            if not self._unreadable and not self._doubtful:
+                with suppress(OSError):
+                    self._doubtful = self._store.digests()
+            self._unreadable.add(directory)
 
     def _read(self, series: Series, number: int) -> tuple[Entry, set[Blob]]:
         content = json.loads((self._path(series) / f"{number:012}.json").read_bytes())
         record = Record.from_json(content["record"])
         if Series.of(record) != series:
             raise ValueError
-        place = int(content.get("place", next_place(self.history(series), record.time)))
+        history = self.history(series)
+        known = (each.place for each in history if each.digest == record.digest)  # if it is read a second time
+        place = int(content.get("place", next(known, next_place(history, record.time))))
         entry = Entry.of(record, float(content["arrival"]), place, str(content.get("source", "")))
         blobs = self._blobs(record)
         return replace(entry, is_damaged=not self._has_all(blobs)), blobs
@@ -250,15 +298,16 @@ class Shelf:
         try:
             content = self._store.path(record.files).read_bytes()
             if hashlib.sha256(content).hexdigest() != record.files.digest:
-                raise OSError("its list of files does not match the hash")
+                raise ValueError("its list of files does not match the hash")
             return {record.files, *parse_files(content).values()}
-        except (OSError, KairosError) as error:
+        except (OSError, ValueError, KairosError) as error:
             logger.warning("the backup %s of the volume %s is damaged here: %s", record.id, record.claim, error)
+            self._note_failure(self._path(Series.of(record)), error)
             return set()
 
 
 def _numbers(directory: Path) -> list[int]:
-    with suppress(OSError):
+    with suppress(FileNotFoundError, NotADirectoryError):
         stems = (name.removesuffix(".json") for name in os.listdir(directory))
         return sorted(int(stem) for stem in stems if stem.isdecimal())
     return []
@@ -267,13 +316,4 @@ def _numbers(directory: Path) -> list[int]:
 def _signed_in(file: Path) -> Any:
     with suppress(*_DAMAGED):
         return dict(json.loads(file.read_bytes())["record"])
-    return None
-
-
-def _series_in(directory: Path) -> Series | None:
-    for number in _numbers(directory):
-        with suppress(KairosError):
-            series = Series.of(Record.from_json(_signed_in(directory / f"{number:012}.json")))
-            if directory.name == f"{series.author}.{series.uid}":
-                return series
     return None

@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 
-from kairos_core import EngineError, KairosError, Member
+from kairos_core import EngineError, KairosError, Member, PeerId
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
-from kairos_sdk.kubernetes.machines import read_machine
+from kairos_sdk.kubernetes.machines import read_machine, read_nodes
 from kairos_volumes.claims import MACHINES, annotations_of, path_of
 from kairos_volumes.cluster.provisioned_claims import (
     KIND,
@@ -107,11 +107,26 @@ class Provisioner:
         owner = annotations_of(volume).get(MACHINES, "").partition(",")[0]
         machine = next((each for each in self._members if str(each.peer) == owner), None)
         if machine is None:
+            await self._require_gone(owner)
             logger.warning("cannot delete %s, because its machine is no longer in the cluster", path_of(volume))
         elif not await self._ask(machine, "delete_directory", name):
             return False
         await self._api.remove(volume)
         return True
+
+    async def _require_gone(self, owner: str) -> None:
+        """Raise OperationError if a machine is only missing from the ledger, as after a day offline.
+
+        A removal deletes its Node, and a successor takes over its name.
+        """
+        known = await read_nodes(self._api, self._members)
+        taken = {each.node.lower() for each in self._members}
+        try:
+            nodes = [node for node in known.nodes_of(PeerId.parse(owner)) if node not in taken]
+        except ValueError:  # the volume names no machine
+            return
+        if nodes:
+            raise OperationError(f"{nodes[0]}: it is offline. If it will not return: kubectl delete node {nodes[0]}")
 
     async def _ask(self, machine: Member, request: str, volume: str) -> bool:
         """Return True if a machine has finished a request, and False if it still works. Raises OperationError."""
