@@ -18,8 +18,11 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 
+from kairos_app.api.client import ApiClient
+from kairos_app.builtin.access.connection import ledger_bucket
+from kairos_app.builtin.access.records import record_revocation
 from kairos_app.cli import kairos
-from kairos_core import ClusterObjects, with_server
+from kairos_core import ClusterObjects, Finding, Severity, with_server
 from kairos_core.kubernetes import objects as cluster_objects
 from kairos_core.trust.signed_orders import OrderBook
 from kairos_testing.k3s.in_process import api_server
@@ -218,3 +221,14 @@ def test_a_revocation_that_times_out_reports_whether_anything_was_revoked(
     issue(agent, "sam")
     lose_answers(monkeypatch, method, 1)
     assert f"{outcome}. Run again: kairos access" in run(agent, "access", "revoke", "sam", "--wait=0", code=1).stderr
+
+
+@pytest.mark.parametrize("is_clock_wrong", [False, True])
+def test_an_expired_revocation_is_deleted_only_if_the_clock_is_right(agent, monkeypatch, is_clock_wrong) -> None:
+    status = agent.control.status()
+    findings = (Finding("clock", Severity.WRONG, "it is ahead", code="clock-skew"),) * is_clock_wrong
+    monkeypatch.setattr(agent.control, "status", lambda: replace(status, findings=findings))
+    client = ApiClient(agent.unix)
+    client.put({"user": "al", "expires": "2020-01-01T00:00:00Z", "revoked": True}, "ledger", "values", "access/al-1")
+    record_revocation(client, "bob", [])
+    assert ("access/al-1" in ledger_bucket(client, "values")) is is_clock_wrong

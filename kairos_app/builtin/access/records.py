@@ -72,6 +72,8 @@ class _Records:
             self._signer.set_value(PREFIX + name, value)
 
     def delete_expired(self) -> None:
+        if any(each.get("code") == "clock-skew" for each in self._client.get("status").get("findings", ())):
+            return  # a revocation that only seems to have expired must still protect a restore
         now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
         for name, value in self.items():
             if "" < str(value.get("expires") or "") < now:

@@ -130,6 +130,7 @@ class IngressPublisher:
             recorded=next(iter(objects(sources.HOLDERS).values()), {}),
             holders=self._holders,
             states=self.states,
+            unreadable=self._sources.namespaces_with_problems(),
             users_secrets=self._users_secrets,
             listed=[each.host for each in applications(self._host)],
             internal=self._internal_addresses(),

@@ -40,7 +40,8 @@ class Snapshot:
     `recorded` has the namespace of each host in the ConfigMap, and `holders` in the last plan. `listed` has the hosts
     in the ledger. `internal` maps other addresses of the Nodes to those in the VPN. `roots` has the root certificate
     that each namespace has, `root` the current one, and `key` the public key of the cluster's CA.
-    `users_secrets` and `states` are from the last plan.
+    `users_secrets` and `states` are from the last plan. `unreadable` has the namespaces with an Ingress, an HTTPRoute
+    or a Gateway that could not be read.
     """
 
     ingresses: Sequence[Ingress]
@@ -63,6 +64,7 @@ class Snapshot:
     now: datetime
     users_secrets: Collection[str] = ()
     states: Sequence[HostState] = ()
+    unreadable: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,7 +103,12 @@ def make_plan(seen: Snapshot) -> Plan:
         *_refused_states(hosts),
     )
     holders = {host: ingress.namespace for host, ingress in hosts.owners.items()}
-    changes = [*record_changes(seen.recorded, holders), *certificates.changes(), *_changes_for_the_ca(seen)]
+    # An object that could not be read may still need its hosts and their certificates.
+    doubtful = {host: namespace for host, namespace in seen.recorded.items() if namespace in seen.unreadable}
+    changes = [*record_changes(seen.recorded, doubtful | holders), *certificates.changes(), *_changes_for_the_ca(seen)]
+    changes = [
+        each for each in changes if each.action is not Action.DELETE or each.target.namespace not in seen.unreadable
+    ]
     if holders:
         changes += policy_changes()
     unchanged = {each: each for each in seen.states}  # to keep these saves thousands of new objects for each plan

@@ -87,6 +87,11 @@ class Sources:
         """Return a copy of the objects of a query; none if it is not watched."""
         return dict(self.tables[query].objects) if query in self.tables else {}
 
+    def namespaces_with_problems(self) -> set[str]:
+        """Return the namespaces that have an unreadable Ingress, HTTPRoute or Gateway."""
+        tables = (self.tables[query] for query in (INGRESSES, ROUTES, GATEWAYS) if query in self.tables)
+        return {key.partition("/")[0] for table in tables for key in table.problems}
+
     @property
     def is_current(self) -> bool:
         """True if all tables are complete. Nothing may be deleted otherwise. The Nodes need not be the latest."""

@@ -287,3 +287,10 @@ def test_an_object_of_another_namespace_cannot_stop_the_renewal_of_a_secret():
     shop = ingress("shop/web", "shop.kairos", tls=[{"secretName": "tls"}])
     plan = plan_for(shop, routes=[route("other.kairos")], gateways=other)
     assert issued(plan) == {"Secret shop/tls": ["shop.kairos"]}
+
+
+def test_a_namespace_with_an_unreadable_ingress_keeps_its_hosts_and_certificates():
+    secrets = dict.fromkeys(("shop/tls", "old/tls"), Certificate(is_own=True))
+    plan = plan_for(secrets=secrets, recorded={"shop.kairos": "shop", "old.kairos": "old"}, unreadable={"shop"})
+    assert [each.target.namespace for each in plan.changes if each.action is Action.DELETE] == ["old"]
+    assert [each.body for each in plan.changes if each.action is Action.APPLY] == [{"data": {"old.kairos": None}}]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from kairos_core import EngineError, Finding, Severity, has_fields
@@ -27,13 +27,15 @@ class Convergence:
     If one Service fails, the failure is reported to `kairos doctor`, and the other Services are still processed.
     """
 
-    def __init__(self, cluster: KubernetesClient) -> None:
+    def __init__(self, cluster: KubernetesClient, *, heard_from: Collection[str] | None = None) -> None:
+        """With `heard_from`, the imported Services of all other clusters stay."""
         self.exported: dict[str, list[list[Any]]] = {}
         self.imported = 0
         self.findings: list[Finding] = []
         self.has_failed = False
         """True if an API request failed, so the pass should be retried."""
         self._cluster = cluster
+        self._heard_from = heard_from
         self._owned: dict[Key, Object] = {}
         self._kept: set[Key] = set()
 
@@ -47,8 +49,13 @@ class Convergence:
             await self._import(share)
         for key in self._owned:
             # Deleting a namespace would also delete the objects that others created in it.
-            if key not in self._kept and key.kind != "Namespace":
+            if key not in self._kept and key.kind != "Namespace" and not self._is_of_silent_cluster(key):
                 await self._cluster.delete(*key)
+
+    def _is_of_silent_cluster(self, key: Key) -> bool:
+        if self._heard_from is None or key.namespace in self._heard_from:
+            return False
+        return Key("Namespace", "", key.namespace) in self._owned
 
     async def _export(self, service: Object) -> None:
         key = Key.of(service)

@@ -29,6 +29,7 @@ class ShareSync:
         self._last: Convergence | None = None
         self._inputs: object = None
         self._due = 0.0
+        self._heard_from: set[str] = set()
 
     async def run(self) -> Sequence[Finding]:
         """Sync the shared Services once and return the findings. Raises NetworkError when the ledger is full."""
@@ -57,9 +58,10 @@ class ShareSync:
         shares = read_shares(self._host.published(TOPIC), members, me.cluster, self._pool) if me.is_in_vpn else []
         obstacles = _obstacles(me) if labelled else []
         inputs = (() if obstacles else labelled, shares)
+        heard_from = self._listen(members)
         last = self._last
         if last is None or last.has_failed or inputs != self._inputs or time.monotonic() >= self._due:
-            last = Convergence(cluster)
+            last = Convergence(cluster, heard_from=heard_from if self._host.is_catching_up else None)
             self._last = None  # if the run is interrupted, the next call starts another
             await last.run(*inputs)
             self._last = last
@@ -68,6 +70,16 @@ class ShareSync:
         self._publish(last.exported, [each for each in members if each.cluster == me.cluster and each.peer != me.peer])
         summary = f"services shared with other clusters: {len(last.exported)}, by other clusters: {last.imported}"
         return [Finding(TOPIC, Severity.OK, summary), *obstacles, *last.findings]
+
+    def _listen(self, members: Sequence[Member]) -> set[str]:
+        """Return the clusters that have a list of Services, or have withdrawn it.
+
+        After a blackout, the lists are missing at first. A Service that is created again gets a new address.
+        """
+        entries = self._host.published(TOPIC)
+        self._heard_from &= {each.cluster for each in members}
+        self._heard_from |= {each.cluster for each in members if each.peer in entries}
+        return self._heard_from
 
     def _publish(self, services: Mapping[str, Any], peers: Sequence[Member]) -> None:
         """Publish the exported Services in the ledger. An empty list is published only to replace an outdated list."""

@@ -161,6 +161,21 @@ async def test_a_shared_service_stays_imported_while_its_master_is_down(home, sh
     assert not await shop.made()
 
 
+async def test_after_a_blackout_an_imported_service_stays_until_its_cluster_is_heard(home, shop, monkeypatch):
+    monkeypatch.setattr(Master, "is_catching_up", True)
+    await home.service()
+    await settle(home, shop)
+    before = await shop.made()
+    shop.topics.clear()
+    shop.sync = sync.ShareSync(shop, POOL)
+    for masters in ((shop,), (home, shop)):
+        await settle(*masters)
+        assert await shop.made() == before
+    await home.service(share=None)
+    await settle(home, shop)
+    assert not await shop.made()
+
+
 async def test_without_other_clusters_service_sharing_only_deletes_obsolete_objects(home, shop, monkeypatch):
     monkeypatch.setattr(job, "INTERVAL", 0.01)
 
