@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kairos_testing.lifecycle.model import Model
+from kairos_testing.lifecycle.model import Model, Volume
 from kairos_testing.lifecycle.observation import Observation, Row, VolumeView
 
 INTERVAL = 3600
@@ -27,7 +27,7 @@ def backups_have_copies(model: Model, seen: Observation) -> Iterator[str]:
         elif _is_alone(seen) and not any(each["subject"] == claim for each in warnings):
             yield f"the status does not say that the volume {claim} has its newest backup on no other machine"
     for each in warnings:
-        if not _is_true(each, seen):
+        if not _is_true(each, model, seen):
             yield f"the status says: {each['message']}"
 
 
@@ -36,22 +36,28 @@ def warnings_about_copies(seen: Observation) -> list[Row]:
     return [each for each in seen.findings if each["code"] in (_CLUSTER_UNCOPIED, _VOLUME_UNCOPIED, _VOLUME_LATE)]
 
 
-def _is_true(finding: Row, seen: Observation) -> bool:
+def _is_true(finding: Row, model: Model, seen: Observation) -> bool:
     """Return True if a warning is right, and Kairos cannot end its cause because machines are off."""
     if finding["code"] == _CLUSTER_UNCOPIED:
         return _is_alone(seen)
     view = seen.volumes.get(finding["subject"])
     if view is None or view.node not in seen.machines:
         return False
-    if finding["code"] == _VOLUME_UNCOPIED:
-        own = view.backups.get(view.node, frozenset())
-        return _is_alone(seen) and any(view.holders(each.id) == {view.node} for each in own)
+    if finding["code"] == _VOLUME_UNCOPIED:  # it says that it counts only the copies on online machines
+        return _is_alone(seen) and view.node in _live(seen) and bool(view.backups.get(view.node))
     if view.node in _live(seen) and not _is_alone(seen):
         return False
-    # The status counts only the backups that the volume's present machine has taken.
-    peers = {each["peer"] for each in seen.members if each["name"] == view.node and each["state"] != "removed"}
+    return _is_late(view, model.volumes[finding["subject"]], seen)
+
+
+def _is_late(view: VolumeView, volume: Volume, seen: Observation) -> bool:
+    """Return True if a volume has no backup since it came to its machine, or a scheduled one is missing."""
     newest = view.newest
-    return newest is None or newest.author not in peers or seen.unix_now - newest.time > INTERVAL
+    if newest is None or seen.unix_now - newest.time > INTERVAL:
+        return True
+    peers = {each["peer"] for each in seen.members if each["name"] == view.node and each["state"] != "removed"}
+    has_returned = volume.disk != seen.machines[view.node].disk and newest.time <= volume.time
+    return newest.author not in peers or has_returned
 
 
 def _has_copy(view: VolumeView) -> bool:

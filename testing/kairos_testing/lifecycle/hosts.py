@@ -68,7 +68,10 @@ class Host:
         return ""
 
     def backups_of(self, claim: str) -> frozenset[StoredBackup]:
-        """Return a claim's backups on the disk, also if the machine is off."""
+        """Return a claim's backups on the disk.
+
+        A machine that is off has those of its last moment, even if its disk is lost: the cluster cannot know that.
+        """
         self._read_backups()
         return frozenset(each for each in self._backups if each.claim == claim)
 
@@ -109,7 +112,6 @@ class Host:
         """Switch the machine off, and give it a blank disk."""
         await self.power_off()
         self._state.erase()
-        self._backups = frozenset()
         self.checked_starts = 0
         for part in ("disk", "overlays"):
             await asyncio.to_thread(shutil.rmtree, self.machine.directory / part, ignore_errors=True)

@@ -1,5 +1,6 @@
 """The lifecycle test accepts a warning about missing copies only if it is true, and demands it then."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from kairos_testing.lifecycle.stored_backups import StoredBackup
 
 MODEL = Model(
     contents=Contents(definition=Definition(version="v1.34.1"), claims=frozenset({"shop/db"})),
-    volumes={"shop/db": Volume(export=Path())},
+    volumes={"shop/db": Volume(export=Path(), disk="a", time=2)},
     has_shared_settings=False,
 )
 BEFORE_MOVE = StoredBackup(time=1, id="before", claim="shop/db", author="peer-two")
@@ -40,7 +41,7 @@ def observation(one, two, code="", *, is_two_on=False, unix_now=10):
         observation([], [OWN], is_two_on=True),
         observation([], [OWN], "backup-no-copy"),
         observation([BEFORE_MOVE], [], "volume-copy-failed"),
-        observation([BEFORE_MOVE], [OWN], "volume-copy-failed"),
+        observation([OWN], [OWN], "volume-copy-failed"),
         observation([], [BEFORE_MOVE], "volume-backup-late"),
         observation([], [], "volume-backup-late"),
         observation([], [OWN], "volume-backup-late", unix_now=2 * INTERVAL),
@@ -58,9 +59,15 @@ def test_copies_and_true_warnings_are_accepted(seen):
         (observation([], [], "volume-backup-late", is_two_on=True), "the volume shop/db has its newest backup on no"),
         (observation([BEFORE_MOVE], []), "the status does not say"),
         (observation([], [OWN], "backup-no-copy", is_two_on=True), "the status says: a warning"),
-        (observation([OWN], [OWN], "volume-copy-failed"), "the status says: a warning"),
+        (observation([], [OWN], "volume-copy-failed"), "the status says: a warning"),
+        (observation([OWN], [OWN], "volume-copy-failed", is_two_on=True), "the status says: a warning"),
         (observation([], [OWN], "volume-backup-late"), "the status says: a warning"),
     ],
 )
 def test_missing_copies_silence_and_false_warnings_are_found(seen, problem):
     assert next(backups_have_copies(MODEL, seen)).startswith(problem)
+
+
+def test_a_volume_that_has_returned_to_its_machine_has_no_backup_since_then():
+    model = replace(MODEL, volumes={"shop/db": Volume(export=Path(), disk="b", time=OWN.time)})
+    assert list(backups_have_copies(model, observation([], [OWN], "volume-backup-late"))) == []

@@ -50,6 +50,8 @@ LASTING = 600.0
 MIN_REST = 1.0
 """Seconds between two rounds, so that a burst of changes needs only one more. After a long round, it is longer."""
 
+_ALL_OFFLINE = "No other machine is online, and copies on offline machines are not counted"
+
 
 @dataclass(slots=True)
 class _State:
@@ -299,7 +301,7 @@ class Repair:
         if copying := [peer for peer, digests in spread.promised.items() if unsafe & digests]:
             state.shortage = COPYING, f"{self._parts.name_of(copying[0])} is still copying them"
         elif unsafe:
-            state.shortage = OWN_MACHINE, reason or ("No other machine is online" if possible else "")
+            state.shortage = OWN_MACHINE, reason or (_ALL_OFFLINE if possible else "")
         elif state.short_since is not None and time.monotonic() - state.short_since >= LASTING:
             state.shortage = FEW, reason or "No further machine is online"
         return is_short

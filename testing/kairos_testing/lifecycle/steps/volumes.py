@@ -45,9 +45,12 @@ async def restore(world: World) -> None:
         await _require_data(world, claim, written)
         arguments.append("--replace-existing")
     needs = [*_holders(world, claim), host, target] if arguments else world.live
+    has_fault = world.fault is not None
     await perform(world, "volume", "restore", claim, *arguments, "--yes", seconds=5, needs=needs)
     await _require_data(world, claim, volume.saved)
     if arguments and target is not host:  # or the write that was left behind would stop a later restore there
+        if has_fault:  # the backup needs the machines that are still starting
+            await check(world)
         await _back_up(world, claim, (await _any_volume(world))[1])
 
 
