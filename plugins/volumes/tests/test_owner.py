@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_volumes import orders
-from kairos_volumes.backup import owner
+from kairos_volumes.backup import owner, runs, taking
 from kairos_volumes.backup.history import History
 from kairos_volumes.restic.repository import Repository
 from kairos_volumes.topics import REPORTS
@@ -26,6 +26,11 @@ async def site(tmp_path, monkeypatch):
         site.is_reading.set()
         await asyncio.Future()
 
+    def take_backup(*arguments):
+        site.attempts.append(arguments)
+        return taking.take_backup(*arguments)
+
+    monkeypatch.setattr(runs, "take_backup", take_backup)
     for name in ("FIRST_DELAY", "DELAY_AFTER_RESTORE", "FIRST_RETRY"):
         monkeypatch.setattr(owner, name, LONG)
     monkeypatch.setattr(Repository, "restic", restic)
@@ -33,6 +38,7 @@ async def site(tmp_path, monkeypatch):
     async with open_site(tmp_path, monkeypatch) as site:
         monkeypatch.setattr(owner, "time", SimpleNamespace(time=lambda: site.now, monotonic=lambda: site.now))
         site.is_reading = asyncio.Event()
+        site.attempts = []
         yield site
 
 
@@ -104,17 +110,22 @@ async def test_a_volume_from_an_export_is_reported_and_backed_up_at_once(site, n
     assert "no online machine holds one of its backups" in report_of(node).error
 
 
-@pytest.mark.parametrize("is_new", [False, True], ids=["a machine returns", "a machine joins"])
-async def test_a_backup_that_has_found_no_holder_is_repeated_when_one_comes_online(site, node, is_new):
+@pytest.mark.parametrize("event", ["a machine returns", "a machine joins", "the last other machine is removed"])
+async def test_a_backup_that_has_found_no_holder_is_repeated_as_soon_as_there_is_one(site, node, event):
     absent = site.add()
     absent.set_online(False)
     restore(site, node)
     async with running(node):
         await node.wait_until(lambda: "No other machine is online" in report_of(node).error)
-        (site.add() if is_new else absent).set_online(True)
+        if event == "a machine returns":
+            absent.set_online(True)
+        elif event == "a machine joins":
+            site.add()
+        else:
+            site.remove(absent)
         node.wake()
         await site.is_reading.wait()
-    assert any(request == "room" for _, request in site.requests)
+    assert len(site.attempts) == 2
 
 
 async def test_a_machine_that_holds_its_own_backups_takes_one_when_another_machine_joins(site, node):
@@ -126,3 +137,4 @@ async def test_a_machine_that_holds_its_own_backups_takes_one_when_another_machi
         node.wake()
         await site.is_reading.wait()
     assert (new.number, "room") in site.requests
+    assert len(site.attempts) == 1

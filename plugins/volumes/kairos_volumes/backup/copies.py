@@ -65,6 +65,11 @@ def rank_holders(me: Member, members: Iterable[Member], previous: Collection[Pee
     return [each.peer for each in dict.fromkeys((*near[:1], *far[:1], *ranked))]
 
 
+def other_machines(me: Member, members: Iterable[Member]) -> list[Member]:
+    """Return the machines that could hold backups when they are online. Without any, a machine holds its own."""
+    return [each for each in members if each.role and each.cluster == me.cluster and each.peer != me.peer]
+
+
 def too_large(room: int) -> str:
     """Return the error for a backup that needs more than `room` bytes."""
     return (

@@ -19,7 +19,7 @@ from kairos_core import KairosError, PeerId
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message
 from kairos_volumes import orders
-from kairos_volumes.backup.copies import rank_holders
+from kairos_volumes.backup.copies import other_machines
 from kairos_volumes.backup.earlier import complete_backups, follow_holders, note_restore
 from kairos_volumes.backup.freeze import thaw_leftovers
 from kairos_volumes.backup.history import History
@@ -183,7 +183,9 @@ class Owner:
         return is_found
 
     def _possible_holders(self) -> frozenset[PeerId]:
-        return frozenset(rank_holders(self._host.me, self._host.members(), ()))
+        if others := other_machines(self._host.me, self._host.members()):
+            return frozenset(each.peer for each in others if each.alive)
+        return frozenset({self._parts.me})
 
     def _has_new_holder(self, uid: str) -> bool:
         """Return True if a volume needs another machine for its backups, and one has come online since the last try."""
@@ -192,7 +194,8 @@ class Owner:
             return False
         online = self._possible_holders()
         history.tried &= online
-        return online != history.tried
+        new = online - history.tried
+        return bool(new if history.has_found_no_holder else new - {self._parts.me})
 
     async def _next_order(self, uids: Sequence[str], timeout: float | None) -> tuple[History, BackupOrder] | None:
         """Return a new order for a backup, with the history of its claim, or None once a backup is due."""

@@ -18,7 +18,7 @@ from kairos_core import KairosError, Member, PeerId, seal_for
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_volumes.backup.breaks import Contents, break_between
-from kairos_volumes.backup.copies import COPIES, Copies, rank_holders
+from kairos_volumes.backup.copies import COPIES, Copies, other_machines, rank_holders
 from kairos_volumes.backup.disks import directory_id, left_out_mounts, require_disk
 from kairos_volumes.backup.group import Group, Moment
 from kairos_volumes.backup.history import History
@@ -229,9 +229,7 @@ class _Backup:
         return None
 
     def _others(self) -> list[Member]:
-        me = self._parts.host.me
-        members = (each for each in self._parts.host.members() if each.peer != me.peer)
-        return [each for each in members if each.cluster == me.cluster and each.role]
+        return other_machines(self._parts.host.me, self._parts.host.members())
 
     def _candidates(self) -> list[PeerId]:
         """Rank the holders. A machine that is alone in its cluster holds its own backups."""
