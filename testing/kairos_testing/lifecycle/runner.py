@@ -62,7 +62,7 @@ async def play(  # noqa: PLR0913 - keyword options
     After a failure, the machines' logs are copied to the directory `logs`. `report` gets the transcript as it grows.
     """
     has_services = seed % SERVICES_EVERY == 0
-    needs_restic = any(move.name.startswith("volume-") for move in moves)
+    needs_restic = any(move.name.startswith(("volume-", "during-")) for move in moves)
     restic = str(await asyncio.to_thread(fetch_restic)) if needs_restic else ""
     async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
         world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)

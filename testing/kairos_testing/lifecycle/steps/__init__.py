@@ -8,7 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from kairos_testing.lifecycle.steps import applications, backups, images, machines, masters, objects, rollouts, volumes
+from kairos_testing.lifecycle.steps import (
+    applications,
+    backups,
+    images,
+    machines,
+    masters,
+    objects,
+    overlaps,
+    rollouts,
+    volumes,
+)
 from kairos_testing.lifecycle.world import World
 
 STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
@@ -39,4 +49,6 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "volume-export": volumes.export,
     "volume-fetch": volumes.fetch,
     "image-push": images.push,
+    "during-rollout": overlaps.during_rollout,
+    "during-volume-move": overlaps.during_volume_move,
 }

@@ -24,7 +24,7 @@ _BAD_FOR_AGENTS: tuple[Sections, ...] = ({"p2p": {"no_such_key": 1}}, {"p2p": {"
 
 
 @dataclass(frozen=True, slots=True)
-class _Change:
+class Change:
     """A command that starts a rollout, and the definition when that is complete."""
 
     kind: str
@@ -34,7 +34,7 @@ class _Change:
 
 async def upgrade_kubernetes(world: World) -> None:
     """Kubernetes is upgraded to the next patch or minor version."""
-    change = _upgrade(world, is_minor=world.random.random() < 0.5)
+    change = upgrade_change(world, is_minor=world.random.random() < 0.5)
     if world.random.random() < 0.3:
         too_new = f"v1.{minor_of(world.model.definition.version) + 2}.0"
         await world.refuse("upgrade", "kubernetes", too_new, *change.words[3:])
@@ -89,7 +89,7 @@ async def _reboot_after_updates(world: World) -> None:
 
 async def apply(world: World) -> None:
     """A setting is applied to all machines or to one role, or all applied settings are removed."""
-    await _complete(world, await _settings(world))
+    await _complete(world, await settings_change(world))
 
 
 async def apply_bad(world: World) -> None:
@@ -120,12 +120,12 @@ async def interrupt(world: World) -> None:
     """A rollout is paused or aborted in its first turn. It is then resumed, undone, or left as it is."""
     await ensure_workers(world, 1)
     is_upgrade = world.random.random() < 0.5
-    change = _upgrade(world, is_minor=False) if is_upgrade else await _settings(world, roles=("",))
+    change = upgrade_change(world, is_minor=False) if is_upgrade else await settings_change(world, roles=("",))
     if (
         minor_of(change.result.version) != minor_of(world.model.definition.version)
         or change.result == world.model.definition
     ):
-        change = await _settings(world, roles=("",))  # the engine has no patch version
+        change = await settings_change(world, roles=("",))  # the engine has no patch version
     kind = change.kind
     ending = world.random.choice(["resume", "abort", "abort at once", "undo"])
     await world.terminal.run(*change.words, "--no-wait")
@@ -139,7 +139,7 @@ async def interrupt(world: World) -> None:
     rollout = await _until_resting(world, kind)
     if ending == "resume" or rollout["has_completed"]:
         await perform(world, "rollout", "resume", kind, seconds=_TURN[kind])
-        _record(world, change)
+        record_change(world, change)
         return
     world.model.undoable.pop(kind, None)
     if ending == "undo":
@@ -173,8 +173,8 @@ async def undo(world: World) -> None:
             del model.undoable["kubernetes"]
         if model.undoable:
             break
-        upgrade = _upgrade(world, is_minor=world.random.random() < 0.6)
-        await _complete(world, await _settings(world) if upgrade.result == model.definition else upgrade)
+        upgrade = upgrade_change(world, is_minor=world.random.random() < 0.6)
+        await _complete(world, await settings_change(world) if upgrade.result == model.definition else upgrade)
         await check(world)
     world.fault = fault
     kind = world.random.choice(sorted(model.undoable))
@@ -188,19 +188,19 @@ async def undo(world: World) -> None:
         model.restore(before)
 
 
-def _upgrade(world: World, *, is_minor: bool) -> _Change:
+def upgrade_change(world: World, *, is_minor: bool) -> Change:
     definition = world.model.definition
     version = world.engine.next_version(definition.version, is_minor=is_minor)
     words = ("upgrade", "kubernetes", version, "--from", world.release(version), "--yes")
-    return _Change("kubernetes", words, replace(definition, version=version))
+    return Change("kubernetes", words, replace(definition, version=version))
 
 
-async def _settings(world: World, roles: tuple[str, ...] = ("", "master", "worker", "reset")) -> _Change:
+async def settings_change(world: World, roles: tuple[str, ...] = ("", "master", "worker", "reset")) -> Change:
     definition = world.model.definition
     role = world.random.choice(roles)
     count = 110 + world.number()
     if role == "reset" and definition != Definition(version=definition.version):
-        return _Change("settings", ("apply", "--reset", "--yes"), Definition(version=definition.version))
+        return Change("settings", ("apply", "--reset", "--yes"), Definition(version=definition.version))
     if role == "worker":
         await ensure_workers(world, 1)
     if role != "worker":
@@ -209,7 +209,7 @@ async def _settings(world: World, roles: tuple[str, ...] = ("", "master", "worke
         definition = replace(definition, worker_pods=count)
     selection = ("--role", role) if role in ("master", "worker") else ()
     file = _file(world, world.engine.max_pods_settings(count))
-    return _Change("settings", ("apply", file, *selection, "--yes"), definition)
+    return Change("settings", ("apply", file, *selection, "--yes"), definition)
 
 
 def _file(world: World, settings: Sections) -> str:
@@ -219,12 +219,12 @@ def _file(world: World, settings: Sections) -> str:
     return str(file)
 
 
-async def _complete(world: World, change: _Change) -> None:
+async def _complete(world: World, change: Change) -> None:
     await roll_out(world, change.kind, *change.words, seconds=_TURN[change.kind] * len(world.live))
-    _record(world, change)
+    record_change(world, change)
 
 
-def _record(world: World, change: _Change) -> None:
+def record_change(world: World, change: Change) -> None:
     model = world.model
     if change.result == model.definition:
         model.undoable.pop(change.kind, None)

@@ -21,19 +21,19 @@ from kairos_testing.volumes import claim_object, volume_object
 
 async def back_up(world: World) -> None:
     """The application writes. The operator takes a backup, and finds it in the list."""
-    claim, host = await _any_volume(world)
+    claim, host = await any_volume(world)
     if world.random.random() < 0.3:
         await world.refuse("volume", "backup", "no-such-claim")
-    await _back_up(world, claim, host, is_main=True)
+    await write_and_back_up(world, claim, host, is_main=True)
 
 
 async def restore(world: World) -> None:
     """A volume goes back to its backup, on any node. If it was on a worker, that may have lost its disk."""
-    claim, host = await _any_volume(world)
-    await _back_up(world, claim, host)
+    claim, host = await any_volume(world)
+    await write_and_back_up(world, claim, host)
     volume = world.model.volumes[claim]
     target = world.random.choice(world.live)
-    written = _write(world, claim, host)
+    written = write_number(world, claim, host)
     arguments = [volume.backup, "--to", target.name]
     if world.random.random() < 0.5 and host in await world.workers():
         await make_room(world, host)
@@ -42,23 +42,23 @@ async def restore(world: World) -> None:
         arguments = []
     else:  # the last write is in no backup
         await world.refuse("volume", "restore", claim, *arguments, "--yes")
-        await _require_data(world, claim, written)
+        await require_data(world, claim, written)
         arguments.append("--replace-existing")
     needs = [*_holders(world, claim), host, target] if arguments else world.live
     has_fault = world.fault is not None
     await perform(world, "volume", "restore", claim, *arguments, "--yes", seconds=5, needs=needs)
-    await _require_data(world, claim, volume.saved)
+    await require_data(world, claim, volume.saved)
     if arguments and target is not host:  # or the write that was left behind would stop a later restore there
         if has_fault:  # the backup needs the machines that are still starting
             await check(world)
-        await _back_up(world, claim, (await _any_volume(world))[1])
+        await write_and_back_up(world, claim, (await any_volume(world))[1])
 
 
 async def move(world: World) -> None:
     """A volume moves to another node, with the writes after its last backup."""
-    claim, host = await _any_volume(world)
+    claim, host = await any_volume(world)
     target = world.random.choice([each for each in world.live if each is not host])
-    written = _write(world, claim, host)
+    written = write_number(world, claim, host)
     if world.random.random() < 0.3:
         await world.refuse("volume", "move", claim, host.name, "--yes")
     words = ("volume", "move", claim, target.name, "--yes")
@@ -69,15 +69,15 @@ async def move(world: World) -> None:
         return Outcome("", 0, "") if is_done else await world.terminal.attempt(*words)
 
     await perform(world, *words, seconds=8, needs=[host, target], again=again)
-    await _require_data(world, claim, written)
+    await require_data(world, claim, written)
     await _remember_backup(world, claim, target, written)
 
 
 async def cancel(world: World) -> None:
     """The operator cancels a move. That may be too late, but the answer must say where the data is."""
-    claim, host = await _any_volume(world)
+    claim, host = await any_volume(world)
     target = world.random.choice([each for each in world.live if each is not host])
-    written = _write(world, claim, host)
+    written = write_number(world, claim, host)
     earlier = {row["restore"] for row in await listed_volumes(world)}
     await world.terminal.run("volume", "move", claim, target.name, "--yes", "--no-wait")
     await asyncio.sleep(world.random.choice((0, 0, 1, 3)))
@@ -90,7 +90,7 @@ async def cancel(world: World) -> None:
         return status.get("activities") == [] and bool(outcomes - earlier)
 
     await world.until("the move has ended", has_ended)
-    await _require_data(world, claim, written)
+    await require_data(world, claim, written)
     place = world.hosts[(await world.volumes())[claim].node]
     if not (may_fail and outcome.code) and place is not (target if outcome.code else host):
         raise Violation(f"{claim} is on {place.name}, although the cancellation said: {outcome.text}")
@@ -99,8 +99,8 @@ async def cancel(world: World) -> None:
 
 async def export(world: World) -> None:
     """The operator exports a new backup, and opens it with plain restic as the manual says."""
-    claim, host = await _any_volume(world)
-    await _back_up(world, claim, host)
+    claim, host = await any_volume(world)
+    await write_and_back_up(world, claim, host)
     repository = await _export(world, claim, is_main=True)
     opened = world.new_path("opened")
     command = (world.restic, "--no-cache", "-r", repository, f"--password-command=kairos volume password {repository}")
@@ -111,11 +111,11 @@ async def export(world: World) -> None:
 
 async def fetch(world: World) -> None:
     """The operator gets the file of an earlier backup, while the volume keeps its newer data."""
-    claim, host = await _any_volume(world)
-    await _back_up(world, claim, host)
+    claim, host = await any_volume(world)
+    await write_and_back_up(world, claim, host)
     earlier = replace(world.model.volumes[claim])
     needs = _holders(world, claim)
-    await _back_up(world, claim, host)
+    await write_and_back_up(world, claim, host)
     name = data_file(claim).name
     if name not in (await world.terminal.run("volume", "files", claim, "--backup", earlier.backup)).split():
         raise Violation(f"the list of files of the backup {earlier.backup} lacks {name}")
@@ -132,7 +132,7 @@ async def fetch(world: World) -> None:
         raise Violation(f"the file from the backup {earlier.backup} has the write {found} instead of {earlier.saved}")
 
 
-async def _any_volume(world: World) -> tuple[str, Host]:
+async def any_volume(world: World) -> tuple[str, Host]:
     """Return a claim and its machine, after starting all machines. A new claim gets a backup and an export."""
     world.absent.clear()
     if off := [host for host in world.hosts.values() if not host.is_on]:
@@ -160,11 +160,11 @@ async def _create(world: World, host: Host) -> None:
     model.volumes[claim] = Volume(export=world.new_path("export"))
     model.contents = replace(model.contents, claims=model.contents.claims | {claim})
     await world.terminal.run("volume", "enable", "--yes")
-    await _back_up(world, claim, host)
+    await write_and_back_up(world, claim, host)
     await _export(world, claim)
 
 
-def _write(world: World, claim: str, host: Host) -> int:
+def write_number(world: World, claim: str, host: Host) -> int:
     number = world.number()
     world.terminal.note(f"  {claim}: write {number} on {host.name}")
     host.machine.path(str(data_file(claim))).write_text(f"{number}\n")
@@ -176,8 +176,8 @@ async def _run(world: World, *words: str, is_main: bool, needs: list[Host]) -> s
     return await (perform(world, *words, seconds=4, needs=needs) if is_main else world.terminal.run(*words))
 
 
-async def _back_up(world: World, claim: str, host: Host, *, is_main: bool = False) -> None:
-    written = _write(world, claim, host)
+async def write_and_back_up(world: World, claim: str, host: Host, *, is_main: bool = False) -> None:
+    written = write_number(world, claim, host)
     other = next(each for each in world.live if each is not host)
     await _run(world, "volume", "backup", claim, is_main=is_main, needs=[host, other])
     await _remember_backup(world, claim, host, written)
@@ -221,7 +221,7 @@ def _holders(world: World, claim: str) -> list[Host]:
     return [host for host in world.live if any(each.id == backup for each in host.backups_of(claim))]
 
 
-async def _require_data(world: World, claim: str, number: int) -> None:
+async def require_data(world: World, claim: str, number: int) -> None:
     async def is_there() -> bool:
         view = (await world.volumes()).get(claim)
         return view is not None and view.data == number
