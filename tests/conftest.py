@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import importlib
 import os
 import random
@@ -30,6 +31,8 @@ from kairos_core.runtime.plugin_hosts import NodeTransportHost
 from kairos_core.runtime.sessions import Sessions
 from kairos_testing.memory import MemoryNetwork, MemoryTransport
 from kairos_testing.transports import token_for_test
+
+ROOT = Path(__file__).parents[1]
 
 Install = Callable[..., list[EntryPoint]]
 Share = Callable[[int], range]
@@ -92,6 +95,38 @@ def run_project_tests() -> Callable[[Path], str]:
         return done.stdout
 
     return run
+
+
+@pytest.fixture(scope="session")
+def run_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a temporary directory that all workers of this run share."""
+    own = tmp_path_factory.getbasetemp()
+    return own.parent if "PYTEST_XDIST_WORKER" in os.environ else own
+
+
+@pytest.fixture(scope="session")
+def archive_for(run_directory: Path) -> Callable[[str], Path]:
+    """Return a function that gives the nodes' archive for an architecture.
+
+    The first test that asks builds it, or finds it in the cache. All others get the same one, even if the clone has
+    changed meanwhile.
+    """
+
+    def find(architecture: str) -> Path:
+        link = run_directory / f"archive-{architecture}"
+        with link.with_suffix(".lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not link.exists():  # also if the builds of other clones have pushed the archive out of the cache
+                command = [ROOT / "run", "dist", "--archive", architecture]
+                done = subprocess.run(command, capture_output=True, text=True, check=False)
+                assert done.returncode == 0, done.stderr
+                link.unlink(missing_ok=True)
+                link.symlink_to(done.stdout.removesuffix("\n"))
+            archive = link.readlink()
+        os.utime(archive.parent)  # the cache keeps the most recently used
+        return archive
+
+    return find
 
 
 STEP = 5.0

@@ -1,4 +1,4 @@
-"""Release files for the tests. `./run dist` caches what it builds, so only the first test waits."""
+"""Release files for the tests."""
 
 from __future__ import annotations
 
@@ -14,23 +14,10 @@ from release.tools import native_architecture
 ROOT = Path(__file__).parents[2]
 
 
-def build_archive(architecture: str) -> Path:
-    done = subprocess.run(
-        [ROOT / "run", "dist", "--archive", architecture], capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, done.stderr
-    return Path(done.stdout.removesuffix("\n"))
-
-
 @pytest.fixture
-def archive_for() -> Callable[[str], Path]:
-    return build_archive
-
-
-@pytest.fixture
-def archive() -> Path:
+def archive(archive_for: Callable[[str], Path]) -> Path:
     """The archive for this machine's architecture."""
-    return build_archive(native_architecture())
+    return archive_for(native_architecture())
 
 
 @pytest.fixture

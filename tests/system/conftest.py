@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
-import os
 import subprocess
 import sys
 import sysconfig
@@ -31,13 +30,12 @@ for project in projects:
 
 
 @pytest.fixture(scope="session")
-def wheels(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def wheels(run_directory: Path) -> Path:
     """Build the wheels of the core, the test kit, every built-in plugin and the outside plugin, as for a release.
 
     Workers of one run share them: the first that needs them builds them.
     """
-    own = tmp_path_factory.getbasetemp()
-    directory = (own.parent if "PYTEST_XDIST_WORKER" in os.environ else own) / "wheels"
+    directory = run_directory / "wheels"
     directory.mkdir(exist_ok=True)
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -8,9 +8,8 @@ import os
 import platform
 import shlex
 import shutil
-import subprocess
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
@@ -49,12 +48,6 @@ Environment=XDG_RUNTIME_DIR=/run/user/{UID}
 ExecStart=/lib/systemd/systemd --user
 KillMode=mixed
 """
-
-
-def built_archive() -> Path:
-    """Build the archive for this CPU, or take it from the cache."""
-    command = [str(ROOT / "run"), "dist", "--archive", ARCH]
-    return Path(subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip())
 
 
 class Site:
@@ -152,8 +145,8 @@ class Site:
 
 
 @pytest.fixture
-async def site() -> AsyncIterator[Site]:
-    archive = await asyncio.to_thread(built_archive)
+async def site(archive_for: Callable[[str], Path]) -> AsyncIterator[Site]:
+    archive = await asyncio.to_thread(archive_for, ARCH)
     async with Lab(systemd=True) as lab:
         laptop = await lab.add("laptop")
         site = Site(lab, laptop, await add_user(laptop, "admin", UID), archive)
