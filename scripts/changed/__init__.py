@@ -1,0 +1,1 @@
+"""`./run test changed`, which runs the tests that a change can affect."""
