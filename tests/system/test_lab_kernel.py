@@ -91,6 +91,20 @@ async def test_a_container_machine_keeps_its_private_files_across_a_power_cut() 
         assert (await machine.run("findmnt", "--noheadings", "--output=PROPAGATION", "/")).stdout == "shared\n"
 
 
+@needs_cgroups
+async def test_a_frozen_machine_runs_nothing_until_it_resumes_and_can_be_switched_off() -> None:
+    async with Lab(2, containers=True) as lab:
+        frozen, other = lab.machines
+        await frozen.freeze()
+        waiting = await frozen.start("true")
+        await other.run("ping", "-c", "3", "-i", "0.2", frozen.ipv4)  # its kernel still answers
+        assert waiting.is_running
+        await frozen.resume()
+        assert await waiting.wait() == 0
+        await frozen.freeze()
+    assert not branches_of(lab)
+
+
 async def check_what_a_kubelet_needs_of_cgroup_v2(machine: Machine) -> None:
     """Check that the root cgroup delegates its controllers, and that each process is in a cgroup below the root."""
     controllers = (await machine.run("cat", f"{CGROUPS}/cgroup.subtree_control")).stdout.split()

@@ -17,6 +17,10 @@ ip link set br0 up
 echo "ready $pid"
 cat >/dev/null 2>&1 || true
 kill -KILL -1 2>/dev/null || true
+# With cgroup v1, the processes of a frozen machine die only when they are thawed.
+for freezer in /sys/fs/cgroup/freezer/"${directory##*/}"/*/freezer.state; do
+    if [ -e "$freezer" ]; then echo THAWED >"$freezer" || true; fi
+done
 # Remove the machines' cgroups, if any. One with an exiting process cannot be removed yet.
 for branch in /sys/fs/cgroup/"${directory##*/}" /sys/fs/cgroup/*/"${directory##*/}"; do
     tries=50

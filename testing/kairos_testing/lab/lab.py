@@ -40,6 +40,8 @@ class Lab:
     with journald and no other service.
     """
 
+    is_virtual = False
+
     def __init__(  # noqa: PLR0913 - keyword options
         self,
         machines: int = 0,

@@ -133,10 +133,33 @@ class Machine:
         if self._namespaces is not None:
             with suppress(LabError):  # the link was already deleted
                 await self.link.down()  # a busy kernel lets the namespace answer for a while after its last process
+            with suppress(LabError):  # it has no freezer
+                await self.resume()  # with cgroup v1, a frozen process does not die
             await self._namespaces.close(at_once=True)
             self._namespaces = None
         await asyncio.gather(*(process.wait_for_exit() for process in self._processes))
         self._processes.clear()
+
+    async def freeze(self) -> None:
+        """Stop all processes until `resume`, as `docker pause` does. Needs `containers=True`. Raises LabError."""
+        self._set_freezer(version_1="FROZEN", version_2="1")
+
+    async def resume(self) -> None:
+        """Let the processes of a frozen machine go on. Raises LabError."""
+        self._set_freezer(version_1="THAWED", version_2="0")
+
+    def _set_freezer(self, *, version_1: str, version_2: str) -> None:
+        """Source: the kernel's admin-guide/cgroup-v1/freezer-subsystem.rst, and `cgroup.freeze` in cgroup-v2.rst."""
+        if not self.has_cgroups:  # it sees the host's
+            raise LabError(f"{self.name} has no cgroups of its own. Use a lab with containers=True")
+        root = self.path("/sys/fs/cgroup")
+        try:
+            if (root / "cgroup.freeze").exists():
+                (root / "cgroup.freeze").write_text(version_2)
+            else:
+                (root / "freezer/freezer.state").write_text(version_1)
+        except OSError as error:
+            raise LabError(f"{self.name}: cannot use the cgroup freezer: {error.strerror}") from None
 
     async def reboot(self, timeout: float = 120.0) -> None:
         """Let systemd stop all units, then start the machine again. Raises LabError."""

@@ -23,6 +23,7 @@ from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.runner import Result, play, shrink
 from kairos_testing.lifecycle.sequence import Move, generate, pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
+from kairos_testing.lifecycle.time_faults import NEEDS_VIRTUAL_TIME
 from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, play_virtual, virtual_options
 from kairos_testing.virtual import VirtualRunner
 
@@ -102,12 +103,17 @@ def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: boo
     """
     is_virtual = given.pop("is_virtual")
     engine = given.pop("engine")
-    left_out = [*given.pop("left_out"), *(NEEDS_A_KERNEL if is_virtual else ())]
+    impossible = NEEDS_A_KERNEL if is_virtual else NEEDS_VIRTUAL_TIME
+    left_out = [*given.pop("left_out"), *impossible]
     options = _Options(**given)
     if is_virtual and engine != "fake":
         raise click.UsageError("only the fake k3s runs in virtual time. Leave out --engine or --virtual")
     if options.timing and not is_virtual:
         raise click.UsageError("--timing needs --virtual: a real lab has other delays in every run")
+    for name in impossible:
+        if any(name in (move.name, move.fault) for move in moves or ()):
+            needed = "a real lab. Play it without --virtual" if is_virtual else "virtual time. Play it with --virtual"
+            click.echo(f"Leaving out {name}, which needs {needed}.", err=True)
     plans = {seed: without(generate(seed, steps) if moves is None else moves, left_out) for seed in seeds}
     if only_lists:
         for seed, plan in plans.items():

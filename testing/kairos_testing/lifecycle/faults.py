@@ -8,10 +8,8 @@ import signal
 from kairos_testing.lab import Process
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.membership import ensure_workers, set_up_laptop, switch_off
+from kairos_testing.lifecycle.time_faults import OUTAGE, blackout, freeze, suspend, wrong_clock
 from kairos_testing.lifecycle.world import Disturbance, World
-
-OUTAGE = (2.0, 12.0)
-"""The range of seconds for which a fault lasts. The others notice a loss after about five."""
 
 
 async def power_cut(world: World, command: Process | None, bystanders: list[Host]) -> None:
@@ -80,6 +78,15 @@ async def _last(world: World, what: str) -> None:
     await asyncio.sleep(seconds)
 
 
-_ANY_TIME = {"power-cut": power_cut, "partition": partition, "full-disk": full_disk, "lost-disk": lost_disk}
+_ANY_TIME = {
+    "power-cut": power_cut,
+    "partition": partition,
+    "full-disk": full_disk,
+    "lost-disk": lost_disk,
+    "freeze": freeze,
+    "suspend": suspend,
+    "blackout": blackout,
+    "wrong-clock": wrong_clock,
+}
 DURING: dict[str, Disturbance] = {**_ANY_TIME, "killed-command": killed_command}
 BETWEEN: dict[str, Disturbance] = {**_ANY_TIME, "long-absence": long_absence, "new-laptop": new_laptop}

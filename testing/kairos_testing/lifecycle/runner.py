@@ -19,9 +19,10 @@ from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.membership import form_cluster, replace_or_remove
 from kairos_testing.lifecycle.model import Violation
-from kairos_testing.lifecycle.sequence import Move
+from kairos_testing.lifecycle.sequence import Move, without
 from kairos_testing.lifecycle.steps import STEPS
 from kairos_testing.lifecycle.steps.objects import create_object
+from kairos_testing.lifecycle.time_faults import NEEDS_VIRTUAL_TIME
 from kairos_testing.lifecycle.world import World
 from kairos_testing.volumes import fetch_restic
 
@@ -60,7 +61,9 @@ async def play(  # noqa: PLR0913 - keyword options
     """Form a cluster, and play moves until one fails. Needs root. Raises LabError if no lab can be made.
 
     After a failure, the machines' logs are copied to the directory `logs`. `report` gets the transcript as it grows.
+    The faults in `NEEDS_VIRTUAL_TIME` are left out.
     """
+    moves = without(moves, NEEDS_VIRTUAL_TIME)
     has_services = seed % SERVICES_EVERY == 0
     needs_restic = any(move.name.startswith(("volume-", "during-")) for move in moves)
     restic = str(await asyncio.to_thread(fetch_restic)) if needs_restic else ""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import count
 
@@ -43,11 +43,21 @@ class Terminal:
         self._report = report
         self._began = time.monotonic()
         self._numbers = count(1)
+        self._is_unattended = False
         self.transcript: list[str] = []
 
     def note(self, text: str) -> None:
         self.transcript.append(f"{time.monotonic() - self._began:5.0f} s  {text}")
         self._report(self.transcript[-1])
+
+    @contextmanager
+    def unattended(self, is_stopped: bool) -> Iterator[None]:
+        """Let commands be silent meanwhile, if the laptop is stopped."""
+        self._is_unattended = is_stopped
+        try:
+            yield
+        finally:
+            self._is_unattended = False
 
     async def start(self, *words: str) -> tuple[Process, asyncio.Task[Outcome]]:
         """Start `kairos`. The task raises Violation if the command is silent for too long, or does not end."""
@@ -78,7 +88,7 @@ class Terminal:
         while process.is_running:
             now = time.monotonic()
             new_size = process.log.stat().st_size
-            if new_size != size:
+            if new_size != size or self._is_unattended:
                 spoke = now
                 size = new_size
             if now - spoke > LONGEST_SILENCE + _LOOK or now - began > self._timeout:

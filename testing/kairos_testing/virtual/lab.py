@@ -32,6 +32,8 @@ _BOOT_TIME = (5.0, 30.0)
 class VirtualLab(Lab):
     """Simulated machines on one LAN. `kairos_testing.virtual.run` creates it."""
 
+    is_virtual = True
+
     def __init__(self) -> None:
         self.machines = []
         self.directory = Path(files.LAB)
@@ -66,7 +68,6 @@ class SimulatedMachine(Machine):
         self._computer = Computer(name, ipv4_of(number), files.resolve(directory / "disk"), is_on=False)
         super().__init__(name, _SimulatedLink(number, self._computer), directory, _ENVIRONMENT)
         kernel.computers[self.ipv4] = self._computer
-        self._suspended_at: float | None = None
 
     def path(self, inside: str) -> Path:
         if not self._computer.is_on:
@@ -82,6 +83,7 @@ class SimulatedMachine(Machine):
         computer.blocked = frozenset()
         computer.booted = kernel.now - kernel.delays.uniform(*_BOOT_TIME)
         computer.slept = 0.0
+        computer.skipped = 0.0
         for name in _VOLATILE:
             shutil.rmtree(self.path(name), ignore_errors=True)
         for name in _DIRECTORIES:
@@ -96,7 +98,7 @@ class SimulatedMachine(Machine):
     async def power_off(self) -> None:
         self._computer.is_on = False
         self._computer.stopped = None
-        self._suspended_at = None
+        self._computer.suspended_at = None
         for process in [each for each in kernel.processes.values() if each.computer is self._computer]:
             process.end(-signal.SIGKILL)
         await asyncio.sleep(0.001)
@@ -109,14 +111,14 @@ class SimulatedMachine(Machine):
         """Like `freeze`, but the monotonic clock stops too, and the machine leaves the network."""
         await self.freeze()
         self._computer.is_connected = False
-        self._suspended_at = kernel.now
+        self._computer.suspended_at = kernel.now
 
     async def resume(self) -> None:
         computer = self._computer
-        if self._suspended_at is not None:
-            computer.slept += kernel.now - self._suspended_at
+        if computer.suspended_at is not None:
+            computer.slept += kernel.now - computer.suspended_at
             computer.is_connected = True
-            self._suspended_at = None
+            computer.suspended_at = None
         due = computer.stopped or []
         computer.stopped = None
         for thread in due:

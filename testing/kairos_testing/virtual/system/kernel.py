@@ -52,6 +52,8 @@ class Computer:
     is_connected: bool = True
     booted: float = 0.0
     slept: float = 0.0  # seconds of suspension since the boot, which the monotonic clock omits
+    suspended_at: float | None = None
+    skipped: float = 0.0  # seconds that were skipped since the boot, except during a suspension
     clock_error: float = 0.0
     stopped: list[Thread] | None = None  # while it is frozen: the threads that are due
     blocked: frozenset[str] = frozenset()  # addresses
@@ -99,6 +101,9 @@ class Kernel:
             wait(self.busy_until - self.now + 100 * TICK)
         self.now += seconds
         self.skipped += seconds
+        for computer in self.computers.values():
+            if computer.suspended_at is None:
+                computer.skipped += seconds
 
     def trace(self, event: str, data: bytes = b"") -> None:
         """Add an event to the digest by which runs are compared."""
@@ -163,7 +168,7 @@ class Process:
     def monotonic(self) -> float:
         """Return the time of this process's monotonic clock."""
         seconds = kernel.now - self.computer.booted - self.computer.slept
-        return seconds if self.sees_skips else seconds - kernel.skipped
+        return seconds if self.sees_skips else seconds - self.computer.skipped
 
     def start(self, main: Callable[[], object], delay: float = 0.0) -> None:
         """Run a function as the main thread. Its result is the exit code."""
