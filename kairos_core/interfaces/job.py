@@ -294,6 +294,11 @@ class JobHost(ABC):
         """Return one of this node's jobs, or None. A plugin's peer service uses this to reach the plugin's job."""
         return None
 
+    @property
+    def is_clock_wrong(self) -> bool:
+        """True if the peers' clocks outvote this machine's. `changes` does not yield when only this changes."""
+        return False
+
     @abstractmethod
     def members(self) -> Sequence[Member]:
         """Return all members, including this node, sorted by peer ID. Removed and replaced machines are omitted.

@@ -146,6 +146,11 @@ class NodeJobHost(JobHost):
         return self._reconciler.engine is not None and self._reconciler.engine.is_pending
 
     @property
+    def is_clock_wrong(self) -> bool:
+        self._driver.tick()
+        return bool(self._driver.clock.offset)
+
+    @property
     def has_automatic_roles(self) -> bool:
         return self._reconciler.spec.automatic
 

@@ -32,6 +32,7 @@ class FakeJobHost(JobHost):
     engine_state: EngineState = EngineState.ABSENT
     is_engine_pending: bool = False
     arguments_error: str = ""
+    is_clock_wrong: bool = False
     identity: Identity = Identity(bytes(32))
     operator: PeerId | None = None
 

@@ -84,6 +84,20 @@ async def test_a_backup_is_due_after_the_interval_or_after_a_restore_or_key_chan
     assert boss.backups._master_duties()._is_due() == is_due
 
 
+@pytest.mark.parametrize("age", [DAY, -DAY], ids=["after a suspend", "after the clock was set back"])
+async def test_a_backup_is_due_when_the_clock_has_leapt_unless_it_is_wrong(network, monkeypatch, age) -> None:
+    (boss,) = await network.with_master()
+    duties = boss.backups._master_duties()
+    await boss.take()
+    assert not duties._is_due()
+    await boss.take(age=age)
+    monkeypatch.setattr(master, "FIRST_DELAY", 0)
+    boss.is_clock_wrong = True
+    assert not duties._is_due()
+    boss.is_clock_wrong = False
+    assert duties._is_due()
+
+
 async def test_wrong_clocks_and_former_masters_do_not_trigger_extra_backups(network, monkeypatch) -> None:
     boss, other, former = await network.with_master("other", "former")
     network.elect(boss, other, former_masters=frozenset({former.peer}))

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_volumes import orders
-from kairos_volumes.backup import owner, runs, taking
+from kairos_volumes.backup import owner, runs, taking, timer
 from kairos_volumes.backup.history import History
 from kairos_volumes.restic.repository import Repository
 from kairos_volumes.topics import REPORTS
@@ -100,6 +100,28 @@ async def test_a_restart_does_not_begin_the_wait_for_the_first_backup_again(site
     async with running(node):
         await site.is_reading.wait()
     assert report_of(node) == Report(deadline=deadline)
+
+
+async def test_a_backup_is_due_when_the_clock_has_leapt_unless_it_is_wrong(site, node, monkeypatch):
+    looks = asyncio.Queue()
+
+    def now():
+        looks.put_nowait(site.now)
+        return site.now
+
+    monkeypatch.setattr(timer, "LOOK", 0.001)
+    monkeypatch.setattr(timer, "time", SimpleNamespace(time=now))
+    site.add()
+    async with running(node):
+        began = await looks.get()
+        node.is_clock_wrong = True
+        site.now += LONG
+        for _ in range(3):
+            while await looks.get() == began:
+                pass
+        assert [request for _, request in site.requests] == ["volumes"]
+        node.is_clock_wrong = False
+        await site.is_reading.wait()
 
 
 async def test_a_volume_from_an_export_is_reported_and_backed_up_at_once(site, node):

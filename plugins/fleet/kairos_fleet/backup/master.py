@@ -264,6 +264,15 @@ class MasterDuties:
         if newest.master == me and newest.targets != self._holdings.definition.targets():
             return True  # a restore of the newest backup must not undo an upgrade or applied settings
         is_lost = not any(map(seen.is_reachable, seen.holders(newest)))
+        return is_lost or self._age(newest) >= self._settings.interval + lag
+
+    def _age(self, newest: Record) -> float:
+        """Return the seconds since the newest backup, for the schedule."""
+        by_date = abs(time.time() - newest.time)
+        # The monotonic clock misses a suspend, and a date that was wrong.
+        has_leapt = by_date > self._settings.interval + LONGEST_BACKUP and not self._host.is_clock_wrong
+        has_rival = newest.master != self._host.me.peer and self._host.is_alive(newest.master)
+        if has_leapt and not has_rival:
+            return by_date
         # Masters whose clocks differ would otherwise find each other's backups old, and take turns without a pause.
-        age = min(abs(time.time() - newest.time), now - self._newest_since)
-        return is_lost or age >= self._settings.interval + lag
+        return min(by_date, time.monotonic() - self._newest_since)

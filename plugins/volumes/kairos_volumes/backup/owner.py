@@ -25,6 +25,7 @@ from kairos_volumes.backup.freeze import thaw_leftovers
 from kairos_volumes.backup.history import History
 from kairos_volumes.backup.queues import Queues, time_limits
 from kairos_volumes.backup.runs import Runs
+from kairos_volumes.backup.timer import timeout_by_either_clock
 from kairos_volumes.cluster.listing import ask_master
 from kairos_volumes.orders import BackupOrder
 from kairos_volumes.record import is_token
@@ -200,7 +201,7 @@ class Owner:
     async def _next_order(self, uids: Sequence[str], timeout: float | None) -> tuple[History, BackupOrder] | None:
         """Return a new order for a backup, with the history of its claim, or None once a backup is due."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
+            async with timeout_by_either_clock(self._host, timeout):
                 async for _ in self._host.changes():
                     for uid in uids:
                         self._follow_forget(uid)
