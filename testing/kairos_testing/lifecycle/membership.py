@@ -111,6 +111,8 @@ async def forget(world: World, host: Host) -> None:
     """Scrap a machine that is no member any more."""
     world.hosts.pop(host.name, None)
     world.absent.pop(host.name, None)
+    if host in world.lost:  # a fault has struck it during the step that removes it
+        world.lost.remove(host)
     await host.destroy()
 
 
