@@ -72,7 +72,8 @@ class DeletedNodes:
 
     A missing name proves nothing: the machine may have died before it registered, a restored backup may be older than
     its Node, and an engine's arguments can give a Node another name. So the Node must have been listed earlier, in the
-    same data. The exception is a lost master, because the restore that has replaced it deletes its Node.
+    same data. If there was no restore and all names are known, it is enough that the machine was ready. A lost master
+    always counts, because the restore that has replaced it deletes its Node.
     """
 
     def __init__(self, earlier: Collection[PeerId] = ()) -> None:
@@ -90,6 +91,8 @@ class DeletedNodes:
         missing = {peer for peer in members if view.nodes[peer].node.lower() not in present}
         # A restored Node may be that of an earlier machine with the name, or from the machine's time as a master.
         owners = {peer for peer in members - missing if not origin or _is_ready_since_restore(view, peer)}
+        if not origin and present <= {view.nodes[peer].node.lower() for peer in members}:
+            self._listed |= {peer for peer in missing if view.reports[peer].engine == EngineState.READY}
         deleted = {peer for peer in missing & self._listed if not _is_registering(view, peer)}
         self._listed = owners | deleted
         lost = {peer for peer in missing if decision and _is_lost_master(view, decision, peer)}

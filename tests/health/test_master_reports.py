@@ -41,6 +41,13 @@ def test_a_machine_that_has_died_before_it_had_a_node_does_not_count_as_deleted(
     assert DeletedNodes().find(VIEW, WITHOUT_NODE, FIRST) == set()
 
 
+def test_a_machine_that_was_ready_has_had_a_node_unless_there_was_a_restore() -> None:
+    view = offline(online("ready"))
+    assert DeletedNodes().find(view, WITHOUT_NODE, FIRST) == {C}
+    assert DeletedNodes().find(view, (*WITHOUT_NODE, "renamed"), FIRST) == set()
+    assert DeletedNodes().find(view, WITHOUT_NODE, RESTORED) == set()
+
+
 def test_a_machine_that_the_backup_lacks_does_not_count_as_deleted() -> None:
     nodes = DeletedNodes()
     nodes.find(VIEW, WITH_NODE, FIRST)

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from kairos_core import PeerId
+from kairos_core.kubernetes.objects import MANAGED_BY
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, until
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError, Machine
@@ -275,3 +277,30 @@ async def test_systemd_does_not_start_an_empty_cluster_on_a_master_that_lost_its
         assert not machine.path("/var/lib/rancher/k3s/server").exists()
         await agent.start()
         await until([agent], lambda seen: "kairos restore" in seen[0]["me"]["message"], TIMEOUT, "the advice")
+
+
+@pytest.mark.thorough
+async def test_the_advice_for_the_cordon_of_an_abandoned_removal_clears_the_finding(lab: Lab) -> None:
+    cluster = await form(lab, 2)
+    [worker] = cluster.workers
+
+    async def kubectl(*words: str) -> str:
+        return (await cluster.master.machine.run("k3s", "kubectl", *words)).stdout
+
+    # The state of a backup that is so old that the network has forgotten the Node's machine.
+    records = ("configmap", "kairos-nodes", "--namespace=kube-system")
+    data = json.loads(await kubectl("get", *records, "-o", "json"))["data"]
+    record = json.loads(data[worker.name]) | {"machine": str(PeerId(bytes(32))), "is_saved": True}
+    await kubectl("patch", "node", worker.name, "--type=merge", '--patch={"spec": {"unschedulable": true}}')
+    data[worker.name] = json.dumps(record)
+    metadata = {"name": "kairos-nodes", "namespace": "kube-system", "labels": {MANAGED_BY: "kairos"}}
+    changed = {"kind": "ConfigMap", "metadata": metadata, "data": data}
+    cluster.master.machine.path("/run/records.json").write_text(json.dumps(changed))
+    await kubectl("delete", *records)
+    await kubectl("create", "-f", "/run/records.json")
+    await kairos(worker.machine, "engine", "stop")
+
+    admin = [Agent(cluster.admin)]
+    [status] = await until(admin, lambda seen: seen[0]["verdict"]["code"] == "stale-cordon", TIMEOUT, "the finding")
+    await kubectl(*status["verdict"]["commands"][0].split()[1:])
+    await until(admin, lambda seen: seen[0]["verdict"]["code"] == "machines-stopped", TIMEOUT, "it has cleared")

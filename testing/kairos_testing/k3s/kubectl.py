@@ -130,7 +130,7 @@ class Cluster:
         return found
 
 
-def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:
+def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:  # noqa: PLR0912 - one case for each command
     match line.words:
         case ["get"] if "raw" in line.flags:
             print(cluster.ask("GET", line.flags["raw"]))
@@ -159,6 +159,8 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:
             _create(line, cluster)
         case ["create", "namespace", name]:
             cluster.ask("POST", path_of("Namespace", ""), {"kind": "Namespace", "metadata": {"name": name}})
+        case ["uncordon", name]:
+            cluster.ask("PATCH", f"/api/v1/nodes/{name}", {"spec": {"unschedulable": None}})
         case ["drain", name]:
             _drain(line, cluster, name)
         case ["get" | "delete", kind, *_] if kind not in NODES:
