@@ -89,7 +89,7 @@ async def blackout(world: World, command: Process | None, bystanders: list[Host]
         await asyncio.sleep(random.uniform(*UNTIL_NTP))
         _correct_clocks(world, behind)
     if is_long:
-        await asyncio.sleep(HOUSEKEEPING)
+        await _outlast_housekeeping(world)
 
 
 async def wrong_clock(world: World, command: Process | None, bystanders: list[Host]) -> None:
@@ -97,13 +97,16 @@ async def wrong_clock(world: World, command: Process | None, bystanders: list[Ho
     random = world.random
     hosts = world.live if random.random() < 0.2 else [random.choice([world.laptop, *world.live])]
     error = random.choice(CLOCK_ERRORS) * random.choice([1, -1])
+    if command is not None and len(world.live) < len(world.hosts):
+        error = min(error, 3 * HOUR)  # after a day, the command would not know the machines that are off
     side = "ahead" if error > 0 else "behind"
     world.terminal.note(f"  {_names(hosts)}: the clock is {_span(abs(error))} {side}")
     for host in hosts:
         _simulated(host).set_clock_error(error)
     if command is None:
-        await asyncio.sleep(HOUSEKEEPING)
-        if len(hosts) == 1 and len(world.live) > 1:  # with the laptop, two clocks outvote it
+        is_outvoted = len(hosts) == 1 and len(world.live) > 1  # the laptop has a clock too
+        await (_outlast_housekeeping(world) if error > DAY else asyncio.sleep(HOUSEKEEPING))
+        if is_outvoted:
             await world.until(f"the status of {hosts[0].name} warns of its clock", lambda: _warns_of_clock(hosts[0]))
     else:
         await asyncio.sleep(random.uniform(*OUTAGE))
@@ -129,7 +132,19 @@ async def _resume_after(world: World, hosts: Sequence[Host], seconds: float) -> 
             await host.machine.resume()
             await asyncio.sleep(world.random.uniform(0, OUTAGE[0]))
     if seconds in LONG:
-        await asyncio.sleep(HOUSEKEEPING)
+        await _outlast_housekeeping(world)
+
+
+async def _outlast_housekeeping(world: World) -> None:
+    """Give the agents time to delete what they should not. Then switch on the absent machines.
+
+    The cluster lists no machine that seems to be off for a day, so the invariants would not hold without them.
+    """
+    await asyncio.sleep(HOUSEKEEPING)
+    while world.absent:
+        name, _ = world.absent.popitem()
+        world.terminal.note(f"  {name}: switched on")
+        await world.hosts[name].power_on()
 
 
 async def _pass(world: World, seconds: float) -> None:
