@@ -113,7 +113,7 @@ def _of_switching(it: Facts) -> Problem:
 
 def _of_stranded(it: Facts) -> Problem:
     volume = it.volume
-    cause = f"its data was on a machine that is no longer {volume.node}"
+    cause = f"its data was on a machine that is no longer {volume.node}, or that has been offline for a day"
     if volume.mode == "no":
         remedy = Remedy("to go on with an empty directory: ", _restore(volume))
         return Problem(False, f"is stranded, and is excluded from backups: {cause}", remedy, code="volume-stranded")
