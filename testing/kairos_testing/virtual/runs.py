@@ -15,7 +15,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from kairos_testing.lab.namespaces import LabError
 
-TESTED_PYTHONS = ((3, 11),)
+TESTED_PYTHONS = ((3, 11), (3, 12), (3, 13), (3, 14))
 """The simulation uses private names of the standard library, so each minor version needs a test."""
 
 _T = TypeVar("_T")

@@ -296,15 +296,14 @@ def handshake(server_file, authority, host):
     trusting = ssl.create_default_context(cadata=authority.decode())
     trusting.verify_flags &= ~ssl.VERIFY_X509_STRICT
     client, server = connected_pair()
-    with ThreadPoolExecutor(1) as pool, client, server:
-        with serving.wrap_socket(server, server_side=True, do_handshake_on_connect=False) as accepted:
-            answered = pool.submit(accepted.do_handshake)
-            try:
-                with trusting.wrap_socket(client, server_hostname=host):
-                    answered.exception()
-            except ssl.SSLCertVerificationError as error:
-                answered.exception()
-                return error.verify_message
+    accepted = serving.wrap_socket(server, server_side=True, do_handshake_on_connect=False)
+    with client, accepted, ThreadPoolExecutor(1) as pool:
+        answered = pool.submit(accepted.do_handshake)
+        try:
+            with trusting.wrap_socket(client, server_hostname=host):
+                answered.result()
+        except ssl.SSLCertVerificationError as error:
+            return error.verify_message
     return ""
 
 
