@@ -4,20 +4,26 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from kairos_testing.lab.machine import Machine
+from typing import Any, Protocol
 
 _SIZE = "4g"
+
+
+class _Machine(Protocol):
+    before_init: list[Callable[[Any], Awaitable[None]]]
+
+    def path(self, inside: str) -> Path: ...
+
+    async def run(self, *command: str) -> object: ...
 
 
 class FileSystem:
     """A tmpfs that keeps its files over a power cut. It is mounted from the next boot on. Methods raise LabError."""
 
-    def __init__(self, machine: Machine, directory: str) -> None:
+    def __init__(self, machine: _Machine, directory: str) -> None:
         self._machine = machine
         self._directory = directory
         self._kept: int | None = None  # an open directory keeps the file system while the machine is off
@@ -45,7 +51,7 @@ class FileSystem:
     async def _resize(self, size: str) -> None:
         await self._machine.run("mount", "-o", f"remount,size={size}", self._directory)
 
-    async def _mount(self, machine: Machine) -> None:
+    async def _mount(self, machine: _Machine) -> None:
         await machine.run("mount", "-t", "tmpfs", "-o", f"size={_SIZE},mode=0700", "tmpfs", self._directory)
         if self._kept is not None:
             old = f"/proc/self/fd/{self._kept}"

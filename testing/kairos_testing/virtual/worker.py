@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
-import http.server  # noqa: F401 - like the next ones, it must see the real standard library when it is imported
 import os
 import pickle
 import resource
@@ -23,10 +22,6 @@ from importlib import import_module
 from importlib.util import module_from_spec, spec_from_file_location
 from typing import Any, NoReturn
 
-import cryptography.x509.verification  # noqa: F401
-import pydantic  # noqa: F401
-import yaml  # noqa: F401
-
 from kairos_testing.virtual.system import clocks, files, processes
 from kairos_testing.virtual.system.files import real, real_open
 from kairos_testing.virtual.system.installation import install
@@ -37,6 +32,9 @@ _ROOM = 2 << 30
 """Free bytes that the directory in memory must have. In a container it is often tiny."""
 
 _PR_SET_PDEATHSIG = 1
+
+_IMPORTED_FIRST = ("http.server", "cryptography.x509.verification", "pydantic", "yaml")
+"""Modules that must see the real standard library when they are imported."""
 
 _cpu_time = time.process_time
 _set_signal = signal.signal
@@ -65,6 +63,8 @@ def main(requests: int, answers: int) -> NoReturn:
 def _prepare() -> list[str]:
     """Install the simulation, and import Kairos. Return the paths of code, which every machine may read."""
     freeze = gc.freeze
+    for name in _IMPORTED_FIRST:
+        import_module(name)
     install()
     from kairos_testing.virtual import plugins
 

@@ -21,12 +21,17 @@ from kairos_testing.virtual.system.kernel import replace
 _STATX_BTIME = 0x800
 _BTIME_OFFSET = 80
 
+_libc = ctypes.CDLL(None)
+
 
 class _Libc:
     """The result of `ctypes.CDLL`. It lacks all functions that would act on the real system."""
 
     def __init__(self, name: str | None, use_errno: bool = False) -> None:
         pass
+
+    def memfd_create(self, name: bytes, flags: int) -> int:
+        return int(_libc.memfd_create(name, flags))
 
     def syncfs(self, descriptor: int) -> int:
         return 0

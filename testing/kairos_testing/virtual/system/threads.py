@@ -101,11 +101,12 @@ def _join_all(threads: list[Thread]) -> None:
 
 
 def install() -> None:
+    real_ident = threading.get_ident()
     replace(
         threading,
         Lock=Lock,
         local=_Local,
-        get_ident=lambda: id(kernel.thread),
+        get_ident=lambda: id(kernel.thread) if kernel.thread else real_ident,
         current_thread=threading.main_thread,  # so that every process may handle signals
     )
     replace(threading.Thread, start=_start, join=_join, is_alive=_is_alive)
