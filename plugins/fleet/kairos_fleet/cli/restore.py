@@ -157,7 +157,7 @@ def _restore_backup(session: Session, choice: _Choice, target: Machine, options:
         snapshot = listed.record.snapshot
         source = session.source(listed)
     newest = next(iter(backups.listing()), None)
-    rollback = Rollback(session, source, needs_version=choice.needs_version, place=choice.place)
+    rollback = Rollback(session, source, needs_version=choice.needs_version, place=choice.place, ends_rollouts=True)
     uid = rollback.current.uid or (newest.record.snapshot.cluster_uid if newest else "")
     is_foreign = uid not in ("", snapshot.cluster_uid)
     if is_foreign and not choice.force:

@@ -25,6 +25,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches
+from kairos_fleet.rollout.summary import Status
 
 START = 25.0
 """Seconds in which a restored master that is ready starts the rollouts of its restore."""
@@ -35,11 +36,18 @@ class Rollback:
 
     Nothing changes without an operator key. With `needs_version`, or a `place` that has its files, the restore is
     refused unless it returns to the version of Kubernetes that wrote the backup. A backup of an older Kairos changes
-    the version only if the new master could not restore it otherwise.
+    the version only if the new master could not restore it otherwise. With `ends_rollouts`, an upgrade or a change of
+    settings that is in progress ends, because it would lead away from the backup's definition again.
     """
 
     def __init__(
-        self, session: Session, source: Source, *, needs_version: bool = False, place: str | None = None
+        self,
+        session: Session,
+        source: Source,
+        *,
+        needs_version: bool = False,
+        place: str | None = None,
+        ends_rollouts: bool = False,
     ) -> None:
         self._session = session
         self._client = RolloutClient(session.client)
@@ -51,6 +59,8 @@ class Rollback:
         targets = source.targets if session.signer and self._client.definition else None
         self._settings = None if targets is None else targets.get(SETTINGS, {})
         self._orders: list[Order] = []
+        # Read now, together with the definition: a rollout may complete while the operator reads the plan.
+        self._ended = self._rollouts_in_progress() if ends_rollouts else {}
         self._release: Target | None = None
         self._known: Target | None = None
         if (snapshot := source.snapshot) and session.signer:
@@ -107,6 +117,10 @@ class Rollback:
                 lines.append(f"- {general_warning('each worker')}")
         if self._settings not in (None, self.current.settings):
             lines.append("- The settings from `kairos apply` return to those in the backup.")
+        is_known = {KUBERNETES: self._release is not None, SETTINGS: self._settings is not None}
+        for kind, title in self._ended.items():
+            if is_known.get(kind):
+                lines.append(f"- The rollout '{title}' ends, and the machines return to the state of the backup.")
         return lines
 
     def order(self, origin: str, master: PeerId) -> None:
@@ -147,8 +161,15 @@ class Rollback:
             click.echo(order.title)
             self._client.watch(order)
 
+    def _rollouts_in_progress(self) -> dict[str, str]:
+        """Return the title of each rollout that is running or paused, by kind."""
+        unfinished = (each for each in self._client.summaries() if not each.has_completed)
+        return {each.kind: each.title for each in unfinished if each.status in (Status.RUNNING, Status.PAUSED)}
+
     def _is_unfinished(self, kind: str) -> bool:
-        """Return True if an earlier restore has signed an order that has not begun. This restore supersedes it."""
+        """Return True if this restore supersedes a rollout in progress, or an earlier restore's waiting order."""
+        if kind in self._ended:
+            return True
         order = self._client.orders().get(kind)
         return bool(order and order.origin) and all(each.kind != kind for each in self._client.summaries())
 

@@ -1,0 +1,53 @@
+"""The orders that a restore signs while a rollout is in progress."""
+
+from types import SimpleNamespace
+
+import pytest
+from kairos_fleet.cli import restore_definition
+from kairos_fleet.cli.restore_definition import Rollback
+from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
+from kairos_fleet.rollout.summary import Status
+
+from kairos_core import Identity, Snapshot
+
+MASTER = Identity(bytes(32)).peer_id
+SNAPSHOT = Snapshot(engine="k3s", version="v1.33.0", kind="sqlite", cluster_uid="uid", node_name="boss")
+
+
+def restore(monkeypatch, kind, status, *, ends_rollouts=True):
+    """Restore a backup that has the cluster's definition. Return the plan, and the kinds of the signed orders."""
+    rollouts = [SimpleNamespace(kind=kind, title="Change", status=status, has_completed=status is Status.COMPLETE)]
+    signed = []
+    client = SimpleNamespace(
+        definition={"uid": "uid"},
+        successors={},
+        orders=dict,
+        machines=list,
+        summaries=lambda: rollouts,
+        sign=signed.append,
+    )
+    monkeypatch.setattr(restore_definition, "RolloutClient", lambda _: client)
+    monkeypatch.setattr(Definition, "from_json", lambda _: Definition())
+    monkeypatch.setattr(restore_definition, "SettingsFile", lambda *_: SimpleNamespace(target={}, upload=str))
+    session = SimpleNamespace(client=None, signer=object(), staged_version=SNAPSHOT.version)
+    rollback = Rollback(session, SimpleNamespace(targets={}, snapshot=SNAPSHOT), ends_rollouts=ends_rollouts)
+    plan = rollback.plan()
+    rollouts.clear()  # it may complete while the operator reads the plan
+    rollback.order("origin", MASTER)
+    return plan, [order.kind for order in signed]
+
+
+@pytest.mark.parametrize("kind", [KUBERNETES, SETTINGS])
+@pytest.mark.parametrize("status", [Status.RUNNING, Status.PAUSED])
+def test_a_restore_supersedes_a_rollout_in_progress(monkeypatch, kind, status):
+    line = "- The rollout 'Change' ends, and the machines return to the state of the backup."
+    assert restore(monkeypatch, kind, status) == ([line], [kind])
+
+
+def test_a_restore_leaves_other_rollouts_alone(monkeypatch):
+    assert restore(monkeypatch, SETTINGS, Status.COMPLETE) == ([], [])
+    assert restore(monkeypatch, "agent", Status.RUNNING) == ([], [])
+
+
+def test_a_move_of_the_master_lets_a_rollout_continue(monkeypatch):
+    assert restore(monkeypatch, SETTINGS, Status.RUNNING, ends_rollouts=False) == ([], [])
