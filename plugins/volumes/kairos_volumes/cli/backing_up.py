@@ -57,9 +57,9 @@ def take_backups(
         if found := _taken_for(client, volume, names):  # one order covers all claims that are frozen together
             report = _report_on(client, claim)
         else:
-            names.append(planned.get(claim) or secrets.token_hex(4))
-            _send_order(client, volume, names[-1], accepts=accepts)
-            report = _wait_for_backup(client, volume, names[-1], wait, move)
+            order = _send_order(client, volume, planned.get(claim) or secrets.token_hex(4), accepts=accepts)
+            report = _wait_for_backup(client, volume, order, wait, move)
+            names.append(report["order"].partition("-")[0])  # 0.3.0 reports the whole signed value
             found = _taken_for(client, volume, names[-1:])
         if found is None:
             failures.append(f"cannot back up {claim}: {report['error'] or _NOT_LISTED}")
@@ -88,7 +88,7 @@ def _taken_for(client: VolumeClient, volume: Document, names: Sequence[str]) -> 
     return next((each for each in mine if each.record.order.startswith(tuple(names))), None)
 
 
-def _send_order(client: VolumeClient, volume: Document, name: str, *, accepts: bool) -> None:
+def _send_order(client: VolumeClient, volume: Document, name: str, *, accepts: bool) -> BackupOrder:
     claim = volume["claim"]
     owner = owner_of(volume)
     if volume["is_switching"]:
@@ -101,21 +101,36 @@ def _send_order(client: VolumeClient, volume: Document, name: str, *, accepts: b
         )
     order = BackupOrder(id=name, owner=owner, uid=report_key(volume["uid"]), time=int(time.time()), accepts=accepts)
     client.orders("back up a volume")("backup", claim, order.to_json())
+    return order
 
 
 def _wait_for_backup(
-    client: VolumeClient, volume: Document, name: str, wait: float, move: PlannedMove | None
+    client: VolumeClient, volume: Document, order: BackupOrder, wait: float, move: PlannedMove | None
 ) -> Document:
-    """Return the node's report once it has handled an order."""
+    """Return the node's report once it has handled an order, or a later one that has replaced it."""
+    claim = volume["claim"]
+    names = {order.id}
 
     def is_done(latest: Document) -> bool:
         if move is not None:
             require_not_cancelled(client, move)
+        if latest["report"] and latest["report"]["order"].startswith(tuple(names)):
+            return True
+        if owner_of(latest) != order.owner and not latest["is_switching"]:
+            raise ControlError(
+                f"{claim} has moved to {latest['node']} meanwhile. Check it with kairos volume list, and run this again"
+            )
         if not latest["is_online"] or (latest["report"] is None and (latest["problem"] or {}).get("is_wrong")):
             raise ControlError(f"{volume['node']} is offline, or does not run the plugin volumes. See: kairos status")
-        return bool(latest["report"] and latest["report"]["order"].startswith(name))
+        # A claim has only one order, so the node may never see this one.
+        later = BackupOrder.from_json(client.signed_value("backup", claim))
+        if later and later.id not in names and later.time >= order.time:
+            if order.accepts and not later.accepts:
+                raise ControlError(f"a later command has replaced this one. Run: kairos volume backup {claim} --accept")
+            names.add(later.id)
+        return False
 
-    return dict(client.wait(volume["claim"], is_done, "backing up", wait)["report"])
+    return dict(client.wait(claim, is_done, "backing up", wait)["report"])
 
 
 def require_not_cancelled(client: VolumeClient, move: PlannedMove) -> None:
