@@ -358,6 +358,26 @@ async def test_a_repeated_move_does_not_wait_for_the_node_of_a_removed_machine(w
     assert (await world.outcomes(), await world.owner()) == ({UNCHANGED}, str(NEW.peer))
 
 
+async def test_a_move_stops_no_pod_if_another_one_has_taken_the_volume_from_its_source(world):
+    volume = await world.get("PersistentVolume", "", "db")
+    annotations = volume["metadata"]["annotations"] | {MACHINES: str(identity(3).peer_id)}
+    await world._request("PATCH", "/api/v1/persistentvolumes/db", {"metadata": {"annotations": annotations}})
+    await world.direct()
+    assert (await world.outcomes(), len(await world.list("Pod")), world.last_backups) == ({UNCHANGED}, 1, [])
+    assert "another command has moved it" in annotations_of(await world.get("PersistentVolume", "", "db"))[RESTORE]
+
+
+async def test_a_move_names_the_removal_of_a_machine_as_its_reason(world):
+    async def fail(request):
+        raise TransportError("no address")
+
+    world.on_request = fail
+    world.parts.me = OLD.peer
+    world.parts.host.is_member = lambda peer: False
+    await world.direct()
+    assert annotations_of(await world.get("PersistentVolume", "", "db"))[RESTORE].endswith("has left the cluster")
+
+
 CANCELLED = (OLD.node, orders.CANCELLED, "stale")
 
 

@@ -200,6 +200,7 @@ class Director:
             uid = each.original["spec"].get("claimRef", {}).get("uid")
             if (uid, path_of(each.original)) != (each.order.uid, each.order.path):
                 raise OperationError(f"the PersistentVolume of {each.order.claim} has changed since the order")
+            self._require_same_source(each)
         if self._is_repeated():  # until the target answers, pods would start on a directory that may be stale
             await self._withdraw(api, switches)
         node = await self._find_node(api)
@@ -219,6 +220,14 @@ class Director:
         with suppress(OperationError):  # the scheduler may have placed a pod just before the volume went
             await self._withdraw(api, switches)
         return node
+
+    def _require_same_source(self, switch: Switch) -> None:
+        """Raise OperationError if another move has finished since this one's first backup, which is then stale."""
+        order = switch.order
+        if not order.is_move or self._must_finish or self._is_repeated():
+            return
+        if switch.owners[0] not in ("", str(Record.from_json(order.record).author)):
+            raise OperationError("another command has moved it meanwhile. See kairos volume list, and run this again")
 
     async def _stage(self, switches: Sequence[Switch]) -> tuple[list[Switch], list[Switch]]:
         """Run the steps 1 and 2. Return the claims whose pods must stop, and those of them that are not yet swapped."""
@@ -397,7 +406,9 @@ class Director:
                 if isinstance(error, Refused) or not (self._must_finish or isinstance(error, TransportError)):
                     raise OperationError(f"{name}: {error}") from None
                 why = str(error)
-            if (self._is_gone(peer) or time.monotonic() - heard > PATIENCE) and not self._must_finish:
+            if self._is_gone(peer) and not self._must_finish:
+                raise OperationError(f"{name} has left the cluster")
+            if time.monotonic() - heard > PATIENCE and not self._must_finish:
                 raise OperationError(f"{name} does not answer: {why}")
             self.progress = f"{doing} ({name}: {why})" if why else doing
             await asyncio.sleep(PAUSE)
