@@ -44,7 +44,7 @@ def node() -> None:
 @click.argument("name", shell_complete=complete_nodes)
 @yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
-@click.option("--force", is_flag=True, help="Do not first copy the backups that it holds to other machines.")
+@click.option("--force", is_flag=True, help="Do not first copy its backups, and do not stop for a volume's move.")
 @timeout_option("5m", "How long to wait. The removal continues afterwards.", parameter="wait")
 @no_wait_option("Return when the removal is requested, and restore no volume.")
 @api_option

@@ -5,8 +5,10 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 from kairos_volumes.cli import handing_over
+from kairos_volumes.orders import PlannedMove
 
 from kairos_app.cli import progress
+from kairos_app.cli.signing import Signer
 
 WORKING = {"state": "working"}
 DONE = {"state": "done", "claims": []}
@@ -21,8 +23,11 @@ def done(**counts):
 def run(monkeypatch):
     monkeypatch.setattr(progress, "POLL_INTERVAL", 0)
 
-    def run(answers, *options):
-        client = SimpleNamespace(post=lambda *_: answers.pop(0))
+    monkeypatch.setattr(Signer, "signed_values", lambda *_: {})
+
+    def run(answers, *options, activities=((),)):
+        statuses = ({"network_id": "kairos", "activities": each} for each in activities)
+        client = SimpleNamespace(post=lambda *_: answers.pop(0), get=lambda _: next(statuses))
         monkeypatch.setattr(handing_over, "ApiClient", lambda api: client)
         result = CliRunner().invoke(handing_over.hand_over, ["peer", "--wait=100", *options])
         assert not answers
@@ -71,3 +76,28 @@ def test_a_loss_stops_the_removal_only_if_the_plan_has_not_named_it(run):
 def test_nothing_is_removed_while_copies_are_on_their_way_or_the_only_holder_does_not_answer(run):
     assert "still copying" in run([done(copying=2), done(copying=1)], "--wait=0")[1]
     assert "cannot be copied: no answer" in run([{"state": "unreachable", "reason": "no answer", "only": ["a/b"]}])[1]
+
+
+def activity(kind="volume-move", machine="peer"):
+    stop = "kairos volume cancel shop/db"
+    return {"kind": kind, "title": "Move of the volume shop/db", "machines": [machine], "stop_command": stop}
+
+
+@pytest.mark.parametrize("kind", ["volume-move", "volume-restore"])
+def test_a_machine_is_not_removed_while_a_volume_needs_it(run, kind):
+    _, error = run([], activities=[[activity(kind)]])
+    assert error.startswith("nothing was removed, because work in progress needs the machine: Move of the volume")
+    assert "kairos volume cancel shop/db" in error
+    assert error.endswith("kairos node remove peer --force")
+
+
+def test_other_work_does_not_stop_the_removal(run):
+    assert run([DONE], activities=[[activity(machine="other"), activity("rollout")]]) == ("", "")
+
+
+def test_a_move_stops_the_removal_between_its_first_backup_and_its_orders(run, monkeypatch):
+    move = PlannedMove(id="0a0a0a0a", time=1, claims=("shop/db",), target="other", backups=("0b0b0b0b",))
+    monkeypatch.setattr(Signer, "signed_values", lambda *_: {"db": move.to_json()})
+    monkeypatch.setattr(handing_over, "LISTING_TIME", 0)
+    assert "nothing was removed" in run([], activities=[[], [activity()]])[1]
+    assert run([DONE], activities=[[], []]) == ("", "")  # its command was killed

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import click
@@ -11,11 +13,16 @@ import click
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
+from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
+from kairos_volumes import orders
 from kairos_volumes.cli.client import Document, say
 
 PLAN_TIME = 120.0
 """Seconds to wait for the plan. It needs a few requests for each claim."""
+
+LISTING_TIME = 3.0
+"""Seconds between the end of a move's first backup, and the master's report that it directs the move."""
 
 MAX_NAMED = 10
 """Claims that one sentence names."""
@@ -29,6 +36,8 @@ MAX_NAMED = 10
 def hand_over(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
     """Copy the backups that a machine holds to other machines."""
     client = ApiClient(api)
+    if not dry_run:
+        _require_no_transfer(client, peer)
     try:
         if dry_run and not wait:  # nothing will be copied
             plan = client.post({"peer": peer, "is_trial": True, "is_given_up": True}, "volume-handover")
@@ -49,6 +58,36 @@ def hand_over(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
         raise _cannot_copy(peer, plan)
     elif any(each["copying"] for each in plan.get("claims", ())):
         _copy(client, peer, plan["claims"], Progress(wait))
+
+
+def _require_no_transfer(client: ApiClient, peer: str) -> None:
+    """Raise ControlError while a move or restore of a volume needs the machine.
+
+    Without its source, a move loses the writes since its first backup. Waiting is no better: the volume may end up on
+    the machine, although the removal's plan has not named it.
+    """
+    status = client.get("status")
+    signed_values = partial(Signer.signed_values, client)
+    if not _transfers(status, peer) and orders.planned_moves(signed_values, status["network_id"]):
+        time.sleep(LISTING_TIME)
+        status = client.get("status")
+    if found := _transfers(status, peer):
+        raise _still_needed(peer, found[0])
+
+
+def _still_needed(peer: str, activity: Document) -> ControlError:
+    stop = f", or run: {activity['stop_command']}" if activity["stop_command"] else ""
+    return ControlError(
+        printable(
+            f"nothing was removed, because work in progress needs the machine: {activity['title']}. Wait for it "
+            f"(kairos volume list){stop}. To remove the machine anyway: kairos node remove {peer[-8:]} --force"
+        )
+    )
+
+
+def _transfers(status: Document, peer: str) -> list[Document]:
+    found = (each for each in status.get("activities", ()) if peer in each["machines"])
+    return [each for each in found if each["kind"] in ("volume-move", "volume-restore")]
 
 
 def _ask(client: ApiClient, peer: str, progress: Progress, *, is_trial: bool) -> Document:
