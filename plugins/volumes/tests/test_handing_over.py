@@ -98,6 +98,7 @@ def test_other_work_does_not_stop_the_removal(run):
 def test_a_move_stops_the_removal_between_its_first_backup_and_its_orders(run, monkeypatch):
     move = PlannedMove(id="0a0a0a0a", time=1, claims=("shop/db",), target="other", backups=("0b0b0b0b",))
     monkeypatch.setattr(Signer, "signed_values", lambda *_: {"db": move.to_json()})
+    monkeypatch.setattr(handing_over, "LISTING_TIME", 600)
+    assert "nothing was removed" in run([], activities=[[], [], [activity()]])[1]
     monkeypatch.setattr(handing_over, "LISTING_TIME", 0)
-    assert "nothing was removed" in run([], activities=[[], [activity()]])[1]
-    assert run([DONE], activities=[[], []]) == ("", "")  # its command was killed
+    assert run([DONE], activities=[[]]) == ("", "")  # its command was killed

@@ -92,7 +92,7 @@ def _send_order(client: VolumeClient, volume: Document, name: str, *, accepts: b
     claim = volume["claim"]
     owner = owner_of(volume)
     if volume["is_switching"]:
-        raise ControlError(f"{claim} is being restored. See: kairos volume list")
+        raise ControlError(f"{claim} is being restored or moved. See: kairos volume list")
     if not owner and not volume["node"]:
         raise ControlError(f"no pod has used {claim} yet, so it has no data")
     if volume["is_stranded"] or not volume["is_online"]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -68,11 +67,14 @@ def _require_no_transfer(client: ApiClient, peer: str) -> None:
     """
     status = client.get("status")
     signed_values = partial(Signer.signed_values, client)
-    if not _transfers(status, peer) and orders.planned_moves(signed_values, status["network_id"]):
-        time.sleep(LISTING_TIME)
+    is_move_planned = bool(orders.planned_moves(signed_values, status["network_id"]))
+    progress = Progress(LISTING_TIME)
+    while not (found := _transfers(status, peer)):
+        if not is_move_planned or progress.is_over:
+            return
+        progress.pause()
         status = client.get("status")
-    if found := _transfers(status, peer):
-        raise _still_needed(peer, found[0])
+    raise _still_needed(peer, found[0])
 
 
 def _still_needed(peer: str, activity: Document) -> ControlError:
