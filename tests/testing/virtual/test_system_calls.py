@@ -224,6 +224,7 @@ async def errors_links_and_listings_name_the_paths_of_the_process(directory):
     (directory / "link").symlink_to(directory / "file")
     assert (directory / "link").readlink() == directory / "file"
     assert (directory / "link").read_text() == "text"
+    assert sorted(directory.glob("**/*l*")) == [directory / "file", directory / "link"]
     with os.scandir(directory) as entries:
         assert {each.path: each.is_symlink() for each in entries} == {
             f"{directory}/file": False,

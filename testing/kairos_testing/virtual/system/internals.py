@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import bz2
+import glob
 import logging
 import os
 import queue
@@ -62,8 +64,13 @@ def replace_copies(monotonic: Callable[[], float], entropy: random.Random, lock:
         (threading, "_allocate_lock", lock),
         (threading, "RLock", vars(threading)["_PyRLock"]),  # the one in C would use real locks
         (socketserver, "_ServerSelector", selector),
+        (bz2, "_builtin_open", open),
     ):
         setattr(owner, name, value)
+    if sys.version_info[:2] == (3, 13):
+        globber = vars(glob)["_StringGlobber"]
+        globber.lstat = staticmethod(os.lstat)
+        globber.scandir = staticmethod(os.scandir)
 
 
 class ReinitializedAtFork:

@@ -118,4 +118,4 @@ def _subject(digest: bytes) -> dict[str, Any]:
 
 
 def install() -> None:
-    replace(ssl, create_default_context=Context, SSLContext=Context)
+    replace(ssl, create_default_context=Context, SSLContext=Context, _create_default_https_context=Context)  # PEP 476
