@@ -8,11 +8,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Sequence
+from functools import wraps
 from typing import TYPE_CHECKING, cast
 
 from kairos_testing.lab import Process
 from kairos_testing.lifecycle.hosts import Host
-from kairos_testing.lifecycle.world import World
+from kairos_testing.lifecycle.world import Disturbance, World
 
 if TYPE_CHECKING:
     from kairos_testing.virtual.lab import SimulatedMachine, VirtualLab
@@ -46,9 +47,35 @@ BOOT_GAP = (0.0, 15.0)
 UNTIL_NTP = (10.0, 70.0)
 """The range of seconds after the last boot until the router is online, and NTP sets the clocks."""
 
+KEPT_BACKUPS = 10
+"""The newest backups of the cluster that must outlast a fault. Older ones may expire because new ones are taken."""
+
 _UNITS = (("days", DAY), ("h", HOUR), ("min", MINUTE))
 
 
+def _keeps_backups(fault: Disturbance) -> Disturbance:
+    """Let a fault between two steps raise Violation if it has cost a backup of the cluster."""
+
+    @wraps(fault)
+    async def checked(world: World, command: Process | None, bystanders: list[Host]) -> None:
+        before = set() if command else set((await _held_backups(world))[:KEPT_BACKUPS])
+        await fault(world, command, bystanders)
+
+        async def are_held() -> bool:
+            return before.issubset(await _held_backups(world))
+
+        if before:
+            await world.until(f"the backups {', '.join(sorted(before))} have holders again", are_held)
+
+    return checked
+
+
+async def _held_backups(world: World) -> list[str]:
+    answer = await world.laptop.get("backups") or {"backups": []}
+    return [each["id"] for each in answer["backups"] if each["copies"]]
+
+
+@_keeps_backups
 async def freeze(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """All processes of one machine, or of all, stand still, as under `docker pause`. The clocks go on."""
     hosts, seconds = _choose_stop(world, command, [world.laptop, *world.live])
@@ -58,6 +85,7 @@ async def freeze(world: World, command: Process | None, bystanders: list[Host]) 
     await _resume_after(world, hosts, seconds)
 
 
+@_keeps_backups
 async def suspend(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """One machine, or all, sleep, and only their wall clocks go on. Most often it is the laptop."""
     hosts, seconds = _choose_stop(world, command, [world.laptop, world.random.choice(world.live)])
@@ -67,6 +95,7 @@ async def suspend(world: World, command: Process | None, bystanders: list[Host])
     await _resume_after(world, hosts, seconds)
 
 
+@_keeps_backups
 async def blackout(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """All machines lose power, and return one by one. Some have no clock battery, and boot in the past."""
     random = world.random
@@ -92,6 +121,7 @@ async def blackout(world: World, command: Process | None, bystanders: list[Host]
         await _outlast_housekeeping(world)
 
 
+@_keeps_backups
 async def wrong_clock(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """The clock of one machine is set wrong, or those of all nodes by a bad time server. Then they are corrected."""
     random = world.random

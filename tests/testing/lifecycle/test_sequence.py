@@ -3,8 +3,10 @@
 from itertools import product
 
 import pytest
+from click.testing import CliRunner
 
 from kairos_testing.lifecycle import Move, Result, generate
+from kairos_testing.lifecycle.__main__ import main
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.runner import shrink
 from kairos_testing.lifecycle.sequence import pairs_of, without
@@ -32,6 +34,21 @@ def test_a_seed_always_has_the_same_moves_and_they_can_be_read_back():
 
 def test_a_fault_that_is_left_out_strikes_neither_between_nor_during_steps():
     assert without([Move("partition"), Move("add", 1, "partition")], ["partition"]) == [Move("add", 1)]
+
+
+@pytest.mark.parametrize(
+    ("options", "said", "played"),
+    [
+        ([], "Leaving out suspend, which needs virtual time.", "1: add:0 backup-test:0"),
+        (["--virtual"], "Leaving out backup-test, which needs a real lab.", "1: add:0+suspend"),
+    ],
+)
+def test_a_move_that_the_lab_cannot_play_is_named_and_left_out(options, said, played):
+    first, second = (
+        CliRunner().invoke(main, [*options, "--list", "--play", "add+suspend backup-test"]).output.splitlines()
+    )
+    assert first.startswith(said)
+    assert second == played
 
 
 @pytest.mark.parametrize("text", ["dance", "add+long-absence"])
