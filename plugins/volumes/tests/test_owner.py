@@ -10,7 +10,7 @@ from kairos_volumes import orders
 from kairos_volumes.backup import owner, runs, taking, timer
 from kairos_volumes.backup.history import History
 from kairos_volumes.restic.repository import Repository
-from kairos_volumes.topics import REPORTS
+from kairos_volumes.topics import REPORTS, report_key
 from kairos_volumes.volume import Report
 
 from plugins.volumes.tests.holders import Machine, open_site
@@ -160,3 +160,15 @@ async def test_a_machine_that_holds_its_own_backups_takes_one_when_another_machi
         await site.is_reading.wait()
     assert (new.number, "room") in site.requests
     assert len(site.attempts) == 1
+
+
+async def test_an_expired_order_does_not_postpone_a_backup_that_is_due(site, node):
+    site.add()
+    async with running(node):
+        await until_saved(node)
+    order = orders.BackupOrder(id="missed", owner=str(node.peer), uid=report_key("uid-db"), time=int(site.now))
+    site.orders[orders.key("kairos", "backup", "default/db")] = order.to_json()
+    site.now += LONG + orders.VALID
+    async with running(node):
+        await site.is_reading.wait()
+    assert report_of(node).order == "missed"

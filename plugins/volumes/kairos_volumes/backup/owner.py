@@ -147,7 +147,12 @@ class Owner:
         if assignment.is_scheduled and await self._report_unprotected(uids):
             pause = 0
         while True:
+            due = time.monotonic() + pause
             asked = await self._next_order(uids, pause if assignment.is_scheduled else None)
+            if asked and asked[1].has_expired(time.time()):  # it starts no backup, so the schedule stays
+                await self._acknowledge(*asked)
+                pause = due - time.monotonic()
+                continue
             has_new_holder = any(map(self._has_new_holder, uids))
             online = self._possible_holders()
             for uid in uids:
@@ -235,10 +240,12 @@ class Owner:
             self._report()
 
     async def _obey(self, uids: Sequence[str], history: History, order: BackupOrder) -> None:
-        if not order.has_expired(time.time()):
-            for uid in uids if order.accepts else ():
-                self._histories[uid].start_from(None)
-            await self._runs.back_up(uids, order.id)
+        for uid in uids if order.accepts else ():
+            self._histories[uid].start_from(None)
+        await self._runs.back_up(uids, order.id)
+        await self._acknowledge(history, order)
+
+    async def _acknowledge(self, history: History, order: BackupOrder) -> None:
         history.order = order.id
         with suppress(OSError):
             await asyncio.to_thread(history.save)
