@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
@@ -19,12 +19,14 @@ import click
 from kairos_testing.agents import fork_server
 from kairos_testing.lab import LabError
 from kairos_testing.lifecycle.adapter import EngineAdapter
+from kairos_testing.lifecycle.ageing import age
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.runner import Result, play, shrink
 from kairos_testing.lifecycle.sequence import Move, generate, pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
 from kairos_testing.lifecycle.time_faults import NEEDS_VIRTUAL_TIME
 from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, play_virtual, virtual_options
+from kairos_testing.lifecycle.years import calendar_of
 from kairos_testing.virtual import VirtualRunner
 
 _ADAPTERS = {
@@ -49,6 +51,7 @@ class _Options:
     verbose: bool
     logs: Path | None
     timing: int
+    years: int | None
 
 
 def _seeds(context: click.Context, parameter: click.Parameter, text: str) -> list[int]:
@@ -83,6 +86,7 @@ def _adapter(name: str) -> EngineAdapter:
 @click.option("--engine", default="fake", help="fake, kubeadm, or MODULE:CLASS of your EngineAdapter.")
 @click.option("--virtual", "is_virtual", is_flag=True, help="Play in virtual time: repeatable, and without root.")
 @click.option("--timing", default=0, type=click.IntRange(0), help="With --virtual: other delays and keys.")
+@click.option("--years", type=click.IntRange(2), help="With --virtual: let a cluster age, instead of playing steps.")
 @click.option("--play", "moves", callback=_moves, metavar="MOVES", help="Play these moves, as a failure prints them.")
 @click.option(
     "--without",
@@ -114,6 +118,8 @@ def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: boo
         if any(name in (move.name, move.fault) for move in moves or ()):
             needed = "a real lab. Play it without --virtual" if is_virtual else "virtual time. Play it with --virtual"
             click.echo(f"Leaving out {name}, which needs {needed}.", err=True)
+    if options.years and (not is_virtual or moves is not None or only_lists or options.shrinks):
+        raise click.UsageError("--years needs --virtual, and has its own moves. Leave out --play, --list and --shrink")
     plans = {seed: without(generate(seed, steps) if moves is None else moves, left_out) for seed in seeds}
     if only_lists:
         for seed, plan in plans.items():
@@ -130,7 +136,8 @@ def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: boo
     pairs = set().union(*(pairs_of(each.played[:-1] if each.failure else each.played) for each in results))
     cpu = sum(each.cpu for each in results) + time.process_time()
     click.echo(f"{len(results) - len(failed)} of {len(results)} seeds passed in {time.monotonic() - began:.0f} s.")
-    click.echo(f"They used {cpu:.0f} s of CPU, and passed {len(pairs)} of the {len(STEPS) ** 2} pairs of steps.")
+    coverage = "" if options.years else f", and passed {len(pairs)} of the {len(STEPS) ** 2} pairs of steps"
+    click.echo(f"They used {cpu:.0f} s of CPU{coverage}.")
     if failed:
         click.echo(f"Failed: {','.join(failed)}")
         sys.exit(1)
@@ -155,11 +162,17 @@ def _real_players(engine: EngineAdapter, options: _Options) -> Iterator[list[_Pl
 @contextmanager
 def _virtual_players(options: _Options) -> Iterator[list[_Player]]:
     async def player(runner: VirtualRunner, seed: int, moves: Sequence[Move], logs: Path | None) -> Result:
-        work = partial(play_virtual, runner, seed, moves, timing=options.timing, logs=logs, is_verbose=options.verbose)
+        work = partial(play_virtual, runner, seed, moves)
+        again = virtual_options(options.timing)
+        if options.years:
+            work = partial(age, runner, seed, calendar_of(options.years))
+            again += f"--years {options.years} "
+            moves = ()
         try:
-            return await asyncio.wrap_future(threads.submit(work))
+            future = threads.submit(work, timing=options.timing, logs=logs, is_verbose=options.verbose)
+            return replace(await asyncio.wrap_future(future), options=again)
         except LabError as error:  # the test itself has crashed, which should not end the other seeds
-            return Result(seed=seed, played=moves, failure=str(error), options=virtual_options(options.timing))
+            return Result(seed=seed, played=moves, failure=str(error), options=again)
 
     with ThreadPoolExecutor(options.jobs) as threads, ExitStack() as runners:
         yield [partial(player, runners.enter_context(VirtualRunner())) for _ in range(options.jobs)]
@@ -176,6 +189,8 @@ async def _play_all(plans: dict[int, list[Move]], players: Sequence[_Player], op
             verdict = "FAILED" if result.failure else "passed"
             trace = f" Its trace is {result.trace}." if result.trace else ""
             click.echo(f"Seed {seed} {verdict} after {result.seconds:.0f} s, with {result.cpu:.0f} s of CPU.{trace}")
+            if result.summary:
+                click.echo(result.summary)
             if result.failure:
                 click.echo(result.describe())
             if result.failure and options.shrinks:

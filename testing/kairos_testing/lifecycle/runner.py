@@ -42,10 +42,12 @@ class Result:
     cpu: float = 0.0
     options: str = ""  # further ones that are needed to play it again
     trace: str = ""  # the digest of a run in virtual time
+    summary: str = ""  # to print even if it has passed
 
     def describe(self) -> str:
         """Return the commands that ran, what went wrong, and how to play it again."""
-        again = f"To play it again: {self.options}--seeds {self.seed} --play '{' '.join(map(str, self.played))}'"
+        moves = f" --play '{' '.join(map(str, self.played))}'" if self.played else ""
+        again = f"To play it again: {self.options}--seeds {self.seed}{moves}"
         return "\n".join([*self.transcript, f"Seed {self.seed} has failed:", self.failure, again])
 
 
@@ -74,8 +76,15 @@ async def play(  # noqa: PLR0913 - keyword options
         return await play_in(world, seed, moves, logs)
 
 
-async def play_in(world: World, seed: int, moves: Sequence[Move], logs: Path | None = None) -> Result:
-    """Like `play`, in a world that has only its laptop."""
+async def play_in(
+    world: World,
+    seed: int,
+    moves: Sequence[Move],
+    logs: Path | None = None,
+    *,
+    then: Callable[[], Awaitable[None]] | None = None,
+) -> Result:
+    """Like `play`, in a world that has only its laptop. `then` continues the life after the moves."""
     began = time.monotonic()
     failure = ""
     played: list[Move] = []
@@ -86,6 +95,8 @@ async def play_in(world: World, seed: int, moves: Sequence[Move], logs: Path | N
         for move in moves:
             played.append(move)
             await play_move(world, move)
+        if then is not None:
+            await then()
         await _finish(world)
     except (Violation, LabError) as error:
         failure = str(error)

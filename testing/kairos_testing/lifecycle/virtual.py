@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 NEEDS_A_KERNEL = ("backup-test",)
 """The steps that only a real lab can play."""
 
-_LOGS = "failure"
+LOGS = "failure"
 
 
 def play_virtual(  # noqa: PLR0913 - keyword options
@@ -36,12 +36,24 @@ def play_virtual(  # noqa: PLR0913 - keyword options
     is_verbose: bool = False,
 ) -> Result:
     """Like `play`, without root. Another `timing` gives the same moves other delays and keys. Raises LabError."""
+    return run_life(runner, _life, (seed, moves, is_verbose), timing=timing, logs=logs)
+
+
+def run_life(
+    runner: VirtualRunner,
+    scenario: Callable[..., Awaitable[Result]],
+    arguments: tuple[int, object, bool],
+    *,
+    timing: int,
+    logs: Path | None,
+) -> Result:
+    """Run a scenario, whose first argument is its seed, and which saves the logs of a failure in `LOGS`."""
     with TemporaryDirectory() as scratch:
         keep = Path(scratch) if logs else None
-        run = runner.run(_life, seed, moves, is_verbose, seed=seed + (timing << 32), keep=keep)
+        run = runner.run(scenario, *arguments, seed=arguments[0] + (timing << 32), keep=keep)
         if logs and run.result.failure:
             shutil.rmtree(logs, ignore_errors=True)
-            shutil.copytree(Path(scratch, _LOGS), logs)
+            shutil.copytree(Path(scratch, LOGS), logs)
     return replace(run.result, cpu=run.cpu, trace=run.trace, options=virtual_options(timing))
 
 
@@ -66,4 +78,4 @@ async def new_world(lab: VirtualLab, seed: int, *, is_verbose: bool) -> World:
 
 async def _life(lab: VirtualLab, seed: int, moves: Sequence[Move], is_verbose: bool) -> Result:
     world = await new_world(lab, seed, is_verbose=is_verbose)
-    return await play_in(world, seed, moves, lab.directory / _LOGS)
+    return await play_in(world, seed, moves, lab.directory / LOGS)

@@ -39,11 +39,27 @@ async def _publish(world: World) -> None:
     try:
         await world.api.ask("POST", _INGRESSES, ingress_object(name, host))
         await world.until(f"`kairos open` lists https://{host}", is_listed)
-        await asyncio.sleep(objects.REPLICATION)
+    except ApiUnavailable as error:
+        raise Violation(f"a healthy cluster could not create the Ingress {name}: {error}") from None
+    await asyncio.sleep(objects.REPLICATION)
+    await trusted_certificate(world, name)
+
+
+async def trusted_certificate(world: World, name: str) -> x509.Certificate:
+    """Return the certificate of an Ingress. Raises Violation unless a device accepts it now."""
+    host = f"{name}.kairos"
+    try:
         secret = await world.api.ask("GET", f"/api/v1/namespaces/default/secrets/{name}-kairos-tls")
         leaf, *chain = x509.load_pem_x509_certificates(b64decode(secret["data"]["tls.crt"]))
-        roots = Store(x509.load_pem_x509_certificates(model.root_certificate.encode()))
+        roots = Store(x509.load_pem_x509_certificates(world.model.root_certificate.encode()))
         policy = PolicyBuilder().store(roots).time(datetime.now(UTC))  # its own clock is never virtual
         policy.build_server_verifier(x509.DNSName(host)).verify(leaf, chain)
     except (ApiUnavailable, VerificationError) as error:
         raise Violation(f"{host} has no trusted certificate: {error}") from None
+    return leaf
+
+
+async def published(world: World) -> list[str]:
+    """Return the names of the user's Ingresses. Raises ApiUnavailable."""
+    ingresses = (await world.api.ask("GET", _INGRESSES))["items"]
+    return [each["metadata"]["name"] for each in ingresses if not each["metadata"].get("ownerReferences")]

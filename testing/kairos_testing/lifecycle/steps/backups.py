@@ -60,7 +60,7 @@ async def restore_elsewhere(world: World) -> None:
         for host in masters:
             await host.power_on()
     else:
-        await _clear_away(world, masters)
+        await clear_away(world, masters)
 
 
 async def restore_on_new_machines(world: World) -> None:
@@ -87,7 +87,7 @@ async def restore_on_new_machines(world: World) -> None:
         for host in (first, second):
             host.checked_starts = len(world.engine.starts(host.machine))
     await restore(world, backup, first, "--force")
-    await _clear_away(world, lost)
+    await clear_away(world, lost)
 
 
 async def restore(world: World, backup: Backup, target: Host, *options: str) -> None:
@@ -128,7 +128,7 @@ async def _any_backup(world: World) -> Backup:
     return world.model.backups[-1]
 
 
-async def _clear_away(world: World, lost: list[Host]) -> None:
+async def clear_away(world: World, lost: list[Host]) -> None:
     """Let reinstalled machines take over, and remove the lost ones that the status still waits for."""
     dead = {each["name"]: each["state"] for each in await world.members() if not each["alive"]}
     for host in lost:

@@ -79,6 +79,12 @@ class Loop(internals.BaseLoop):
         super().__init__(selector, selector.wake, TICK)
         self.process = kernel.process
         self.set_task_factory(lambda loop, coroutine, **keywords: _Task(coroutine, loop=loop, **keywords))
+        self.process.loops.append(self)
+
+    def close(self) -> None:
+        super().close()
+        if self in self.process.loops:
+            self.process.loops.remove(self)
 
     def time(self) -> float:
         return self.process.monotonic()

@@ -108,6 +108,9 @@ class BaseLoop(selector_events.BaseSelectorEventLoop, _Untyped):  # type: ignore
         self._clock_resolution = resolution
         self._write_to_self = wake
 
+    def timers(self) -> list[object]:
+        return [each for each in self._scheduled if not each.cancelled()]
+
     def _make_self_pipe(self) -> None:
         pass
 

@@ -164,6 +164,7 @@ class Process:
         self.signals: dict[int, Any] = {}
         self.threads: dict[Thread, None] = {}  # the first is the main thread
         self.resources: dict[Resource, None] = {}
+        self.loops: list[Any] = []  # the event loops that are open
 
     def monotonic(self) -> float:
         """Return the time of this process's monotonic clock."""

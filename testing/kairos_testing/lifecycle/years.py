@@ -1,0 +1,55 @@
+"""The calendar of an ageing cluster: how the time passes, and what the operator does. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+HOUR = 3600
+DAY = 24 * HOUR
+YEAR = 365 * DAY
+
+LONG_JUMP = 12 * DAY
+"""Each jump costs about a second of CPU. An application's certificate is renewed in its last 30 days."""
+
+NEW_IMAGE = "new-image"
+"""The move that pushes the next build of the application. All other moves are steps of the lifecycle test."""
+
+
+@dataclass(frozen=True, slots=True)
+class Period:
+    """Seconds in which the laptop is off, and the moves of the operator who then returns."""
+
+    seconds: float
+    moves: Sequence[str] = ()
+    jump: float = LONG_JUMP
+
+
+FIRST_YEAR = (
+    Period(60 * DAY, ("upgrade-kubernetes", NEW_IMAGE)),
+    Period(60 * DAY, ("write", "upgrade-kairos", "rotate", NEW_IMAGE)),
+    Period(60 * DAY, ("volume-backup", "replace", NEW_IMAGE)),
+    Period(60 * DAY, ("upgrade-kubernetes", "upgrade-kairos", NEW_IMAGE)),
+    Period(125 * DAY, ("write", NEW_IMAGE)),
+)
+
+LATER_YEAR = (
+    Period(120 * DAY, ("write", NEW_IMAGE)),
+    Period(6 * DAY, jump=18 * HOUR),  # ledger entries last a day, so these jumps expire none
+    Period(1 * DAY, jump=HOUR),
+    Period(84 * DAY, ("rotate", NEW_IMAGE)),
+    Period(84 * DAY, ("upgrade-kubernetes",)),
+    Period(70 * DAY, ("write", NEW_IMAGE)),
+)
+"""All later years are alike, so that their sizes can be compared. No agent restarts, because that would hide a leak.
+
+For the 420 days before the first of these upgrades, the operator does not restart Kubernetes either.
+"""
+
+BRIEF_LIFE = (Period(200 * DAY, jump=40 * DAY), Period(200 * DAY, jump=40 * DAY))
+"""The cheapest calendar in which all certificates must be renewed. With longer jumps, some would expire first."""
+
+
+def calendar_of(years: int) -> list[Period]:
+    """Return the periods of that many years."""
+    return [*FIRST_YEAR, *LATER_YEAR * (years - 1)]
