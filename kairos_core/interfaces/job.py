@@ -295,9 +295,12 @@ class JobHost(ABC):
         return None
 
     @property
-    def is_clock_wrong(self) -> bool:
-        """True if the peers' clocks outvote this machine's. `changes` does not yield when only this changes."""
-        return False
+    def clock_offset(self) -> float:
+        """The seconds to add to this machine's clock to get network time; 0.0 unless the peers' clocks outvote it.
+
+        Of only two clocks, the later one wins. `changes` does not yield when only this changes.
+        """
+        return 0.0
 
     @abstractmethod
     def members(self) -> Sequence[Member]:

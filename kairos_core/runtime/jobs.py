@@ -146,9 +146,9 @@ class NodeJobHost(JobHost):
         return self._reconciler.engine is not None and self._reconciler.engine.is_pending
 
     @property
-    def is_clock_wrong(self) -> bool:
+    def clock_offset(self) -> float:
         self._driver.tick()
-        return bool(self._driver.clock.offset)
+        return self._driver.clock.offset
 
     @property
     def has_automatic_roles(self) -> bool:

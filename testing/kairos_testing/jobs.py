@@ -32,7 +32,7 @@ class FakeJobHost(JobHost):
     engine_state: EngineState = EngineState.ABSENT
     is_engine_pending: bool = False
     arguments_error: str = ""
-    is_clock_wrong: bool = False
+    clock_offset: float = 0.0
     identity: Identity = Identity(bytes(32))
     operator: PeerId | None = None
 

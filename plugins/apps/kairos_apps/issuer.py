@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 
 from kairos_apps import authority
 from kairos_apps.authority import Authority
@@ -24,6 +24,7 @@ class Issuer:
 
     def __init__(self, encoded_key: SecretStr, certificate: str, now: datetime) -> None:
         self.public_key = ""
+        self._now = now
         self.problems: list[Problem] = []
         self._authority: Authority | None = None
         try:
@@ -51,13 +52,12 @@ class Issuer:
 
     async def fill(self, api: KubernetesClient, secret: Target, hosts: Sequence[str]) -> None:
         """Write a certificate into a Secret, unless it has a current one or is the user's. Raises EngineError."""
-        now = datetime.now(UTC)
         if present := await api.get(*secret):
             certificate = read_secret(present)
-            if not certificate.is_own or certificate.is_current(hosts, self.signer.fingerprint, now):
+            if not certificate.is_own or certificate.is_current(hosts, self.signer.fingerprint, self._now):
                 return
         if self._authority is not None:
-            chain, key = self._authority.issue(hosts, now)
+            chain, key = self._authority.issue(hosts, self._now)
             metadata = {"namespace": secret.namespace, "name": secret.name}
             data = _encode({"tls.crt": chain, "tls.key": key})
             await api.apply({"kind": "Secret", "type": "kubernetes.io/tls", "metadata": metadata, "data": data})

@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import aclosing, suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 from kairos_apps import sources
@@ -33,6 +33,12 @@ if TYPE_CHECKING:
 
 RECHECK = 3600.0
 """Seconds between two checks for certificates that are due."""
+
+LOOK = 30.0
+"""Seconds between two looks at the clock. After a suspend or a corrected clock, certificates may be due at once."""
+
+LEAP = 600.0
+"""Seconds by which the clock must have been changed for such a check."""
 
 REST = 4
 """After each plan, the master rests this many times as long as it took. So many changes cost a fifth of a CPU."""
@@ -90,11 +96,27 @@ class IngressPublisher:
             while True:
                 self._changed.clear()
                 began = time.monotonic()
+                date = self._now()
                 await self._update()
                 await asyncio.sleep(min(REST * (time.monotonic() - began), MAX_REST))
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(RECHECK if self.is_current else FAILING_AFTER):
-                        await self._changed.wait()
+                await self._wait(began, date)
+
+    async def _wait(self, began: float, date: datetime) -> None:
+        """Wait until the next plan is due. The last one `began` at that monotonic time, and had that `date`."""
+        end = time.monotonic() + (RECHECK if self.is_current else FAILING_AFTER)
+        while not self._changed.is_set() and (now := time.monotonic()) < end:
+            if abs((self._now() - date).total_seconds() - (now - began)) > LEAP:
+                return
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(LOOK, end - now)):
+                    await self._changed.wait()
+
+    def _now(self) -> datetime:
+        """Return the earlier of this machine's time and the network's.
+
+        A clock that is far ahead would replace all certificates with ones that are not valid yet.
+        """
+        return datetime.now(UTC) + timedelta(seconds=min(self._host.clock_offset, 0))
 
     async def _update(self) -> None:
         members = [each.address for each in self._host.members()]
@@ -140,14 +162,14 @@ class IngressPublisher:
             signer=issuer.signer if issuer else Signer(problem=why_no_issuer),
             problems=[*self._problems_of_the_ca(issuer), *self._problems_of_tables()],
             failures=self._writer.failures,
-            now=datetime.now(UTC),
+            now=self._now(),
         )
 
     def _issuer(self) -> Issuer | None:
         for key in self._sources.objects(sources.KEY).values():
             from kairos_apps.issuer import Issuer  # noqa: PLC0415 - the X.509 library is large
 
-            return Issuer(key, self._certificates().get("intermediate", ""), datetime.now(UTC))
+            return Issuer(key, self._certificates().get("intermediate", ""), self._now())
         return None
 
     def _problems_of_the_ca(self, issuer: Issuer | None) -> list[Problem]:

@@ -4,6 +4,7 @@ import asyncio
 import time
 from base64 import b64decode, b64encode
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
@@ -173,6 +174,30 @@ async def test_an_old_certificate_or_one_from_the_future_is_replaced(master, day
     old, old_key = signer.issue(["*.shop.kairos"], datetime.now(UTC) - timedelta(days_old))
     await master.put_secret("own", old, old_key)
     verify(await master.chain("own", unlike=old), "www.shop.kairos")
+
+
+def set_clock_ahead(monkeypatch, error):
+    monkeypatch.setattr("kairos_apps.master.datetime", SimpleNamespace(now=lambda zone: datetime.now(zone) + error))
+
+
+async def test_a_clock_that_is_ahead_of_the_networks_dates_no_certificate(master, monkeypatch):
+    set_clock_ahead(monkeypatch, timedelta(days=365))
+    master.clock_offset = -365 * 86400
+    await master.add("shop", "shop.kairos")
+    await master.enable()
+    verify(await master.chain("shop-kairos-tls"), "shop.kairos")
+
+
+async def test_certificates_from_the_future_are_replaced_when_the_clock_is_corrected(master, monkeypatch):
+    monkeypatch.setattr("kairos_apps.master.LOOK", 0.01)
+    set_clock_ahead(monkeypatch, timedelta(days=365))
+    await master.add("shop", "shop.kairos")
+    await master.enable()
+    await master.until_listed("https://shop.kairos")
+    early = await master.chain("shop-kairos-tls")
+    assert parse(early).not_valid_before_utc > datetime.now(UTC)
+    set_clock_ahead(monkeypatch, timedelta())
+    verify(await master.chain("shop-kairos-tls", unlike=early), "shop.kairos")
 
 
 async def test_a_new_operator_key_is_reported_and_then_replaces_the_certificates(master):

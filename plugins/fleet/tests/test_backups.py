@@ -92,9 +92,9 @@ async def test_a_backup_is_due_when_the_clock_has_leapt_unless_it_is_wrong(netwo
     assert not duties._is_due()
     await boss.take(age=age)
     monkeypatch.setattr(master, "FIRST_DELAY", 0)
-    boss.is_clock_wrong = True
+    boss.clock_offset = -age
     assert not duties._is_due()
-    boss.is_clock_wrong = False
+    boss.clock_offset = 0
     assert duties._is_due()
 
 

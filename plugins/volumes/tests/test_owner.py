@@ -114,13 +114,13 @@ async def test_a_backup_is_due_when_the_clock_has_leapt_unless_it_is_wrong(site,
     site.add()
     async with running(node):
         began = await looks.get()
-        node.is_clock_wrong = True
+        node.clock_offset = -LONG
         site.now += LONG
         for _ in range(3):
             while await looks.get() == began:
                 pass
         assert [request for _, request in site.requests] == ["volumes"]
-        node.is_clock_wrong = False
+        node.clock_offset = 0
         await site.is_reading.wait()
 
 

@@ -270,7 +270,7 @@ class MasterDuties:
         """Return the seconds since the newest backup, for the schedule."""
         by_date = abs(time.time() - newest.time)
         # The monotonic clock misses a suspend, and a date that was wrong.
-        has_leapt = by_date > self._settings.interval + LONGEST_BACKUP and not self._host.is_clock_wrong
+        has_leapt = by_date > self._settings.interval + LONGEST_BACKUP and not self._host.clock_offset
         has_rival = newest.master != self._host.me.peer and self._host.is_alive(newest.master)
         if has_leapt and not has_rival:
             return by_date

@@ -25,7 +25,7 @@ async def timeout_by_either_clock(host: JobHost, seconds: float | None) -> Async
     end = time.time() + seconds
 
     async def watch(limit: asyncio.Timeout) -> None:
-        while time.time() < end or host.is_clock_wrong:  # noqa: ASYNC110 - nothing announces a change of the clock
+        while time.time() < end or host.clock_offset:  # noqa: ASYNC110 - nothing announces a change of the clock
             await asyncio.sleep(LOOK)
         if not limit.expired():
             limit.reschedule(asyncio.get_running_loop().time())
