@@ -25,6 +25,10 @@ sooner. It affects only the quality of the choice, never safety."""
 SETTLE_ALL_HERE = 0.3
 """Seconds without a newcomer before a leader proposes when all expected nodes are here: no node is left to wait for."""
 
+SETTLE_ALONE = 3.0
+"""The same for a node that may start alone. It may have the file of an existing cluster's first machine, so it must
+have the time to find that cluster on its LAN. A higher value delays every cluster of one machine."""
+
 ROUND_TIMEOUT = 1.0
 """Seconds (up to twice as many, at random) after which a leader whose ballot was superseded opens another round. It
 doubles with each round, up to MAX_ROUND_TIMEOUT, so that two leaders on slow machines stop superseding each other."""
@@ -190,14 +194,19 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     # Nodes with the same view agree on who is first, so usually only one of them opens rounds.
     if eligible[0] != view.me:
         return replace(election, message=f"{here} nodes are here; {eligible[0].short} leads the decision")
-    settle = SETTLE_ALL_HERE if rules.expected is not None and here >= rules.expected else SETTLE
-    starts = election.candidacy.since + settle
+    starts = election.candidacy.since + _settle_time(rules, here)
     if moment.now < starts:
         return replace(election, message=f"{here} nodes are here; waiting for more to come", wake_at=starts)
     round = election.candidacy.round
     if round is None or moment.now >= _ends_at(view, round):
         return _open_round(view, rules, election, moment)
     return _propose(view, rules, election, round, moment)
+
+
+def _settle_time(rules: Rules, here: int) -> float:
+    if rules.expected is None or here < rules.expected:
+        return SETTLE
+    return SETTLE_ALONE if here == 1 else SETTLE_ALL_HERE
 
 
 def _ends_at(view: View, round: Round) -> float:

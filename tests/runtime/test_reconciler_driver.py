@@ -41,7 +41,7 @@ class Disk:
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch):
-    monkeypatch.setattr(election, "SETTLE_ALL_HERE", 0.0)
+    monkeypatch.setattr(election, "SETTLE_ALONE", 0.0)
     monkeypatch.setattr(reconciler_module, "SAVE_AGAIN", 0.01)
 
 

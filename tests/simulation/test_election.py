@@ -24,6 +24,20 @@ def test_five_nodes_that_start_together_elect_one_master(seed: int) -> None:
     assert roles(world) == ["master", "worker", "worker", "worker", "worker"]
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_a_machine_with_the_file_of_a_single_machine_joins_if_it_finds_it_within_two_seconds(seed: int) -> None:
+    world = World(seed)
+    rules = Rules("kairos", quorum=1, nodes_to_start=1, expected=1)
+    world.add(rules)
+    world.run(until=20.0)
+    world.add(rules)
+    world.run(until=22.0)
+    world.meet_all(within=0.1)
+    world.run(until=45.0)
+    assert roles(world) == ["master", "worker"]
+    assert len(world.initialised) == 1
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_the_default_quorum_gives_exactly_one_first_master_within_one_lan(seed: int) -> None:
     world = World(seed, loss=0.02)
