@@ -26,3 +26,14 @@ def test_a_seed_gives_the_same_trace_in_another_interpreter_and_another_timing_d
 def test_a_life_keeps_the_invariants(runner, seed):
     result = play_virtual(runner, seed, without(generate(seed, 12), NEEDS_A_KERNEL))
     assert not result.failure, result.describe()
+
+
+@pytest.mark.parametrize(
+    ("seed", "life"),
+    [
+        pytest.param(3, "restore-in-place:618 during-volume-move:620", id="a removal right after a volume's move"),
+    ],
+)
+def test_a_life_that_once_failed_keeps_the_invariants(runner, seed, life):
+    result = play_virtual(runner, seed, moves(life))
+    assert not result.failure, result.describe()

@@ -209,3 +209,9 @@ class VolumeClient:
                 progress.report(f"{claim}: {volumes[0]['progress'] or doing}")
             progress.pause()
         raise ControlError(f"{claim} is not done yet, and the work continues. To follow it: kairos volume list")
+
+
+def transfers_of(status: Document, peer: str) -> list[Document]:
+    """Return the moves and restores in a status' work in progress that need a machine."""
+    found = (each for each in status.get("activities", ()) if peer in each["machines"])
+    return [each for each in found if each["kind"] in ("volume-move", "volume-restore")]

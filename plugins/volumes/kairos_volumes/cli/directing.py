@@ -16,7 +16,7 @@ from kairos_app.cli.progress import Progress, ask
 from kairos_core import ControlError, PeerId, seal_for
 from kairos_volumes import orders
 from kairos_volumes.cli.choices import is_on
-from kairos_volumes.cli.client import Application, Document, VolumeClient, password_of, say
+from kairos_volumes.cli.client import Application, Document, VolumeClient, password_of, say, transfers_of
 from kairos_volumes.cli.plans import Item, Plan
 from kairos_volumes.orders import Restore
 from kairos_volumes.record import PASSWORD_CONTEXT
@@ -32,6 +32,9 @@ SCHEDULING_TIME = 20.0
 
 GOSSIP_TIME = 20.0
 """Seconds in which an order reaches the master. Until then, it may show an earlier one from the same second."""
+
+UNLISTING_TIME = 5.0
+"""Seconds in which the end of a move or restore reaches the list of the work in progress."""
 
 PAUSE = 1.0
 """Seconds between two questions about the pods."""
@@ -76,10 +79,19 @@ def _run(client: VolumeClient, plan: Plan, wait: float) -> list[tuple[str, str]]
     """Send an order for each claim, and return the outcome of each: a word and a message."""
     group = _send(client, plan)
     try:
-        return [_outcome(client, order, wait) for order in group]
+        outcomes = [_outcome(client, order, wait) for order in group]
     except KeyboardInterrupt:
         click.echo(f"\nThe {_noun(plan)} continues. To stop it: kairos volume cancel {group[0].claim}", err=True)
         raise
+    _wait_until_unlisted(client, plan.target["peer"])
+    return outcomes
+
+
+def _wait_until_unlisted(client: VolumeClient, target: str) -> None:
+    """Wait until the finished work has left the status, so that the next command of a script is not refused for it."""
+    progress = Progress(UNLISTING_TIME)
+    while transfers_of(client.api.get("status"), target) and not progress.is_over:
+        progress.pause()
 
 
 def _send(client: VolumeClient, plan: Plan) -> list[Restore]:

@@ -15,7 +15,7 @@ from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
 from kairos_volumes import orders
-from kairos_volumes.cli.client import Document, say
+from kairos_volumes.cli.client import Document, say, transfers_of
 
 PLAN_TIME = 120.0
 """Seconds to wait for the plan. It needs a few requests for each claim."""
@@ -69,7 +69,7 @@ def _require_no_transfer(client: ApiClient, peer: str) -> None:
     signed_values = partial(Signer.signed_values, client)
     is_move_planned = bool(orders.planned_moves(signed_values, status["network_id"]))
     progress = Progress(LISTING_TIME)
-    while not (found := _transfers(status, peer)):
+    while not (found := transfers_of(status, peer)):
         if not is_move_planned or progress.is_over:
             return
         progress.pause()
@@ -85,11 +85,6 @@ def _still_needed(peer: str, activity: Document) -> ControlError:
             f"(kairos volume list){stop}. To remove the machine anyway: kairos node remove {peer[-8:]} --force"
         )
     )
-
-
-def _transfers(status: Document, peer: str) -> list[Document]:
-    found = (each for each in status.get("activities", ()) if peer in each["machines"])
-    return [each for each in found if each["kind"] in ("volume-move", "volume-restore")]
 
 
 def _ask(client: ApiClient, peer: str, progress: Progress, *, is_trial: bool) -> Document:
