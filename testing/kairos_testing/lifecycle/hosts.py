@@ -45,7 +45,8 @@ class Host:
         self.name = machine.name
         self._command = command
         self.is_on = False
-        self.installed_with = ""  # a version of Kubernetes, whose files stay on the disk
+        self.installed_with = ""  # a version of Kubernetes
+        self.offered: set[str] = set()  # the versions that upgrades have offered it since then
         self.checked_starts = 0  # of Kubernetes, from this disk
         self._agent = Agent(machine)
         self._backups: frozenset[StoredBackup] = frozenset()
@@ -57,6 +58,10 @@ class Host:
     def disk(self) -> str:
         """An id that changes when the disk is replaced."""
         return self.machine.machine_id
+
+    def still_has(self, version: str) -> bool:
+        """Return True if the machine was installed with this version, and must have kept it as the previous one."""
+        return version == self.installed_with and len(self.offered - {version}) <= 1
 
     def new_log(self) -> str:
         """Return what the agent has logged since the last call."""
@@ -113,6 +118,7 @@ class Host:
         await self.power_off()
         self._state.erase()
         self.checked_starts = 0
+        self.offered.clear()
         for part in ("disk", "overlays"):
             await asyncio.to_thread(shutil.rmtree, self.machine.directory / part, ignore_errors=True)
         self.machine.machine_id = secrets.token_hex(16)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
+import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -98,8 +99,8 @@ async def play_in(
         if then is not None:
             await then()
         await _finish(world)
-    except (Violation, LabError) as error:
-        failure = str(error)
+    except Exception as error:  # even after a bug of the test, its transcript and its logs are needed
+        failure = str(error) if isinstance(error, Violation | LabError) else traceback.format_exc()
         world.terminal.note(f"  $ kairos status\n{(await world.terminal.read('status')).rstrip()}")
         if logs is not None:
             _save_logs(world, logs)

@@ -79,11 +79,14 @@ class World:
         return self.lab.directory / f"{self.number()}-{name}"
 
     def release(self, version: str) -> str:
+        """Return the directory for an upgrade to this version."""
+        for host in self.hosts.values():
+            host.offered.add(version)
         return str(self.engine.release(version, self.lab.directory / version))
 
     def can_return_to(self, version: str) -> bool:
         """Return True if every machine can get this version of Kubernetes without a download."""
-        is_everywhere = all(host.installed_with == version for host in self.hosts.values())
+        is_everywhere = all(host.still_has(version) for host in self.hosts.values())
         return is_everywhere or version in (self.model.definition.version, *self.model.sent)
 
     @property
@@ -202,7 +205,10 @@ class World:
         found = {}
         with suppress(ApiUnavailable):
             for claim in self.model.contents.claims:
-                [node] = nodes_of(await self.api.ask("GET", f"/api/v1/persistentvolumes/{claim.partition('/')[2]}"))
+                nodes = nodes_of(await self.api.ask("GET", f"/api/v1/persistentvolumes/{claim.partition('/')[2]}"))
+                if not nodes:  # a move or restore has withdrawn it
+                    continue
+                [node] = nodes
                 node = self.machine_of(node)
                 host = self.hosts.get(node)
                 data = None

@@ -27,3 +27,7 @@ def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(name)
     return getattr(import_module(f"{__name__}.runs"), name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
