@@ -13,7 +13,6 @@ import json
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlencode
@@ -33,18 +32,30 @@ ROUNDS = 5
 """Maximum rounds of deletion. Pods that remain or reappear after them cause an error."""
 
 LEASE_OVERDUE = 15.0
-"""Seconds after which the kubelet of an offline machine counts as dead. It renews its Lease every 10 seconds."""
+"""Seconds for which a Lease must stay unchanged before its kubelet counts as dead. It renews it every 10 seconds."""
 
 MAX_REASON = 120
 """Maximum length of the API server's message in an error, which must fit into a removal status."""
 
 
-def is_overdue(lease: Object, unix_now: float) -> bool:
-    """Return True if a kubelet has missed the renewal of its Lease. A missing or malformed Lease proves nothing."""
-    try:
-        return unix_now - datetime.fromisoformat(lease["spec"]["renewTime"]).timestamp() >= LEASE_OVERDUE
-    except (KeyError, TypeError, ValueError):
-        return False
+class LeaseObserver:
+    """Notices that a kubelet has stopped renewing its Lease.
+
+    The Lease's time is from the kubelet's clock, which may be behind. So only the time between observations counts.
+    """
+
+    def __init__(self) -> None:
+        self._renewal: object = None
+        self._since = 0.0
+
+    def is_overdue(self, lease: Object, now: float) -> bool:
+        """Note the current Lease, and return True if a renewal is missing. A missing Lease proves nothing."""
+        spec = lease.get("spec")
+        renewal = spec.get("renewTime") if isinstance(spec, dict) else None
+        if renewal is None or renewal != self._renewal:
+            self._renewal = renewal
+            self._since = now
+        return now - self._since >= LEASE_OVERDUE
 
 
 class NodePods:
@@ -107,10 +118,14 @@ class NodePods:
         A pod that a disruption budget protects is not evicted, and so stays. So does one with a finalizer.
         """
         path = path_of("coordination.k8s.io/v1/Lease", "kube-node-lease", self._name)
+        observer = LeaseObserver()
         while True:
             await asyncio.sleep(SETTLE)
+            lease: Object = {}
+            with suppress(EngineError):  # the wait begins again, since the kubelet may not reach the API either
+                lease = await self._request("GET", path)
             with suppress(EngineError):
-                if is_overdue(await self._request("GET", path), time.time()):
+                if observer.is_overdue(lease, time.monotonic()):
                     evicted = (pod for pod in await self.list() if "deletionTimestamp" in pod["metadata"])
                     await self.delete([pod for pod in evicted if not pod["metadata"].get("finalizers")])
 

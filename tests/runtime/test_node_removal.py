@@ -200,18 +200,24 @@ async def test_the_node_of_a_machine_that_has_rejoined_meanwhile_is_not_removed(
     assert ((await reported.get())[0], engine.asked) == (SECOND, [SECOND.node_name])
 
 
+def renewed_at(second: int) -> dict:
+    return {"spec": {"renewTime": f"1970-01-01T00:00:{second:02}.000000Z"}}
+
+
 @pytest.mark.parametrize(
-    ("lease", "is_overdue"),
+    ("leases", "is_overdue"),
     [
-        ({"spec": {"renewTime": "1970-01-01T00:01:00.000000Z"}}, True),
-        ({"spec": {"renewTime": "1970-01-01T00:01:30.000000Z"}}, False),
-        ({"spec": {"renewTime": "soon"}}, False),
-        ({"spec": None}, False),
-        ({}, False),
+        pytest.param([renewed_at(0)] * 3, True, id="dead"),
+        pytest.param([renewed_at(0), renewed_at(10), renewed_at(20)], False, id="alive with a clock that is behind"),
+        pytest.param([renewed_at(0), {}, renewed_at(0)], False, id="the API was down"),
+        pytest.param([{"spec": None}] * 3, False, id="malformed"),
+        pytest.param([{}] * 3, False, id="missing"),
     ],
 )
-def test_only_a_missed_renewal_shows_that_a_kubelet_is_dead(lease: dict, is_overdue: bool) -> None:
-    assert node_pods.is_overdue(lease, 100.0) is is_overdue
+def test_only_a_missed_renewal_shows_that_a_kubelet_is_dead(leases: list[dict], is_overdue: bool) -> None:
+    observer = node_pods.LeaseObserver()
+    verdicts = [observer.is_overdue(lease, 100.0 + 10 * number) for number, lease in enumerate(leases)]
+    assert verdicts == [False, False, is_overdue]
 
 
 async def test_the_drain_of_a_dead_machine_does_not_wait_for_its_evicted_pods(
@@ -234,6 +240,7 @@ async def test_the_drain_of_a_dead_machine_does_not_wait_for_its_evicted_pods(
             remaining.update(pod["metadata"]["name"] for pod in listed)
 
     monkeypatch.setattr(engine, "expel", drain)
+    monkeypatch.setattr(node_pods, "LEASE_OVERDUE", 0.01)
     remover.kubeconfig = SecretStr(cluster)
     remover.want((replace(FIRST, is_offline=True),))
     assert (await reported.get())[1].is_done
