@@ -76,13 +76,16 @@ class Replica:
         """Set the current time in all parts of the node. Call this before each input; see `NetworkTime.read`."""
         if not self.unix_now:
             self.awake_since = now
-        elif max(now - self.now, abs(unix_now - self.unix_now)) > STALL:
+        self._set_time(now, unix_now)
+        if self.clock.take_jump():
+            self._query_clocks()
+
+    def _set_time(self, now: float, unix_now: float) -> None:
+        if self.unix_now and max(now - self.now, abs(unix_now - self.unix_now)) > STALL:
             self.awake_since = now
             self._has_leapt = True
         self.now = now
         self.unix_now = unix_now
-        if self.clock.take_jump():
-            self._query_clocks()
 
     @property
     def is_catching_up(self) -> bool:
@@ -213,7 +216,8 @@ class Replica:
         before = self.clock.offset
         self.dialler.has_greeted = True
         has_time_changed = self.clock.heard(peer, unix_ms, self.gossip.membership.alive_peers)
-        self.unix_now = self.clock.unix_now
+        # After a suspend, the peers' earlier readings outvote this clock, so network time leaps only here.
+        self._set_time(self.now, self.clock.unix_now)
         if has_time_changed:
             self.log(Level.WARNING, self.clock.warning or "the clock of this machine agrees with the network's again")
             self.restore(list(self._late.values()))

@@ -56,3 +56,19 @@ def test_a_node_catches_up_after_its_start_and_after_each_leap_of_time(replica, 
             replica.tick(replica.now + CATCHING_UP / 10, replica.unix_now + CATCHING_UP / 10)
         assert not replica.is_catching_up
         replica.tick(replica.now + monotonic, replica.unix_now + wall)
+
+
+def test_a_node_with_peers_catches_up_when_they_confirm_its_clock_after_a_suspend(replica):
+    peers = [Identity(bytes([number]) * 32).peer_id for number in (1, 2)]
+
+    def run_until(now: float, wall: float) -> None:
+        replica.tick(now, replica.clock.read(wall, now))
+        for peer in peers:
+            replica.greeted(peer, int(wall * 1000), None)
+
+    for now in range(0, int(CATCHING_UP) + 1, 60):
+        run_until(now, START + now)
+    assert not replica.is_catching_up
+    run_until(replica.now + 1, START + 2 * DAY)
+    assert replica.unix_now == START + 2 * DAY
+    assert replica.is_catching_up
