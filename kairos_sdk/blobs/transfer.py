@@ -57,6 +57,9 @@ FORWARD_POLL = 0.1
 SWEEP_INTERVAL = 3600.0
 """Seconds between two searches for unused files."""
 
+SWEEP_DELAY = 600.0
+"""Seconds by which a search waits while the node catches up. A machine that restarts more often never searches."""
+
 MISMATCH = "its copy does not match the hash"
 
 
@@ -103,9 +106,9 @@ class Blobs:
 
     async def run(self) -> None:
         """Delete unused files regularly, until cancelled."""
-        if self._host.is_catching_up:  # the signed values that pin files may have yet to arrive
-            await asyncio.sleep(SWEEP_INTERVAL)
         while True:
+            if self._host.is_catching_up:  # the signed values that pin files may have yet to arrive
+                await asyncio.sleep(SWEEP_DELAY)
             self.store.sweep()
             await asyncio.sleep(SWEEP_INTERVAL)
 

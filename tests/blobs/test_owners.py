@@ -15,7 +15,7 @@ import pytest
 from kairos_core import Address, Identity, KairosError, Member, Stream
 from kairos_sdk.blobs import store as store_module
 from kairos_sdk.blobs.store import IN_USE, Blob, BlobStore
-from kairos_sdk.blobs.transfer import CHUNK, Blobs
+from kairos_sdk.blobs.transfer import CHUNK, SWEEP_DELAY, SWEEP_INTERVAL, Blobs
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import answer
 from kairos_testing.jobs import FakeJobHost, running
@@ -155,3 +155,23 @@ async def test_the_example_in_the_manual_copies_a_file(nodes):
         source.readers.add(two.peer)
         blob = await put(source.blobs, 100)
         assert (await target.copy(blob, [one.peer])).read_bytes() == source.blobs.store.path(blob).read_bytes()
+
+
+async def test_each_sweep_waits_while_the_node_catches_up_but_not_for_a_whole_interval(nodes, monkeypatch):
+    blobs = nodes[0].own("images")
+    blob = await put(blobs, 100)
+    os.utime(blobs.store.path(blob), (0, 0))
+    catching_up = iter([True, False, True])  # a start, an ordinary hour, and a suspend
+    monkeypatch.setattr(Node, "is_catching_up", property(lambda _: next(catching_up)))
+    pauses = []
+
+    async def sleep(seconds):
+        pauses.append((seconds, blobs.store.has(blob)))
+        if len(pauses) == 4:
+            raise asyncio.CancelledError
+
+    with monkeypatch.context() as patched:
+        patched.setattr(asyncio, "sleep", sleep)
+        with pytest.raises(asyncio.CancelledError):
+            await blobs.run()
+    assert pauses == [(SWEEP_DELAY, True), (SWEEP_INTERVAL, False), (SWEEP_INTERVAL, False), (SWEEP_DELAY, False)]
