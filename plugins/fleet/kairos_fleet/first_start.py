@@ -39,7 +39,8 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
         # Without the file, an older agent has started this Kubernetes. It must not restart.
         is_restoring = is_master and bool(cluster.origin) and not cluster.has_data and before != place
         if is_restoring or before not in (None, place) or await host.engine.service() is None:
-            await _adopt(fleet, cluster, plan)
+            was_master = before is not None and before.startswith(f"{cluster.id} master ")
+            await _adopt(fleet, cluster, plan, was_master=was_master)
         if before != place:
             with suppress(FleetError), disk_errors(f"write {file}"):  # a full disk must not stop Kubernetes
                 await asyncio.to_thread(write_file, file, place.encode())
@@ -52,7 +53,7 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
         raise EngineError(f"this machine cannot follow the cluster's definition: {error}") from None
 
 
-async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan) -> None:
+async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan, *, was_master: bool) -> None:
     """Install the applied settings, the masters' shared settings, and the version of Kubernetes."""
     is_master = plan.role.is_master
     definition = fleet.definitions.current()
@@ -70,7 +71,8 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan) -> None:
     if staged or (is_master and (plan.join or plan.rejoin)):
         if (theirs := staged.master_settings if staged else await fleet.definitions.ask_masters()) is not None:
             await asyncio.to_thread(masters.take_over, theirs)
-    elif not (is_master and definition.number):  # a worker, or the master that creates a cluster
+    elif not (is_master and (definition.number or was_master)):
+        # This is a worker, or the master that creates a cluster. An unreadable definition has no number either.
         await asyncio.to_thread(masters.forget)
     upgrader = fleet.host.engine.upgrader() if fleet.host.engine else None
     if staged and staged.version and upgrader:

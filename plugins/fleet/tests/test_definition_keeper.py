@@ -5,10 +5,13 @@ from dataclasses import replace
 import pytest
 from kairos_fleet.definition.keeper import TOPIC
 from kairos_fleet.definition.master_settings import Kept
+from kairos_fleet.definition.record import Definition
+from kairos_fleet.first_start import before_kubernetes
 from kairos_fleet.messages import ask
 
-from kairos_core import SecretStr
+from kairos_core import Attachment, NodePlan, Role, SecretStr
 from kairos_core.interfaces.cluster_settings import SettingScope
+from kairos_testing.engines import FakeEngine
 
 DATABASE = {"database": Kept(scope=SettingScope.CREATION, shown="db", value=SecretStr("correct-horse"))}
 
@@ -48,3 +51,17 @@ async def test_only_a_master_gets_the_secrets_of_the_shared_settings(network, no
     assert await ask(worker, boss.peer, {"request": "master-settings"}) == {}
     network.elect(boss, worker)
     assert await worker.fleet.definitions.ask_masters() == DATABASE
+
+
+@pytest.mark.parametrize("is_same_cluster", [True, False])
+async def test_a_master_without_a_readable_definition_keeps_the_settings_of_its_own_cluster(
+    nodes, monkeypatch, is_same_cluster
+):
+    boss = nodes[0]
+    cluster = boss.cluster.id if is_same_cluster else "former"
+    (boss.fleet.directory / "started-as").write_text(f"{cluster} master {boss.cluster.origin}")
+    monkeypatch.setattr(boss, "engine", FakeEngine())  # it has no service, so the master adopts the definition again
+    monkeypatch.setattr(boss.fleet.definitions, "current", Definition)
+    await before_kubernetes(boss.fleet, NodePlan(Role.MASTER, "boss", Attachment()))
+    kept = boss.fleet.definitions.observer.master_settings.effective()
+    assert kept == (DATABASE if is_same_cluster else {})
