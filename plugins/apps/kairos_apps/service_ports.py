@@ -87,9 +87,12 @@ class ServicePorts(Controller):
             self.host.publish(SERVICE_PORTS, {**entry, "is_stale": True})
 
     async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
-        services = self.watched("Service", read_service)
+        table = self.table(cache_of(self.host), Query("Service", read_service))
+        services = dict(table.objects)
         has_host_ports = any(map(_is_balancer, services.values())) and self._has_service_lb()
-        self.host.publish(SERVICE_PORTS, entry_for(services, has_host_ports=has_host_ports))
+        # After a restart, only the last entry has the ports of a Service that cannot be read.
+        earlier = self._open_ports() if table.problems.keys() - services.keys() else ()
+        self.host.publish(SERVICE_PORTS, entry_for(services, has_host_ports=has_host_ports, earlier=earlier))
         if not self._reserved:
             inbound = (await self.host.closed_ports()).inbound
             ports = reserved_ports(self.host.reserved_ports(), inbound)
@@ -109,6 +112,10 @@ class ServicePorts(Controller):
                 )
             )
         return findings
+
+    def _open_ports(self) -> Sequence[int]:
+        ports: Sequence[int] = self.host.published(SERVICE_PORTS).get(self.host.me.peer, {}).get("open", ())
+        return ports
 
     def _has_service_lb(self) -> bool:
         """Return True if k3s' ServiceLB runs. Its DaemonSets exist also while all their pods are refused."""
@@ -161,9 +168,12 @@ def _first_port(service: Service, among: Container[tuple[str, int]]) -> tuple[st
     return next(((protocol, port) for protocol, port, _ in service.ports if (protocol, port) in among), None)
 
 
-def entry_for(services: Mapping[str, Service], *, has_host_ports: bool) -> dict[str, Any]:
-    """Return a master's ledger entry. The plugin's README describes the format."""
-    open_ports: set[int] = set()
+def entry_for(services: Mapping[str, Service], *, has_host_ports: bool, earlier: Sequence[int] = ()) -> dict[str, Any]:
+    """Return a master's ledger entry. The plugin's README describes the format.
+
+    The `earlier` node ports stay open, unless one of the `services` has them.
+    """
+    open_ports = set(earlier).difference(node_port for each in services.values() for _, _, node_port in each.ports)
     balancers = []
     for key, service in sorted(services.items()):
         if service.type == "NodePort":

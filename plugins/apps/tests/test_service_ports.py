@@ -140,3 +140,22 @@ async def test_a_master_names_the_services_that_list_a_port_of_the_nodes(host, t
             task.cancel()
             with suppress(asyncio.CancelledError):
                 await task
+
+
+@pytest.mark.parametrize(("ranges", "open_ports"), [(["unreadable"], [31002]), ([], [31009])])
+async def test_a_service_that_is_unreadable_at_the_start_keeps_its_open_port(host, tmp_path, ranges, open_ports):
+    host.publish(SERVICE_PORTS, {"open": [31000, 31002], "is_stale": True})
+    with api_server(tmp_path) as kubeconfig:
+        host.kubeconfig = SecretStr(kubeconfig)
+        api = KubernetesClient(kubeconfig, "user")
+        await api.create(service("default/game", "NodePort", {25565: 31009}, loadBalancerSourceRanges=ranges))
+        await api.create(service("default/db", "LoadBalancer", {5432: 31000}))
+        task = asyncio.create_task(ServicePorts(host, IPv4Network("10.1.0.0/24")).run())
+        try:
+            async with asyncio.timeout(60):
+                await host.wait_until(lambda: "balancers" in host.published(SERVICE_PORTS)[host.me.peer])
+        finally:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+    assert host.published(SERVICE_PORTS)[host.me.peer]["open"] == open_ports
