@@ -23,6 +23,14 @@ def test_the_function_runs_in_another_process() -> None:
     assert ForkCall(os.getpid).result() != os.getpid()
 
 
+def test_the_function_runs_in_this_process_if_the_fork_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fork() -> int:
+        raise BlockingIOError("too many processes")
+
+    monkeypatch.setattr(os, "fork", fork)
+    assert ForkCall(os.getpid).result() == os.getpid()
+
+
 def test_two_calls_run_concurrently_and_return_large_results() -> None:
     first, second = ForkCall(lambda: b"1" * 3_000_000), ForkCall(lambda: b"2" * 3_000_000)
     assert (len(second.result()), len(first.result())) == (3_000_000, 3_000_000)

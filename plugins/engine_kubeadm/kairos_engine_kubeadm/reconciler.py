@@ -250,7 +250,7 @@ class Reconciler:
             server = await server_health(self._disk.read(paths.ADMIN_KUBECONFIG) or "")
             if not server.trouble:
                 raise
-            # The status reports the API server. Each failure of kubectl has another text, and would be logged anew.
+            # The status reports the API server. Each failure of kubectl has another text, and would be logged again.
             _log.debug("the manifests wait for the API server: %s", error)
 
     async def _apply_addons(self) -> None:

@@ -3,8 +3,9 @@
 import pytest
 
 from kairos_testing.lifecycle import Move, generate
+from kairos_testing.lifecycle.runner import play_in
 from kairos_testing.lifecycle.sequence import without
-from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, play_virtual
+from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, new_world, play_virtual
 from kairos_testing.virtual import VirtualRunner
 
 
@@ -37,3 +38,15 @@ def test_a_life_keeps_the_invariants(runner, seed):
 def test_a_life_that_once_failed_keeps_the_invariants(runner, seed, life):
     result = play_virtual(runner, seed, moves(life))
     assert not result.failure, result.describe()
+
+
+async def a_life_with_a_logged_traceback(lab):
+    world = await new_world(lab, 1, is_verbose=False)
+    with (world.laptop.machine.directory / "log/agent.log").open("a") as log:
+        print("E a job has failed", "Traceback (most recent call last):", "KeyError: 'name'", sep="\n", file=log)
+    return await play_in(world, 1, [])
+
+
+def test_a_traceback_in_the_log_of_an_agent_fails_a_life(runner):
+    lines = runner.run(a_life_with_a_logged_traceback).result.failure.splitlines()
+    assert lines[:3] == ["the agent of laptop has logged a traceback:", "E a job has failed", "KeyError: 'name'"]

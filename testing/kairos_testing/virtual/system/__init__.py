@@ -12,5 +12,5 @@
     tls.py         certificates that follow the virtual clock
     internals.py   every use of a private name of the standard library
 
-`installation.py` changes the interpreter for good, so only `kairos_testing.virtual.worker` may use it.
+`installation.py` changes the interpreter permanently, so only `kairos_testing.virtual.worker` may use it.
 """

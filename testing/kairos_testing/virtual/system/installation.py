@@ -1,4 +1,4 @@
-"""Replaces the operating system in this interpreter, for good."""
+"""Replaces the operating system in this interpreter permanently."""
 
 from __future__ import annotations
 

@@ -176,7 +176,7 @@ class Process:
         Thread(self, lambda: self.end(_exit_code(main)), delay)
 
     def clear(self) -> None:
-        """Stop all threads for good, and close what the operating system would close."""
+        """Stop all threads permanently, and close what the operating system would close."""
         for thread in self.threads:
             thread.is_alive = False
             kernel.killed.append(thread)
