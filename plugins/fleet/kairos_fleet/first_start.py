@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, cast
 from kairos_app.install.trial import Trial
 from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
-from kairos_fleet.definition.restoring import put_files_back, read_staged
+from kairos_fleet.definition.restoring import Staged, put_files_back, read_staged
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.rollout.state import Step
@@ -74,14 +74,29 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan, *, was_mast
     elif not (is_master and (definition.number or was_master)):
         # This is a worker, or the master that creates a cluster. An unreadable definition has no number either.
         await asyncio.to_thread(masters.forget)
+    await _install_version(fleet, definition, staged, cluster.origin)
+
+
+async def _install_version(fleet: Fleet, definition: Definition, staged: Staged | None, origin: str) -> None:
+    """Install the cluster's version of Kubernetes, or the one for the backup that this master is about to restore."""
     upgrader = fleet.host.engine.upgrader() if fleet.host.engine else None
-    if staged and staged.version and upgrader:
+    if upgrader is None:
+        return
+    is_accepted = KUBERNETES in fleet.settings.accepts
+    order = fleet.rollouts.orders().get(KUBERNETES)
+    if staged is None:
+        if is_accepted and (release := definition.kubernetes):
+            await (await _upgrade_action(fleet)).install_before_start(release)
+    elif is_accepted and order and order.belongs_to(origin):
+        await (await _upgrade_action(fleet)).install_for_restore(order, is_staged=bool(staged.version))
+    elif staged.version:
         await upgrader.switch(staged.version)
-    elif staged and upgrader and await upgrader.installed() is None:
+    elif await upgrader.installed() is None:
         upgrader.cluster_version = staged.kubernetes  # a download of the newest release could be too new
-    elif not staged and (release := definition.kubernetes) and upgrader and KUBERNETES in fleet.settings.accepts:
-        action = cast("KubernetesUpgrade", await fleet.rollouts.actions.load(KUBERNETES))
-        await action.install_before_start(release)
+
+
+async def _upgrade_action(fleet: Fleet) -> KubernetesUpgrade:
+    return cast("KubernetesUpgrade", await fleet.rollouts.actions.load(KUBERNETES))
 
 
 async def _install_settings(fleet: Fleet, definition: Definition) -> None:

@@ -5,7 +5,9 @@ from types import SimpleNamespace
 import pytest
 from kairos_fleet.cli import restore_definition
 from kairos_fleet.cli.restore_definition import Rollback
+from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
+from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.summary import Status
 
 from kairos_core import Identity, Snapshot
@@ -51,3 +53,44 @@ def test_a_restore_leaves_other_rollouts_alone(monkeypatch):
 
 def test_a_move_of_the_master_lets_a_rollout_continue(monkeypatch):
     assert restore(monkeypatch, SETTINGS, Status.RUNNING, ends_rollouts=False) == ([], [])
+
+
+def restore_during_upgrade(monkeypatch, status, *, staged=SNAPSHOT.version, is_old_backup=False, begins_late=False):
+    """Restore a backup from before an upgrade to v1.34.0. Return the versions that the restore orders."""
+    before = Target("k3s", staged).to_json()
+    target = Target("k3s", "v1.34.0").to_json()
+    upgrade = Order(kind=KUBERNETES, id="1", title="Upgrade", time=1, batches=(), target=target, previous=before)
+    summary = SimpleNamespace(kind=KUBERNETES, title="Upgrade", status=status, has_completed=status is Status.COMPLETE)
+    orders = {} if begins_late else {KUBERNETES: upgrade}
+    signed = []
+
+    def connect(_):
+        return SimpleNamespace(
+            definition={"uid": "uid"},
+            successors={},
+            orders=dict(orders).copy,
+            machines=list,
+            summaries=lambda: [summary] if orders else [],
+            sign=signed.append,
+        )
+
+    monkeypatch.setattr(restore_definition, "RolloutClient", connect)
+    monkeypatch.setattr(Definition, "from_json", lambda _: Definition(targets={KUBERNETES: before}))
+    session = SimpleNamespace(client=None, signer=object(), staged_version=staged, say=str)
+    source = SimpleNamespace(targets=None if is_old_backup else {}, snapshot=SNAPSHOT)
+    rollback = Rollback(session, source, ends_rollouts=True)
+    orders[KUBERNETES] = upgrade
+    rollback.order("origin", MASTER)
+    return [order.target["version"] for order in signed]
+
+
+@pytest.mark.parametrize("status", list(Status))
+@pytest.mark.parametrize("is_old_backup", [False, True])
+@pytest.mark.parametrize("begins_late", [False, True])
+def test_a_restore_takes_back_an_upgrade_in_any_state(monkeypatch, status, is_old_backup, begins_late):
+    ordered = restore_during_upgrade(monkeypatch, status, is_old_backup=is_old_backup, begins_late=begins_late)
+    assert ordered == [SNAPSHOT.version]
+
+
+def test_without_the_backups_version_the_machines_return_to_the_one_that_the_master_has_checked(monkeypatch):
+    assert restore_during_upgrade(monkeypatch, Status.RUNNING, staged="v1.33.5") == ["v1.33.5"]

@@ -36,8 +36,8 @@ class Rollback:
 
     Nothing changes without an operator key. With `needs_version`, or a `place` that has its files, the restore is
     refused unless it returns to the version of Kubernetes that wrote the backup. A backup of an older Kairos changes
-    the version only if the new master could not restore it otherwise. With `ends_rollouts`, an upgrade or a change of
-    settings that is in progress ends, because it would lead away from the backup's definition again.
+    the version only if the new master could not restore it otherwise, or during an upgrade. With `ends_rollouts`, an
+    upgrade or a change of settings that is in progress ends, because it would lead away from the backup's definition.
     """
 
     def __init__(
@@ -60,6 +60,7 @@ class Rollback:
         self._settings = None if targets is None else targets.get(SETTINGS, {})
         self._orders: list[Order] = []
         # Read now, together with the definition: a rollout may complete while the operator reads the plan.
+        self._ends_rollouts = ends_rollouts
         self._ended = self._rollouts_in_progress() if ends_rollouts else {}
         self._release: Target | None = None
         self._known: Target | None = None
@@ -68,7 +69,8 @@ class Rollback:
             known = (*((last.target, last.previous) if last else ()), (targets or {}).get(KUBERNETES))
             found = [Target.from_json(each) for each in known if each and each["version"] == snapshot.version]
             self._known = max((Target(snapshot.engine, snapshot.version), *found), key=lambda each: len(each.files))
-            self._release = self._known if targets is not None or self._needs_version else None
+            if targets is not None or self._needs_version or KUBERNETES in self._ended:
+                self._release = self._known
 
     def stage(self, target: Machine, source: Source) -> str:
         """Make a node prepare the backup, as `Session.stage` does. Get the backup's Kubernetes for it if necessary."""
@@ -128,13 +130,11 @@ class Rollback:
         running = self.current.kubernetes
         release = self._release
         version = self._session.staged_version
+        upgrade = self._upgrade_away_from(version)
         if release and version == release.version:
-            if self._needs_version or self._is_unfinished(KUBERNETES) or (running and running.version != version):
-                title = f"Return to Kubernetes {version}"
-                previous = running.to_json() if running else None
-                target = release.to_json()
-                proposal = Proposal(kind=KUBERNETES, title=title, machines=(), target=target, previous=previous)
-                self._sign(replace(proposal, masters_first=True), origin, master)
+            is_other = running is not None and running.version != version
+            if self._needs_version or self._is_unfinished(KUBERNETES) or is_other or upgrade:
+                self._order_release(release, origin, master)
         elif release:
             problem = f"the new master has no copy of Kubernetes {release.version}"
             if self._needs_version:
@@ -142,6 +142,8 @@ class Rollback:
                 raise ControlError(f"nothing was changed, because {problem}. Install that version there")
             if version:
                 self._session.say(f"The cluster will run {version}, because {problem}.")
+        if upgrade and not (release and version == release.version):
+            self._order_release(_release_before(upgrade, version), origin, master)
         if self._settings is not None:
             try:
                 self._order_settings(self._settings, origin, master)
@@ -173,6 +175,26 @@ class Rollback:
         order = self._client.orders().get(kind)
         return bool(order and order.origin) and all(each.kind != kind for each in self._client.summaries())
 
+    def _upgrade_away_from(self, version: str) -> Order | None:
+        """Return the order in force for another version than the one that the new master has checked the backup with.
+
+        It may have halted or been aborted after some machines, or have begun while the operator read the plan.
+        """
+        if not (self._ends_rollouts and version and self._session.signer):
+            return None
+        client = RolloutClient(self._session.client)  # a client reads the orders only once
+        order = client.orders().get(KUBERNETES)
+        if order is None or order.target["version"] == version:
+            return None
+        return order if any(each.kind == KUBERNETES for each in client.summaries()) else None
+
+    def _order_release(self, release: Target, origin: str, master: PeerId) -> None:
+        running = self.current.kubernetes
+        title = f"Return to Kubernetes {release.version}"
+        previous = running.to_json() if running else None
+        proposal = Proposal(kind=KUBERNETES, title=title, machines=(), target=release.to_json(), previous=previous)
+        self._sign(replace(proposal, masters_first=True), origin, master)
+
     def _order_settings(self, target: Mapping[str, Any], origin: str, master: PeerId) -> None:
         """Order the backup's settings if they differ, or if only lost machines can give them to the remaining ones."""
         machines = [replace(each, is_master=each.peer == master) for each in self._client.machines()]
@@ -194,3 +216,10 @@ class Rollback:
         order = order_for(proposal, plan_batches(machines, canary=False), source)
         self._client.sign(order)
         self._orders.append(order)
+
+
+def _release_before(upgrade: Order, version: str) -> Target:
+    """Return the release with this version, with its files if an upgrade names them."""
+    if upgrade.previous and upgrade.previous["version"] == version:
+        return Target.from_json(upgrade.previous)
+    return Target(upgrade.target["engine"], version)

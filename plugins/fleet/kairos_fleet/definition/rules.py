@@ -61,7 +61,7 @@ def with_outcomes(definition: Definition, view: View) -> Definition:
 def with_restore(definition: Definition, orders: Mapping[str, Order], origin: str) -> Definition:
     """Adopt the version and the applied settings that the restore with the ID `origin` has brought back."""
     for order in orders.values():
-        if origin and order.origin == origin and _outcome_of(definition, order) is None:
+        if order.belongs_to(origin) and _outcome_of(definition, order) is None:
             definition = _adopted(definition, order)
     return definition
 

@@ -89,7 +89,7 @@ class KubernetesUpgrade(Action):
         if not self._version_before(order) and (installed := await upgrader.installed()):
             with disk_errors(f"write {self._file}"):
                 await asyncio.to_thread(write_file, self._file, f"{order.id} {installed}".encode())
-        await self._change(upgrader, target.version, migrates=True)
+        await self._change(order, target.version, migrates=True)
 
     async def revert(self, order: Order) -> None:
         target = Target.from_json(order.target)
@@ -100,10 +100,9 @@ class KubernetesUpgrade(Action):
             raise FleetError(
                 f"cannot downgrade a master to {before}. To restore the backup from before: kairos rollout undo"
             )
-        upgrader = self._upgrader(target)
         # The old binaries come first: without a working kubelet, kubeadm cannot change the control plane.
-        await self._change(upgrader, before, migrates=False)
-        await upgrader.migrate(before)
+        if await self._change(order, before, migrates=False):
+            await self._upgrader(target).migrate(before)
 
     def files(self, order: Order) -> Collection[str]:
         return [digest for each in (order.target, order.previous) if each for digest in _digests(each)]
@@ -139,15 +138,42 @@ class KubernetesUpgrade(Action):
             raise FleetError(problem)
         logger.warning("starting with the installed version of Kubernetes: %s", problem)
 
+    async def install_for_restore(self, order: Order, *, is_staged: bool) -> None:
+        """Install the version that a restore has ordered, before its data is opened. Raises KairosError.
+
+        An upgrade goes on while the backup is prepared, so it may have replaced that version, or deleted its copy.
+        `is_staged` says that the preparation has already found another version installed.
+        """
+        target = Target.from_json(order.target)
+        upgrader = self._upgrader(target)
+        if not is_staged and await upgrader.installed() == target.version:
+            return
+        try:
+            await upgrader.switch(target.version)
+        except EngineError:
+            await self._stage(order, target)
+            await upgrader.switch(target.version)
+
+    def _is_ended_by_restore(self, order: Order) -> bool:
+        """Return True if a restore has happened, and has put its own order in the place of this one."""
+        cluster = self._host.cluster
+        current = self._fleet.rollouts.orders().get(KIND)
+        return bool(cluster and current and current.id != order.id and current.belongs_to(cluster.origin))
+
     def _is_unasked_downgrade(self, installed: str, target: Target) -> bool:
         """Return True if this machine has a newer version, and the operator's order for `target` does not name it."""
         order = self._fleet.rollouts.orders().get(KIND)
         is_asked = order and order.target["version"] == target.version and order.is_planned(self._host.me.peer)
         return sort_key(installed) > sort_key(target.version) and not is_asked
 
-    async def _change(self, upgrader: Upgrader, version: str, *, migrates: bool) -> None:
+    async def _change(self, order: Order, version: str, *, migrates: bool) -> bool:
+        """Change to a version, and wait until it is ready. Return False if a restore has made that wrong."""
+        upgrader = self._upgrader(Target.from_json(order.target))
         try:
             async with asyncio.timeout(SWITCH_TIMEOUT), self._host.engine_maintenance(f"changing to {version}"):
+                # Maintenance waits for a restore, whose data may not suit this version. A worker may still go back.
+                if self._is_ended_by_restore(order) and (migrates or self._is_master()):
+                    return False
                 if self._is_master():
                     await asyncio.sleep(HANDOVER)
                 if migrates:
@@ -157,6 +183,7 @@ class KubernetesUpgrade(Action):
             raise FleetError(f"{version} is not installed after {SWITCH_TIMEOUT / 60:.0f} min") from None
         await upgrader.confirm(version)
         await wait_until_ready(self._host, READY_TIMEOUT, longest_failure=LONGEST_FAILURE)
+        return True
 
     async def _stage(self, order: Order | None, target: Target) -> None:
         if target.files and self._architecture not in target.files:

@@ -83,6 +83,10 @@ class Order:
         """Return True if the operator has left the machine out."""
         return key_of(peer) in self.skipped.split()
 
+    def belongs_to(self, origin: str) -> bool:
+        """Return True if this order is part of the restore with the ID `origin`."""
+        return bool(origin) and self.origin == origin
+
     def to_json(self) -> dict[str, Any]:
         """Return the order in JSON types."""
         return {**asdict(self), "batches": list(self.batches), "mode": self.mode.value}
