@@ -119,3 +119,29 @@ def test_the_list_has_the_tests_and_their_share_of_the_recorded_time(clone: Path
     assert "\n    tests/test_mixed.py::test_uses\n" in done.stdout
     assert "10 s of CPU (25%), 30 s of wall time (50%), longest test 30 s; 1 of 2 tests" in done.stdout
     assert "passed" not in done.stdout
+
+
+def test_a_shallow_clone_without_the_common_commit_is_told_to_fetch_its_history(
+    clone: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    git(clone, "switch", "--create", "topic")
+    (clone / "core.py").write_text("# changed")
+    git(clone, "commit", "--all", "--message=later")
+    shallow = tmp_path_factory.mktemp("shallow")
+    git(shallow, "clone", "--depth=1", "--no-single-branch", clone.as_uri(), ".")
+    git(shallow, "switch", "--detach")
+    assert "there is no common commit (the clone is shallow; git fetch --unshallow" in run(shallow, "--list").stderr
+    git(shallow, "fetch", "--unshallow")
+    assert changed_files(shallow, merge_base(shallow, None)[1]) == ["core.py"]
+
+
+def test_names_with_spaces_brackets_and_bytes_of_another_encoding_are_selected(clone: Path) -> None:
+    (clone / "tests/test_a [1].py").write_text("def test_uses(): dict(dns=True)\n")
+    git(clone, "add", ".")
+    git(clone, "commit", "--message=later")
+    (clone / "plugins/names/kairos_names/job.py").write_text("# changed")
+    (clone / os.fsdecode(b"tests/test_caf\xe9.py")).touch()
+    done = run(clone)
+    assert "tests/test_caf\\udce9.py" in done.stdout
+    assert "PASSED tests/test_a [1].py::test_uses" in done.stdout
+    assert done.returncode == 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import io
 import os
 import sys
 from collections.abc import Collection, Mapping, Sequence
@@ -109,7 +110,7 @@ def run_tests(tests: set[str] | None, arguments: Sequence[str]) -> NoReturn:
     command = ["./run", "test", *arguments]
     if tests is not None:
         SELECTED.parent.mkdir(exist_ok=True)
-        SELECTED.write_text("".join(f"{test}\n" for test in sorted(tests)), encoding="utf-8")
+        SELECTED.write_bytes(os.fsencode("".join(f"{test}\n" for test in sorted(tests))))
         command.append(f"--only={SELECTED}")
     sys.stdout.flush()
     os.execv(command[0], command)
@@ -123,6 +124,8 @@ def main() -> int:
     base.add_argument("--assume", metavar="FILE", action="append", help="select as if only this file had changed")
     parser.add_argument("--list", action="store_true", help="print the selected tests, and run none")
     options, arguments = parser.parse_known_args()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # a file's name may have any bytes
     gc.disable()  # syntax trees have millions of objects, and no cycles
     root = Path.cwd()
     try:

@@ -5,6 +5,7 @@ With these as arguments, `./run test` would use a single process, and pytest wou
 
 from __future__ import annotations
 
+import os
 from collections.abc import Container
 from pathlib import Path
 
@@ -16,7 +17,8 @@ FILES = pytest.StashKey[set[Path]]()
 
 def is_selected(test_id: str, tests: Container[str]) -> bool:
     """Return True if the test's file or function is listed."""
-    return test_id.partition("::")[0] in tests or test_id.partition("[")[0] in tests
+    file, _, name = test_id.partition("::")
+    return file in tests or f"{file}::{name.partition('[')[0]}" in tests
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -27,7 +29,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Read the list."""
     if file := config.getoption("only"):
-        tests = set(Path(file).read_text(encoding="utf-8").splitlines())
+        tests = set(os.fsdecode(Path(file).read_bytes()).splitlines())
         config.stash[TESTS] = tests
         config.stash[FILES] = {config.rootpath / test.partition("::")[0] for test in tests}
 

@@ -16,14 +16,13 @@ class GitError(Exception):
 
 def merge_base(root: Path, since: str | None) -> tuple[str, str]:
     """Return the branch or commit to compare with, and the last commit that HEAD shares with it. Raises GitError."""
-    if since is not None:
-        return since, _git(root, "merge-base", "--end-of-options", since, "HEAD").strip()
-    for branch in BASES:
-        try:
-            return merge_base(root, branch)
-        except GitError:
-            continue
-    raise GitError("this clone has neither an upstream branch nor a branch main")
+    try:
+        branch = _default_base(root) if since is None else since
+        return branch, _git(root, "merge-base", "--end-of-options", branch, "HEAD").strip()
+    except GitError as error:
+        if _git(root, "rev-parse", "--is-shallow-repository").strip() == "true":
+            raise GitError(f"{error} (the clone is shallow; git fetch --unshallow gets its history)") from None
+        raise
 
 
 def changed_files(root: Path, commit: str) -> list[str]:
@@ -37,6 +36,16 @@ def all_files(root: Path) -> list[str]:
     """Return the paths of the existing files that Git does not ignore."""
     paths = _paths(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard")
     return sorted({path for path in paths if (root / path).is_file()})
+
+
+def _default_base(root: Path) -> str:
+    for branch in BASES:
+        try:
+            _git(root, "rev-parse", "--verify", branch)
+        except GitError:
+            continue
+        return branch
+    raise GitError("this clone has neither an upstream branch nor a branch main")
 
 
 def _paths(root: Path, *arguments: str) -> list[str]:
