@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 import pickle
+import site
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
@@ -13,10 +14,17 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar
 
+from kairos_testing.isolation import ISOLATED
 from kairos_testing.lab.namespaces import LabError
 
 TESTED_PYTHONS = ((3, 11), (3, 12), (3, 13), (3, 14))
 """The simulation uses private names of the standard library, so each minor version needs a test."""
+
+MAX_STANDSTILL = 30.0
+"""Seconds of CPU time in which the virtual time must advance. Otherwise the run fails, as it would never end."""
+
+_INHERITED = ("LD_LIBRARY_PATH", "PYTHONDONTWRITEBYTECODE", "PYTHONHOME", "PYTHONPYCACHEPREFIX", "TMPDIR")
+"""The variables that say where the worker finds and keeps its files. Any other could change a run."""
 
 _T = TypeVar("_T")
 
@@ -41,6 +49,7 @@ class Request:
     arguments: bytes
     seed: int
     keep: str
+    max_standstill: float
 
 
 class VirtualRunner:
@@ -54,11 +63,9 @@ class VirtualRunner:
         requests, self._requests = _pipe("wb")
         answers, self._answers = _pipe("rb")
         command = [sys.executable, "-m", "kairos_testing.virtual.worker", str(requests), str(answers)]
-        # The hash seed fixes the order of sets of strings.
-        environment = {"PYTHONHASHSEED": "0", "TZ": "UTC", "PYTHONPATH": os.pathsep.join(sys.path)}
         try:
             self._worker = subprocess.Popen(
-                command, env=os.environ | environment, stdin=subprocess.DEVNULL, pass_fds=(requests, answers)
+                command, env=_environment(), umask=0o022, stdin=subprocess.DEVNULL, pass_fds=(requests, answers)
             )
         finally:
             os.close(requests)
@@ -86,6 +93,7 @@ class VirtualRunner:
             arguments=pickle.dumps(arguments),
             seed=seed,
             keep=str(keep.absolute()) if keep else "",
+            max_standstill=MAX_STANDSTILL,
         )
         try:
             pickle.dump(request, self._requests)
@@ -102,6 +110,19 @@ def run(scenario: Callable[..., Awaitable[_T]], *arguments: Any, seed: int = 1, 
     """Run one scenario, as `VirtualRunner.run` does."""
     with VirtualRunner() as runner:
         return runner.run(scenario, *arguments, seed=seed, keep=keep)
+
+
+def _environment() -> dict[str, str]:
+    inherited = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+    fixed = {
+        "HOME": "/nonexistent",
+        "LANG": "C.UTF-8",
+        "PYTHONHASHSEED": "0",  # fixes the order of sets of strings
+        "PYTHONPATH": os.pathsep.join(sys.path),
+        "PYTHONUSERBASE": site.getuserbase(),
+        "TZ": "UTC",
+    }
+    return inherited | fixed | ISOLATED
 
 
 def _pipe(mode: str) -> tuple[int, Any]:

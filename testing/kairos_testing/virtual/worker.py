@@ -11,6 +11,7 @@ import gc
 import os
 import pickle
 import resource
+import select
 import shutil
 import signal
 import sys
@@ -20,6 +21,7 @@ import traceback
 from collections.abc import Callable
 from importlib import import_module
 from importlib.util import module_from_spec, spec_from_file_location
+from types import FrameType
 from typing import Any, NoReturn
 
 from kairos_testing.virtual.system import clocks, files, processes
@@ -32,6 +34,7 @@ _ROOM = 2 << 30
 """Free bytes that the directory in memory must have. In a container it is often tiny."""
 
 _PR_SET_PDEATHSIG = 1
+_ENDING_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 _IMPORTED_FIRST = ("http.server", "cryptography.x509.verification", "pydantic", "yaml")
 """Modules that must see the real standard library when they are imported."""
@@ -43,7 +46,8 @@ _prctl = ctypes.CDLL(None).prctl
 
 def main(requests: int, answers: int) -> NoReturn:
     _set_signal(signal.SIGINT, signal.SIG_IGN)  # the runner ends this process
-    _set_signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    for number in _ENDING_SIGNALS:
+        _set_signal(number, _leave)
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # killed processes keep their files open
     has_room = os.access(_MEMORY_DISK, os.W_OK) and shutil.disk_usage(_MEMORY_DISK).free > _ROOM
@@ -52,12 +56,24 @@ def main(requests: int, answers: int) -> NoReturn:
         code = _prepare()
         with real_open(requests, "rb") as asked, real_open(answers, "wb", buffering=0) as answered:
             while asked.peek():
-                answered.write(_in_child(pickle.load(asked), place, code))
+                answered.write(_in_child(pickle.load(asked), place, code, answers))
     except Exception:
         traceback.print_exc()
     finally:
+        _ignore_signals()
         files.remove_tree(place)
         os._exit(1)  # the normal exit would wait for a simulated lock
+
+
+def _ignore_signals() -> None:
+    """Keep a further signal from interrupting the removal of the disks."""
+    for number in _ENDING_SIGNALS:
+        _set_signal(number, lambda *_: None)  # with SIG_IGN, Python would complain about one that has arrived
+
+
+def _leave(*_: object) -> NoReturn:
+    _ignore_signals()
+    sys.exit(1)
 
 
 def _prepare() -> list[str]:
@@ -77,35 +93,37 @@ def _prepare() -> list[str]:
     processes.finders.append(programs.find)
     sys.executable = programs.PYTHON
     os.environ["PATH"] = ""  # the scenario must find no real program either
-    tempfile.tempdir = "/tmp"
     freeze()
     modules = [sys.modules[name] for name in (*packages, "kairos_testing")]
     own = [each for module in modules for each in getattr(module, "__path__", [module.__file__])]
     return [f"{sys.prefix}/lib/python", f"{sys.base_prefix}/lib/python", *own]
 
 
-def _in_child(request: Any, place: str, code: list[str]) -> bytes:
+def _in_child(request: Any, place: str, code: list[str], answers: int) -> bytes:
     """Return the pickled answer to a request. The child gets fresh modules, and leaks nothing."""
     directory = f"{place}/lab"
     file = f"{place}/answer"
     real.mkdir(directory)
+    ended, alive = real.pipe()
+
+    def finish(answer: object) -> NoReturn:
+        data = pickle.dumps(answer)
+        with real_open(file, "wb") as output:
+            output.write(data)
+        os._exit(0)
+
     if not (child := real.fork()):
         try:
             _prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
             files.use(directory, code)
-            answer = pickle.dumps(_answer(request, directory))
-            with real_open(file, "wb") as output:
-                output.write(answer)
-            os._exit(0)
+            _watch_time(request.max_standstill, finish)
+            finish(_answer(request, directory))
         finally:
             traceback.print_exc()
             os._exit(1)
-    try:
-        status = real.waitpid(child, 0)[1]
-    except SystemExit:
-        real.kill(child, signal.SIGKILL)
-        real.waitpid(child, 0)
-        raise
+    real.close(alive)
+    status = _wait_for_child(child, ended, answers)
+    real.close(ended)
     if request.keep:
         shutil.copytree(directory, request.keep, symlinks=True, ignore=_special_files, dirs_exist_ok=True)
     files.remove_tree(directory)
@@ -113,6 +131,42 @@ def _in_child(request: Any, place: str, code: list[str]) -> bytes:
         return pickle.dumps(f"its process has exited with {os.waitstatus_to_exitcode(status)}")
     with real_open(file, "rb") as output:
         return bytes(output.read())
+
+
+def _wait_for_child(child: int, ended: int, answers: int) -> int:
+    """Return the child's status, when its pipe `ended` closes. Exit without it if the runner is gone."""
+    pipes = select.poll()
+    pipes.register(ended, 0)
+    pipes.register(answers, 0)
+    try:
+        if answers in dict(pipes.poll()):
+            _leave()
+    except SystemExit:
+        real.kill(child, signal.SIGKILL)
+        real.waitpid(child, 0)
+        raise
+    status: int = real.waitpid(child, 0)[1]
+    return status
+
+
+def _watch_time(seconds: float, fail: Callable[[str], NoReturn]) -> None:
+    """Fail with the running code's stack if the virtual time stands still for these seconds of CPU time."""
+    seen = -1.0
+
+    def check(number: int, frame: FrameType | None) -> None:
+        nonlocal seen
+        if kernel.now == seen:
+            if kernel.trace_file:
+                kernel.trace_file.flush()
+            fail(
+                f"{''.join(traceback.format_stack(frame))}"
+                f"the virtual time has stood still for {seconds:g} s of CPU time, on {kernel.process.computer.name}. "
+                "It passes only while code waits, so add a sleep to this loop"
+            )
+        seen = kernel.now
+
+    _set_signal(signal.SIGPROF, check)
+    signal.setitimer(signal.ITIMER_PROF, seconds, seconds)
 
 
 def _answer(request: Any, directory: str) -> object:
@@ -137,7 +191,10 @@ def _answer(request: Any, directory: str) -> object:
 
     with real_open(f"{directory}/trace", "wb") as trace:
         kernel.trace_file = trace if request.keep else None
-        kernel.run(scenario)
+        try:
+            kernel.run(scenario)
+        except RuntimeError:
+            return traceback.format_exc()
     return outcome[0]
 
 

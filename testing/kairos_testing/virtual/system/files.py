@@ -10,8 +10,10 @@ import errno
 import io
 import os
 import shutil
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from stat import S_IMODE, S_ISDIR, S_ISREG
 from types import SimpleNamespace
 from typing import Any, Self
 
@@ -20,6 +22,9 @@ from kairos_testing.virtual.system.clocks import wall
 from kairos_testing.virtual.system.kernel import EPOCH, kernel, os_error, replace
 
 LAB = "/lab"
+
+_SCRATCH = "/.tmp"
+"""Where the scenario has its temporary files. In the real /tmp, two runs would choose the same names."""
 
 _BLOCK = 4096
 _BLOCKS = 25_000_000  # 100 GB
@@ -37,6 +42,7 @@ class _Disks:
     shared: tuple[str, ...] = ()
     modified: dict[int, int] = field(default_factory=dict)  # nanoseconds, by inode
     created: dict[int, int] = field(default_factory=dict)  # the same, for directories
+    withheld: dict[int, int] = field(default_factory=dict)  # permissions that only the real file has, by inode
     on_close: dict[int, Callable[[], None]] = field(default_factory=dict)  # by descriptor
 
 
@@ -47,6 +53,7 @@ def use(directory: str, shared: Sequence[str]) -> None:
     """Keep all disks in a real directory. Every computer also sees the real paths that begin as those in `shared`."""
     disks.directory = directory
     disks.shared = (directory, "/proc/self/fd/", os.devnull, *shared)
+    real.mkdir(directory + _SCRATCH)
 
 
 def resolve(path: Any) -> Any:
@@ -61,6 +68,8 @@ def resolve(path: Any) -> Any:
         return text
     if text == "/proc/self/stat":
         return f"{root}/proc/{kernel.process.pid}/stat"
+    if ".." in text and os.path.normpath(text.lstrip("/")).partition("/")[0] == "..":
+        text = os.path.normpath("/" + text.lstrip("/"))  # the root directory is its own parent
     return root + (text if text.startswith("/") else f"/{text}")
 
 
@@ -103,12 +112,41 @@ def _touch_parent(path: str) -> None:
     _touch(real.stat(os.path.dirname(path.rstrip("/")) or "."))
 
 
+def _keep_accessible(path: str | int) -> None:
+    """Let the real user read and write a file whatever its new mode is, as the simulated root can."""
+    status = real.stat(path)
+    missing = (0o700 if S_ISDIR(status.st_mode) else 0o600) & ~status.st_mode
+    if missing:
+        disks.withheld[status.st_ino] = missing
+        real.chmod(path, S_IMODE(status.st_mode) | missing)
+    else:
+        disks.withheld.pop(status.st_ino, None)
+
+
+def _adopt(path: str | int) -> None:
+    """Begin the records of a new file. Some file systems give it the inode of a deleted one."""
+    inode = real.stat(path).st_ino
+    disks.modified.pop(inode, None)
+    disks.created.pop(inode, None)
+    _keep_accessible(path)
+
+
+def _change_mode(path: Any, mode: int, **keywords: Any) -> None:
+    real.chmod(path, mode, **keywords)
+    _keep_accessible(path)
+
+
 def _virtual(status: os.stat_result) -> os.stat_result:
     """Return a file's status with the virtual time of its last change, and root as its owner."""
     nanoseconds = disks.modified.get(status.st_ino, int(EPOCH * 1e9))
     seconds = nanoseconds / 1e9
-    numbers = (status.st_mode, status.st_ino, status.st_dev, status.st_nlink, 0, 0, status.st_size, *[int(seconds)] * 3)
-    return os.stat_result((*numbers, *[seconds] * 3, *[nanoseconds] * 3, _BLOCK, status.st_blocks, status.st_rdev))
+    mode = status.st_mode
+    if S_ISREG(mode) or S_ISDIR(mode):
+        mode &= ~disks.withheld.get(status.st_ino, 0)
+    size = _BLOCK if S_ISDIR(mode) else status.st_size  # each real file system counts in its own way
+    sectors = (size + _BLOCK - 1) // _BLOCK * (_BLOCK // 512)
+    numbers = (mode, status.st_ino, status.st_dev, status.st_nlink, 0, 0, size, *[int(seconds)] * 3)
+    return os.stat_result((*numbers, *[seconds] * 3, *[nanoseconds] * 3, _BLOCK, sectors, status.st_rdev))
 
 
 def _check_space(path: Any) -> None:
@@ -146,6 +184,7 @@ def _with_two_paths(function: Callable[..., Any]) -> Callable[..., None]:
 
 def _make_directory(path: str, mode: int = 0o777) -> None:
     real.mkdir(path, mode)
+    _adopt(path)
     status = real.stat(path)
     _touch(status)
     disks.created[status.st_ino] = disks.modified[status.st_ino]
@@ -163,6 +202,8 @@ def _open_descriptor(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | 
     if is_new or flags & os.O_TRUNC:
         _check_space(path)
     descriptor: int = _call(real.open, path, flags, mode)
+    if is_new:
+        _adopt(descriptor)
     if is_new or flags & (os.O_WRONLY | os.O_RDWR):
         _touch(real.fstat(descriptor))
     if is_new:
@@ -263,7 +304,7 @@ def remove_tree(path: str) -> None:
 
 
 def install() -> None:
-    for name in ("access", "chmod", "truncate", "listxattr", "getxattr", "setxattr", "removexattr"):
+    for name in ("access", "truncate", "listxattr", "getxattr", "setxattr", "removexattr"):
         setattr(os, name, _reading(getattr(real, name)))
     for name in ("mkfifo", "mknod", "remove", "rmdir", "unlink"):
         setattr(os, name, _changing_directory(getattr(real, name)))
@@ -281,6 +322,8 @@ def install() -> None:
         readlink=lambda path, **keywords: _unresolve(readlink(path, **keywords)),
         scandir=_Listing,
         mkdir=_changing_directory(_make_directory),
+        chmod=_reading(_change_mode),
+        fchmod=_change_mode,
         symlink=_symlink,
         open=_open_descriptor,
         close=_close,
@@ -288,5 +331,6 @@ def install() -> None:
         statvfs=_statvfs,
         getcwd=lambda: "/",
     )
+    replace(tempfile, gettempdir=lambda: "/tmp" if kernel.process.computer.root else LAB + _SCRATCH)
     replace(io, open=_open, FileIO=_FileIO)
     replace(builtins, open=_open)

@@ -14,6 +14,7 @@ import socketserver
 import sys
 import tempfile
 import threading
+import uuid
 from asyncio import events, selector_events, unix_events
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -58,6 +59,8 @@ def replace_copies(monotonic: Callable[[], float], entropy: random.Random, lock:
     for owner, name, value in (
         (threading, "_time", monotonic),
         (queue, "time", monotonic),
+        (queue, "SimpleQueue", vars(queue)["_PySimpleQueue"]),  # the one in C would block the whole simulation
+        (uuid, "_generate_time_safe", None),  # it would read the real clock
         (socketserver, "time", monotonic),
         (random, "_urandom", entropy.randbytes),
         (vars(tempfile)["_RandomNameSequence"], "rng", entropy),

@@ -10,6 +10,7 @@ import hashlib
 import io
 import itertools
 import os
+import re
 import signal
 import sys
 import traceback
@@ -31,6 +32,9 @@ BRIEF = 0.11
 
 TICK = 1e-6
 """The shortest wait in seconds. A shorter one would be rounded away after some years."""
+
+_SOURCE_DIRECTORY = re.compile(rb'(?<=File ")/[^"]*/')
+"""The part of a traceback that depends on where the code is installed."""
 
 Sink = Callable[[bytes], object]
 
@@ -90,6 +94,10 @@ class Kernel:
         """Like `at`, for work in progress."""
         self.keep_busy(delay)
         self.at(delay, call, *arguments)
+
+    def has_events(self) -> bool:
+        """Return True if anything will happen after the running thread has ended."""
+        return bool(self._events)
 
     def keep_busy(self, seconds: float) -> None:
         """Let `skip` wait for that long."""
@@ -266,7 +274,7 @@ class _Output(io.RawIOBase):
 
     def write(self, buffer: Any) -> int:
         if data := bytes(buffer):
-            kernel.trace("output", data)
+            kernel.trace("output", _SOURCE_DIRECTORY.sub(b"", data))
             self._sink(data)
         return len(data)
 

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import io
 import os
+import platform
 import signal
 import subprocess
 import sys
@@ -28,6 +29,8 @@ from kairos_testing.virtual.system.kernel import (
 )
 
 _TICKS = 100  # in a second, as /proc counts them
+_CPUS = 4
+_LIMITS = {"SC_CLK_TCK": _TICKS, "SC_NPROCESSORS_ONLN": _CPUS, "SC_PAGE_SIZE": 4096, "SC_PHYS_PAGES": 2_000_000}
 _ESCAPES = frozenset(("socket.__new__", "subprocess.Popen", "os.exec", "os.posix_spawn", "os.system", "os.kill"))
 
 
@@ -271,6 +274,15 @@ def _fork() -> NoReturn:
     raise os_error(errno.ENOSYS)
 
 
+def _uname() -> os.uname_result:
+    """Describe the same system on every host. Agents publish its release and its architecture."""
+    return os.uname_result(("Linux", kernel.process.computer.name, "6.12.0", "#1 SMP", "x86_64"))
+
+
+def _no_terminal(descriptor: int = 1) -> NoReturn:
+    raise os_error(errno.ENOTTY)
+
+
 def _forbid_escapes(event: str, arguments: object) -> None:
     """Fail if simulated code reaches for a real socket or process in a way that has no replacement."""
     if event in _ESCAPES and kernel.thread is not None:
@@ -294,9 +306,18 @@ def install() -> None:
         getppid=lambda: kernel.process.parent,
         getuid=lambda: 0,
         geteuid=lambda: 0,
+        getgid=lambda: 0,
+        getegid=lambda: 0,
+        getgroups=list,
+        uname=_uname,
+        sysconf=lambda name: _LIMITS.get(name) or files.real.sysconf(name),
+        get_terminal_size=_no_terminal,
+        isatty=lambda descriptor: False,
+        sched_getaffinity=lambda pid: set(range(_CPUS)),
         nice=lambda step: 0,
         setpriority=lambda *_: None,
         getloadavg=lambda: (0.1, 0.1, 0.1),
-        cpu_count=lambda: 4,
+        cpu_count=lambda: _CPUS,
     )
+    replace(platform, uname=lambda: platform.uname_result(*_uname()))  # the real one keeps its first result
     sys.addaudithook(_forbid_escapes)
