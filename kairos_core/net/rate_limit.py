@@ -6,6 +6,7 @@ The VPN's data plane imports this module, so it must import nothing else from th
 from __future__ import annotations
 
 from collections.abc import Hashable
+from itertools import takewhile
 
 MAX_BUCKETS = 4096
 """Buckets kept, to bound memory. Above this, the bucket that was charged longest ago is evicted and starts full again:
@@ -36,11 +37,21 @@ class RateLimiter:
 
     def spend(self, key: Hashable, amount: float, now: float) -> float:
         """Take `amount` tokens, even if the bucket goes below zero. Return the seconds until it is back at zero."""
-        left, then = self._buckets.pop(key, (self._burst, now))
+        bucket = self._buckets.pop(key, None)
+        left, then = bucket or self._new_bucket(now)
         left = min(self._burst, left + self._rate * max(0.0, now - then)) - amount
         self._buckets[key] = (left, now)
-        if len(self._buckets) > MAX_BUCKETS:
-            del self._buckets[next(iter(self._buckets))]
         if left >= 0:
             return 0.0
         return -left / self._rate if self._rate else float("inf")
+
+    def _new_bucket(self, now: float) -> tuple[float, float]:
+        """Make room, and return a full bucket. The oldest buckets go if they are full again, which changes no answer.
+
+        The search ends at the first bucket that stays, so a flood of new keys costs constant time for each.
+        """
+        for key in list(takewhile(lambda each: self.has(each, self._burst, now), self._buckets)):
+            del self._buckets[key]
+        if len(self._buckets) >= MAX_BUCKETS:
+            del self._buckets[next(iter(self._buckets))]
+        return self._burst, now

@@ -34,3 +34,22 @@ def test_requests_in_any_second_never_exceed_the_burst_plus_the_rate(times: list
     limiter = RateLimiter(rate=5, burst=5)
     allowed = [now for now in sorted(times) if limiter.allow(None, now)]
     assert all(sum(now - 1 < other <= now for other in allowed) <= 10 for now in allowed)
+
+
+def test_a_new_key_drops_the_buckets_that_are_full_again_and_no_others() -> None:
+    limiter = RateLimiter(rate=1, burst=10)
+    limiter.spend("refilled", 1, 0.0)
+    limiter.spend("overdrawn", 100, 0.0)
+    limiter.spend("new", 1, 50.0)
+    assert list(limiter._buckets) == ["overdrawn", "new"]
+    assert not limiter.allow("overdrawn", 50.0)
+
+
+@given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 3), st.integers(0, 8)), max_size=60))
+def test_other_keys_never_change_the_answer_for_a_key(requests: list[tuple[int, int, int]]) -> None:
+    shared = RateLimiter(rate=1, burst=5)
+    separate = [RateLimiter(rate=1, burst=5) for _ in range(6)]
+    now = 0.0
+    for key, pause, amount in requests:
+        now += pause
+        assert shared.spend(key, amount, now) == separate[key].spend(key, amount, now)
