@@ -16,7 +16,7 @@ import logging
 import platform
 import random
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import closing
 from functools import cache
 from pathlib import Path
@@ -33,7 +33,7 @@ from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms, parse_token
 from kairos_core.deprecation import attribute_alias
 from kairos_core.errors import KairosError
-from kairos_core.gossip.membership import MAX_CANDIDATES
+from kairos_core.gossip.membership import MAX_CANDIDATES, MemberState
 from kairos_core.gossip.state_machine import Gossip
 from kairos_core.host import netlink
 from kairos_core.host.fingerprint import FingerprintFile
@@ -118,7 +118,7 @@ class Node:
         election = self._state.election(keyring.network, p2p.network_id)
         durable = election.load()
         self.parts = assembly.make_parts(config, plugins, self._state.ledger_directory(), kind)
-        self.meter = Meter(time.monotonic)
+        self.meter = Meter(time.monotonic, self._members)
         self.parts.transport = MeteredTransport(self.parts.transport, self.meter)
         self._keyring = keyring
         self.port = 0
@@ -158,6 +158,9 @@ class Node:
             runner.restarts = SafeRestarts(
                 engine, self._state.path, jobs, runner.apply_again, is_in_rollout=is_in_rollout
             )
+
+    def _members(self) -> Iterable[MemberState]:
+        return self.driver.gossip.membership.members.values()
 
     def _make_driver(self, identity: Identity) -> GossipDriver:
         def find_relayed_address(peer: PeerId) -> Address | None:

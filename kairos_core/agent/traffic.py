@@ -17,7 +17,10 @@ RECENT = 10.0
 """Rates are averaged over this many seconds, and up to twice as many. A longer window smooths out bursts."""
 
 MAX_ACCOUNTS = 4096
-"""Maximum addresses and peers with their own counter. Bounds memory during a flood from spoofed addresses."""
+"""Above this many counters, only members get one. Bounds memory during a flood from spoofed addresses."""
+
+SWEEP_INTERVAL = 60.0
+"""Minimum seconds between two searches for unused counters. During a flood, a new member waits that long for one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +58,13 @@ class Account:
         self.received += received
         self.sent += sent
 
+    def absorb(self, other: Account) -> None:
+        """Add the bytes of a counter that is given up. They are old, so they do not change the rates."""
+        self.received += other.received
+        self.sent += other.sent
+        self._before = _raised(self._before, other)
+        self._last = _raised(self._last, other)
+
     def traffic(self, now: float) -> Traffic:
         """Return the bytes so far, and the recent rates."""
         since, received, sent = self._snapshot(now)
@@ -69,11 +79,24 @@ class Account:
         return self._before or self._last
 
 
-class Meter:
-    """The traffic counters of one node. `clock` returns monotonic seconds."""
+def _raised(snapshot: tuple[float, int, int] | None, by: Account) -> tuple[float, int, int] | None:
+    if snapshot is None:
+        return None
+    at, received, sent = snapshot
+    return at, received + by.received, sent + by.sent
 
-    def __init__(self, clock: Callable[[], float]) -> None:
+
+class Meter:
+    """The traffic counters of one node. `clock` returns monotonic seconds.
+
+    Only the counters of `members` last. Others are kept for a while, because a peer sends before it becomes a member.
+    """
+
+    def __init__(self, clock: Callable[[], float], members: Callable[[], Iterable[MemberState]] = tuple) -> None:
         self._clock = clock
+        self._members = members
+        self._of_members: set[Hashable] = set()  # their IDs and addresses at the last sweep
+        self._next_sweep = clock() + SWEEP_INTERVAL
         self._total = Account()
         self._by_class = {lane: Account() for lane in TRAFFIC_CLASSES}
         self._others: dict[Hashable, Account] = {}  # by the address of datagrams, by the peer of streams
@@ -81,14 +104,23 @@ class Meter:
     def count(self, lane: str, other: Address | PeerId, *, received: int = 0, sent: int = 0) -> None:
         """Count bytes received from, or sent to, an address or a peer."""
         now = self._clock()
-        for account in (self._total, self._by_class[lane], self._account(other)):
+        for account in (self._total, self._by_class[lane], self._others.get(other) or self._open(other, now)):
             if account is not None:
                 account.add(now, received, sent)
 
-    def _account(self, other: Hashable) -> Account | None:
-        if other not in self._others and len(self._others) < MAX_ACCOUNTS:
+    def _open(self, other: Hashable, now: float) -> Account | None:
+        """Return a new counter, or None if there is no room."""
+        if now >= self._next_sweep:
+            self._sweep(now)
+        if len(self._others) < MAX_ACCOUNTS or other in self._of_members:
             self._others[other] = Account()
         return self._others.get(other)
+
+    def _sweep(self, now: float) -> None:
+        """Drop the counters that belong to no member. Age cannot decide: a flood would displace quiet members."""
+        self._next_sweep = now + SWEEP_INTERVAL
+        self._of_members = {each for member in self._members() for each in (member.peer, *member.candidates)}
+        self._others = {other: account for other, account in self._others.items() if other in self._of_members}
 
     def whole(self) -> Traffic:
         return self._total.traffic(self._clock())
