@@ -44,7 +44,7 @@ from kairos_core.gossip.wire import (
     tag_of,
 )
 from kairos_core.ledger.buckets import PEERS
-from kairos_core.ledger.entry import SHORT_ID, SIGNATURE, Entry, entry_id
+from kairos_core.ledger.entry import LEASE, SHORT_ID, SIGNATURE, Entry, entry_id
 from kairos_core.ledger.ledger import Change, Ledger
 from kairos_core.model import Address, PeerId
 from kairos_core.net.drops import Drop
@@ -122,6 +122,7 @@ class Gossip:
         self._blocklist = Blocklist()
         self.echoes: dict[int, EchoRequest] = {}  # by nonce
         self._banned: dict[bytes, PeerId] = {}  # by tag
+        self._unlisted: dict[PeerId, float] = {}  # since when each peer has been dead without an entry (Unix time)
         self._introducer = Introducer(identity.peer_id, ledger, self._detector, self._disseminator, self._send)
         ledger.changed = self._events.append
 
@@ -298,7 +299,20 @@ class Gossip:
             member = self.membership.members.get(entry.author) if entry.bucket == PEERS else None
             if member is not None and not member.alive:
                 self._forget(entry.author)
+        self._forget_unlisted(unix_now)
         return over
+
+    def _forget_unlisted(self, unix_now: float) -> None:
+        """Forget the dead peers whose `peers` entry never came, or expired while they still counted as alive.
+
+        They get as long as an entry would have lasted. After a long suspend this is true of all peers, and the node
+        must keep probing them until its network is back.
+        """
+        unlisted = (peer for peer in self.membership.dead if self.ledger.held(PEERS, str(peer)) is None)
+        self._unlisted = {peer: min(unix_now, self._unlisted.get(peer, unix_now)) for peer in unlisted}
+        for peer, since in self._unlisted.items():
+            if unix_now - since >= LEASE:
+                self._forget(peer)
 
     def write(self, entry: Entry, now: float, unix_now: float) -> Change:
         """Sign, store and spread an entry of this node. Raises ValueError (see Ledger.write)."""

@@ -12,7 +12,7 @@ from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import new_token
 from kairos_core.gossip.join import addresses_of
 from kairos_core.gossip.state_machine import Gossip
-from kairos_core.gossip.wire import Ping, encode_datagram, tag_of
+from kairos_core.gossip.wire import Life, Ping, encode_datagram, tag_of
 from kairos_core.ledger.entry import LEASE, Entry, pack, sign_entry
 from kairos_core.ledger.hybrid_clock import stamp
 from kairos_core.ledger.ledger import Ledger
@@ -93,6 +93,33 @@ def test_a_live_peer_is_kept_after_its_ledger_entry_expires() -> None:
     gossip.met(MEMBER.peer_id, Address("10.0.0.1", 1), 0.0)
     gossip.expire(NOW + LEASE + 1)
     assert MEMBER.peer_id in gossip.membership.members
+
+
+@pytest.mark.parametrize("had_entry", [True, False])
+def test_a_peer_that_dies_without_a_ledger_entry_is_forgotten_a_day_later(had_entry: bool) -> None:
+    gossip = machine()
+    if had_entry:
+        gossip.take_entries([entry({"addresses": ["10.0.0.1:1"]}).raw], 0.0, NOW, sender=MEMBER.peer_id)
+    gossip.met(MEMBER.peer_id, Address("10.0.0.1", 1), 0.0)
+    woken = NOW + 10 * LEASE
+    gossip.expire(woken)
+    gossip.membership.become(gossip.membership.members[MEMBER.peer_id], Life.DEAD)
+    gossip.expire(woken + 60)
+    gossip.expire(woken + LEASE)
+    assert MEMBER.peer_id in gossip.membership.dead, "after a suspend, the network may take a while to return"
+    gossip.expire(woken + LEASE + 60)
+    assert not gossip.membership.members
+    assert not gossip.membership.dead
+
+
+def test_a_peer_without_a_ledger_entry_gets_another_day_each_time_that_it_answers() -> None:
+    gossip = machine()
+    for day in range(3):
+        gossip.met(MEMBER.peer_id, Address("10.0.0.1", 1), 0.0)
+        gossip.expire(NOW + day * LEASE)
+        gossip.membership.become(gossip.membership.members[MEMBER.peer_id], Life.DEAD)
+        gossip.expire(NOW + day * LEASE + 60)
+        assert MEMBER.peer_id in gossip.membership.dead
 
 
 @given(st.binary(max_size=1300))
