@@ -9,6 +9,7 @@ import logging
 import os
 import shutil
 from collections.abc import Sequence
+from contextlib import suppress
 from subprocess import DEVNULL
 
 from kairos_core import EngineState, Finding, Job, JobHost, NodePlan, Severity
@@ -20,12 +21,22 @@ logger = logging.getLogger(__name__)
 STOP_TIMEOUT = 5.0
 """Seconds that a stage has to exit after SIGTERM, when the agent stops, before it is killed."""
 
+MAX_LOG_SIZE = 1 << 20
+"""Bytes above which the next stage begins a new log. Nothing else rotates it."""
+
+
+def _rotate_log() -> None:
+    with suppress(OSError):  # the stage matters more
+        if paths.STAGE_LOG.stat().st_size > MAX_LOG_SIZE:
+            paths.STAGE_LOG.replace(f"{paths.STAGE_LOG}.1")
+
 
 async def run_logged(*command: str) -> str:
     """Run a command with its output in the stage log. Return a warning if it fails, and otherwise "".
 
     The command inherits no pipe, because kairos-agent would wait for any daemon that keeps one open.
     """
+    _rotate_log()
     try:
         paths.STAGE_LOG.parent.mkdir(parents=True, exist_ok=True)
         with open(os.open(paths.STAGE_LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as log:  # noqa: ASYNC230

@@ -1,10 +1,11 @@
 """The role stages run once, in order, and a failing stage stops nothing."""
 
 import asyncio
+import os
 
 import pytest
 from kairos_os_provider import paths
-from kairos_os_provider.stages import RoleStages
+from kairos_os_provider.stages import MAX_LOG_SIZE, RoleStages, run_stage
 
 from kairos_core import Attachment, NodePlan, Role
 from kairos_testing.jobs import check_job
@@ -55,3 +56,14 @@ async def test_an_interrupted_cloud_config_stage_runs_again_later(agent, tmp_pat
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
     assert (job.examine(), list(paths.STATE.iterdir())) == ((), [])
+
+
+async def test_a_large_stage_log_is_rotated_and_one_old_log_is_kept(agent):
+    for stage in ("first", "second"):
+        await run_stage(stage)
+        os.truncate(paths.STAGE_LOG, MAX_LOG_SIZE + 1)
+    await run_stage("third")
+    new, old = sorted(paths.STAGE_LOG.parent.iterdir())
+    assert new.read_text() == "run-stage third\n"
+    assert old.read_text().startswith("run-stage second\n")
+    assert {each.stat().st_mode & 0o777 for each in (new, old)} == {0o600}
