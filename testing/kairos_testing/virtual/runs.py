@@ -9,6 +9,7 @@ import site
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
@@ -60,6 +61,14 @@ class VirtualRunner:
 
     def __enter__(self) -> Self:
         _check_requirements()
+        self._start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stop()
+
+    def _start(self) -> None:
+        self._was_interrupted = False
         requests, self._requests = _pipe("wb")
         answers, self._answers = _pipe("rb")
         command = [sys.executable, "-m", "kairos_testing.virtual.worker", str(requests), str(answers)]
@@ -70,12 +79,12 @@ class VirtualRunner:
         finally:
             os.close(requests)
             os.close(answers)
-        return self
 
-    def __exit__(self, *_: object) -> None:
+    def _stop(self) -> None:
         self._worker.terminate()
         self._worker.wait()
-        self._requests.close()
+        with suppress(BrokenPipeError):  # a request may be half written
+            self._requests.close()
         self._answers.close()
 
     def run(
@@ -95,12 +104,18 @@ class VirtualRunner:
             keep=str(keep.absolute()) if keep else "",
             max_standstill=MAX_STANDSTILL,
         )
+        if self._was_interrupted:
+            self._start()
         try:
             pickle.dump(request, self._requests)
             self._requests.flush()
             answer: Run[_T] | str = pickle.load(self._answers)
-        except (EOFError, OSError):
+        except (EOFError, BrokenPipeError):
             raise LabError(f"the simulation has exited with {self._worker.wait()}") from None
+        except BaseException:  # Ctrl-C or a test's timeout: the next scenario must not get this one's answer
+            self._was_interrupted = True
+            self._stop()
+            raise
         if isinstance(answer, str):
             raise LabError(f"{scenario.__name__} has failed with the seed {seed}:\n{answer}")
         return answer

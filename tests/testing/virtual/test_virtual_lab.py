@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+import pickle
 import socket
 import subprocess
 import sys
@@ -204,3 +205,18 @@ def test_the_job_of_an_installed_plugin_runs_for_a_week(tmp_path, monkeypatch):
     (distribution / "entry_points.txt").write_text("[kairos.plugins]\ndaily = daily_job\n")
     monkeypatch.syspath_prepend(tmp_path)
     assert run(a_week).result == [f"2027-01-{day}" for day in range(16, 23)]
+
+
+async def echo(lab, word):
+    return word
+
+
+def test_the_scenario_after_an_interrupted_one_gets_its_own_answer(runner, monkeypatch):
+    def press_ctrl_c(_):
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(pickle, "load", press_ctrl_c)
+        with pytest.raises(KeyboardInterrupt):
+            runner.run(echo, "first")
+    assert runner.run(echo, "second").result == "second"
