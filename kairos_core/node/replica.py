@@ -283,10 +283,17 @@ class Replica:
         self.output.is_changed |= bool(over)
         self._late = {}
         self._corrected.clear()
+        self._forget_deletions()
         self._republish_offline()
         self._renew()
         if self.clock.recheck():
             self._query_clocks()
+
+    def _forget_deletions(self) -> None:
+        """Forget the own keys whose tombstones have expired. Many keys are used only once."""
+        for place in [place for place, value in self._published.items() if value is None]:
+            if self.ledger.held(*place) is None:
+                del self._published[place]
 
     def _revive(self) -> None:
         """Sign this node's entries again if a freeze, a suspend or a change of the clock has made them invisible.

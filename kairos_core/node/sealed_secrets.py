@@ -39,7 +39,6 @@ class SealedSecrets:
         self._random = random
         self._key = shelf.gossip.identity.exchange_key("seal")
         self._public_key = self._key.public_key().public_bytes_raw()
-        self._names: dict[PeerId, str] = {}
         self._me = self._name(shelf.me)
         self._opened: dict[str, tuple[bytes, str | None]] = {}  # by place, for the entry of that id
 
@@ -102,10 +101,7 @@ class SealedSecrets:
         return set(to) if isinstance(to, Mapping) else set()
 
     def _name(self, peer: PeerId) -> str:
-        name = self._names.get(peer)
-        if name is None:
-            name = self._names[peer] = tag_of(peer, self._replica.ledger.network).hex()
-        return name
+        return tag_of(peer, self._replica.ledger.network).hex()
 
     def _context(self, place: str) -> bytes:
         return self._replica.ledger.network + place.encode()

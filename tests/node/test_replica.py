@@ -46,6 +46,17 @@ def test_deleted_entries_and_expired_address_leases_do_not_return_after_a_freeze
     assert replica.snapshot() == {}
 
 
+def test_a_deleted_key_is_remembered_only_until_its_tombstone_expires(replica):
+    place = ("inventory", str(replica.me))
+    replica.publish(*place, {"version": 1})
+    replica.publish(*place, None)
+    replica.keep_house()
+    assert list(replica._published) == [place]
+    replica.tick(2 * DAY, START + 2 * DAY)
+    replica.keep_house()
+    assert not replica._published
+
+
 @pytest.mark.parametrize(
     ("monotonic", "wall"), [(DAY, DAY), (0, DAY), (0, -DAY)], ids=["freeze", "suspend", "set back"]
 )

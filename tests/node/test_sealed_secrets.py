@@ -5,6 +5,7 @@ import pytest
 from kairos_core.cluster.view import NodeEntry, View
 from kairos_core.cluster.view_builder import read_view
 from kairos_core.ledger.buckets import SECRETS
+from kairos_core.model import PeerId
 from kairos_core.node.sealed_secrets import SealedSecrets
 
 CLUSTER = "kairos-1"
@@ -35,6 +36,14 @@ async def test_only_the_recipients_and_the_author_can_decrypt_a_secret(three):
     opened = [vault.open(CLUSTER, "join-token", [master.id]) for vault in vaults]
     assert opened == ["hush", "hush", None]
     assert "hush" not in repr(master.driver.get(SECRETS, place(master)))
+
+
+async def test_nothing_is_remembered_about_the_peers_that_ask_for_a_secret(three):
+    (master, worker, _), (vault, *_) = three
+    vault.share(CLUSTER, "join-token", "hush", [worker.id], view_of(*three))
+    before = repr(vars(vault))
+    assert not vault.is_recipient(CLUSTER, "join-token", master.id, PeerId(bytes(32)))
+    assert repr(vars(vault)) == before
 
 
 async def test_an_unchanged_secret_is_not_encrypted_again(three):
