@@ -205,10 +205,10 @@ def _require_renewals(samples: Sequence[Sample]) -> None:
 
 
 def _require_bounds(samples: Sequence[Sample]) -> None:
-    """Compare the last year with the one before. In a shorter life, backups still pile up as they should."""
+    """Compare the last year with the earlier ones, except the first, in which backups still pile up as they should."""
     end = samples[-1].age
     if end >= 3 * YEAR:
-        earlier = [each.sizes for each in samples if end - 2 * YEAR < each.age <= end - YEAR]
+        earlier = [each.sizes for each in samples if YEAR < each.age <= end - YEAR]
         problems = growth.grown(earlier, [each.sizes for each in samples if end - YEAR < each.age])
     else:
         problems = growth.grown([each.sizes for each in samples[:-1]], [samples[-1].sizes], _OF_AGENTS)

@@ -5,11 +5,24 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
+from kairos_core.gossip.state_machine import REPLAY_MEMORY
+from kairos_core.node.network_time import MAX_CLOCKS
+
 MARGIN = 0.1
 """The share by which a peak may exceed the earlier one. A steady leak adds half from the second year to the third."""
 
 SLACK = {"entries": 4, "tasks": 3, "sockets": 3, "files": 3, "items": 8, "bytes": 8192}
 """For each unit, a further amount. It covers work in progress, and the few objects that the user adds in a year."""
+
+LIMITS = {
+    "Gossip._nonces": 2 * REPLAY_MEMORY + 2,  # a pair of sets
+    "MemberState.overdue": 3 * 4 * 3,  # for each of three peers, four pairs; those of former peers would exceed it
+    "SystemClock._heard": MAX_CLOCKS,
+}
+"""The most items in the containers that Kairos limits. Below that, their size at a visit says nothing."""
+
+_CYCLIC = (*LIMITS, "Shelf.uses", "/var/lib/kairos/volumes/holder/files")
+"""The places that are compared only by themselves. In a machine's sum, their high peaks would hide a leak."""
 
 
 class Gauge(NamedTuple):
@@ -24,7 +37,7 @@ Sizes = Mapping[Gauge, int]
 
 
 def grown(earlier: Sequence[Sizes], later: Sequence[Sizes], units: Collection[str] = SLACK.keys()) -> list[str]:
-    """Describe each gauge with one of these units whose peak has grown by more than the margin.
+    """Describe each gauge with one of these units whose peak has grown by more than the margin, or is above its limit.
 
     The sums for each machine are compared too, because a leak may use a new place each time.
     """
@@ -32,7 +45,8 @@ def grown(earlier: Sequence[Sizes], later: Sequence[Sizes], units: Collection[st
     found = []
     for gauge, peak in sorted(_peaks(later).items()):
         old = before.get(gauge, 0)
-        if gauge.unit in units and peak > old * (1 + MARGIN) + SLACK[gauge.unit]:
+        allowed = LIMITS.get(gauge.place, old * (1 + MARGIN) + SLACK[gauge.unit])
+        if gauge.unit in units and peak > allowed:
             place = f" in {gauge.place}" if gauge.place else ""
             found.append(f"the {gauge.unit}{place} of {gauge.machine} have grown from {old} to {peak}")
     return found
@@ -46,7 +60,8 @@ def largest(sizes: Sizes, unit: str) -> int:
 def _peaks(samples: Sequence[Sizes]) -> dict[Gauge, int]:
     peaks: dict[Gauge, int] = {}
     for sizes in samples:
-        for gauge, size in {**sizes, **_sums(sizes)}.items():
+        steady = {gauge: size for gauge, size in sizes.items() if gauge.place not in _CYCLIC}
+        for gauge, size in {**sizes, **_sums(steady)}.items():
             peaks[gauge] = max(size, peaks.get(gauge, 0))
     return peaks
 

@@ -30,8 +30,13 @@ FIRST_YEAR = (
     Period(60 * DAY, ("write", "upgrade-kairos", "rotate", NEW_IMAGE)),
     Period(60 * DAY, ("volume-backup", "replace", NEW_IMAGE)),
     Period(60 * DAY, ("upgrade-kubernetes", "upgrade-kairos", NEW_IMAGE)),
-    Period(125 * DAY, ("write", NEW_IMAGE)),
+    Period(6 * DAY, jump=HOUR),
+    Period(119 * DAY, ("write", NEW_IMAGE)),
 )
+"""Each jump gives one backup, and a volume's repository grows until it is pruned after 200 of them.
+
+The hourly jumps bring that moment into the second year. If pruning fails, the third year then has a higher peak.
+"""
 
 LATER_YEAR = (
     Period(120 * DAY, ("write", NEW_IMAGE)),

@@ -18,7 +18,7 @@ from kairos_testing.virtual.system.kernel import kernel
 Footprint = Counter[tuple[str, str]]
 """Amounts by their unit and place."""
 
-_ID = re.compile(r"(?<=/)([0-9a-f]{2}|[^/]*[0-9][^/]{6,})(?=/|$)")
+_ID = re.compile(r"(?<=/)([0-9a-f]{2}|bridge-\w{8}|[^/]*[0-9][^/]{6,})(?=/|$)")
 _CONTAINERS = (dict, list, set, frozenset, deque, tuple)
 _SHARED = (type, ModuleType, CodeType, logging.Logger)  # all simulated processes have the same ones
 _SIMULATION = "kairos_testing.virtual.system"
@@ -76,7 +76,7 @@ def _attributes_of(value: object) -> Iterator[tuple[str, object]]:
 
 
 def _files_in(root: str) -> Footprint:
-    """Count the files and bytes in each directory. Those that are named by an id or a version count as one."""
+    """Count the files and bytes in each directory. Those with an id, a version or a random name count as one."""
     found: Footprint = Counter()
     for directory, directories, names in os.walk(root):
         if directory == root:

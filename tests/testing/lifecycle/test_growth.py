@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from kairos_testing.lifecycle.growth import SLACK, Gauge, grown, largest
+from kairos_testing.lifecycle.growth import LIMITS, SLACK, Gauge, grown, largest
 from kairos_testing.lifecycle.years import DAY, LATER_YEAR, YEAR, calendar_of
 
 BACKUPS = Gauge("node-01", "bytes", "/var/lib/kairos/backups")
@@ -46,6 +46,20 @@ def test_a_leak_that_uses_a_new_place_each_time_is_found_in_the_sum():
         return {Gauge("node-01", "files", f"/tmp/{each}"): 1 for each in range(day // 30)}
 
     assert grown(year(2, size_on), year(3, size_on)) == ["the files of node-01 have grown from 24 to 36"]
+
+
+def test_a_container_with_a_limit_is_compared_only_with_that():
+    nonces = Gauge("node-01", "items", "Gossip._nonces")
+    limit = LIMITS[nonces.place]
+    assert grown([{nonces: 1}], [{nonces: limit}]) == []
+    assert len(grown([{nonces: limit}], [{nonces: limit + 1}])) == 1
+
+
+def test_pruned_backups_do_not_hide_a_leak_in_the_sum_and_unpruned_ones_are_found():
+    held = Gauge("node-01", "files", "/var/lib/kairos/volumes/holder/files")
+    leak = {Gauge("node-01", "files", f"/tmp/{each}"): 1 for each in range(10)}
+    assert grown([{held: 800}], [{held: 300, **leak}]) == ["the files of node-01 have grown from 0 to 10"]
+    assert grown([{held: 800}], [{held: 1020}]) == [f"the files in {held.place} of node-01 have grown from 800 to 1020"]
 
 
 def test_only_the_given_units_are_compared():
