@@ -135,14 +135,14 @@ class Store:
     def beat(self, heartbeat: Heartbeat, *, is_first: bool, is_local: bool = False) -> None:
         """Record a node's heartbeat.
 
-        A deleted node is registered again only by its first heartbeat after a restart.
+        A node that was deleted, or that a restored snapshot lacks, registers only by its first heartbeat after a start.
 
         Raises PermissionError when the name belongs to another machine, unless this is a server's own node
         (`is_local`): k3s checks that one against its password file, and leaves the stored password as it is.
         """
         with self._transaction() as state:
             old = state["nodes"].get(heartbeat.name, {})
-            if old and "ip" not in old and not is_first:
+            if "ip" not in old and not is_first:
                 return
             digest = _digest(heartbeat.password)
             if old.get("password", digest) != digest and not is_local:

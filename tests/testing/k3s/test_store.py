@@ -20,6 +20,7 @@ def stores(tmp_path: Path) -> tuple[Store, Store]:
     one.initialise("etcd", "token", {})
     one.add_member("b", "https://b:6443")
     two.merge(one.copy())
+    two.beat(beat("b"), is_first=True)
     for _ in range(9):
         two.beat(beat("b"), is_first=False)
     one.merge(two.copy())
@@ -40,6 +41,14 @@ def test_a_deleted_node_stays_deleted_despite_heartbeats_to_another_server(store
     two.merge(one.copy())
     two.beat(beat("b"), is_first=False)
     assert names(two) == []
+
+
+def test_a_node_that_the_store_lacks_registers_only_when_it_starts(stores: tuple[Store, Store]) -> None:
+    one, _ = stores
+    one.beat(beat("c"), is_first=False)  # as after the restore of a snapshot that is older than the node
+    assert names(one) == ["b"]
+    one.beat(beat("c"), is_first=True)
+    assert names(one) == ["b", "c"]
 
 
 def test_a_deleted_node_can_register_with_a_new_password_after_a_restart(stores: tuple[Store, Store]) -> None:
