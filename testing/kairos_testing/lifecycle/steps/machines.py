@@ -5,7 +5,7 @@ from __future__ import annotations
 from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
-from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.hosts import ENVIRONMENT, Host
 from kairos_testing.lifecycle.steps.backups import require_masters
 from kairos_testing.lifecycle.world import World
 
@@ -46,7 +46,7 @@ async def _replace_while_online(world: World, host: Host) -> None:
 
 
 async def remove(world: World) -> None:
-    """A machine is removed while it is online or offline."""
+    """A machine is removed while it is online or offline. The operator may repeat the command."""
     host = await _dispensable(world)
     masters = await world.masters()
     if len(masters) == 1 and world.random.random() < 0.3:
@@ -54,6 +54,7 @@ async def remove(world: World) -> None:
     if world.random.random() < 0.4:
         await membership.switch_off(world, host)
     await membership.remove(world, host)
+    await world.terminal.run("node", "remove", host.name, "--yes")
     if host in masters and not world.lost:  # etcd has two members now, so the status asks for a third
         [worker] = await membership.ensure_workers(world, 1)
         await world.terminal.run("role", "set", worker.name, "master/ha")
@@ -61,16 +62,28 @@ async def remove(world: World) -> None:
 
 
 async def revoke(world: World) -> None:
-    """A worker is stolen, and may still be online."""
+    """A worker is stolen, and may still be online. A value that it has written must stop being valid."""
     [host] = await membership.ensure_workers(world, 1)
     if world.random.random() < 0.3:
         await world.refuse("revoke", (await world.masters())[0].name, "--yes")
     peer = next(each["peer"] for each in await world.members() if each["name"] == host.name)
+    key = f"written-by-{host.name}"
+
+    async def is_valid() -> bool:
+        return key in await world.terminal.read("ledger", "get", "values")
+
+    async def is_ignored() -> bool:
+        outcome = await world.terminal.attempt("ledger", "get", "values")
+        return "has no bucket" in outcome.text if outcome.code else key not in outcome.text
+
+    await host.machine.run("kairos", "ledger", "set", "values", key, "1", env=ENVIRONMENT)
+    await world.until(f"the laptop has the value {key}", is_valid)
     if world.random.random() < 0.5:
         await membership.switch_off(world, host)
     await perform(world, "revoke", peer, "--yes", needs=[host])
     await membership.forget(world, host)
     await check(world)
+    await world.until(f"the value {key} is ignored", is_ignored)
 
 
 async def rotate(world: World) -> None:
