@@ -111,7 +111,9 @@ async def require_masters(world: World, expected: list[Host]) -> None:
     names = sorted(host.name for host in expected)
 
     async def is_so() -> bool:
-        return sorted(host.name for host in await world.masters() if host.is_on) == names
+        rows = [each for each in await world.members() if each["alive"]]  # a lost master may have a live namesake
+        alive = {each["name"] for each in rows if (each["role"] or "").startswith("master")}
+        return sorted(host.name for host in await world.masters() if host.is_on and host.name in alive) == names
 
     await world.until(f"the masters are {', '.join(names)}", is_so)
 
