@@ -161,8 +161,8 @@ class Progress:
             self._reminder.postpone()
             _say(message)
 
-    def pause(self) -> None:
+    def pause(self, seconds: float | None = None) -> None:
         """Sleep until the next check is due. During a long wait, repeat the last message with the time so far."""
         if self._printed:
             self._reminder.remind(self._printed)
-        time.sleep(POLL_INTERVAL)
+        time.sleep(POLL_INTERVAL if seconds is None else seconds)

@@ -132,3 +132,13 @@ def test_a_restore_waits_only_for_a_joining_node_that_it_may_need(
     answers = [listing | {"joining": [joining]}, listing]
     VolumeClient.wait_for_nodes(SimpleNamespace(listing=lambda claim: answers.pop(0)), "default/db", named)
     assert (not answers) is waits
+
+
+def test_a_long_wait_for_a_joining_node_is_repeated(monkeypatch, capsys):
+    monkeypatch.setattr("kairos_app.cli.progress.QUIET_TIME", 0)
+    monkeypatch.setattr("kairos_app.cli.progress.REMINDER", 0)
+    monkeypatch.setattr(directing.time, "sleep", lambda seconds: None)
+    listing = {"volumes": [DB], "nodes": []}
+    answers = [listing | {"joining": ["node-1"]}] * 2 + [listing]
+    VolumeClient.wait_for_nodes(SimpleNamespace(listing=lambda claim: answers.pop(0)), "default/db", None)
+    assert capsys.readouterr().err.count("Waiting until Kubernetes can use node-1") == 3

@@ -127,16 +127,13 @@ class VolumeClient:
 
     def wait_for_nodes(self, claim: str, node: str | None) -> None:
         """Wait while the best node for a claim may be one that is still joining, as after a restore of the cluster."""
-        deadline = time.monotonic() + JOIN_TIME
-        announced = False
-        while (joining := (listing := self.listing(claim)).get("joining")) and time.monotonic() < deadline:
+        progress = Progress(JOIN_TIME)
+        while (joining := (listing := self.listing(claim)).get("joining")) and not progress.is_over:
             is_wanted = (node or listing["volumes"][0]["node"]) in joining
             if not is_wanted and (node or any(each["suits_pods"] for each in listing["nodes"])):
                 return
-            if not announced:
-                click.echo(printable(f"Waiting until Kubernetes can use {', '.join(joining)}."), err=True)
-                announced = True
-            time.sleep(2)
+            progress.report(f"Waiting until Kubernetes can use {', '.join(joining)}.")
+            progress.pause(2)
 
     def application(self, claim: str) -> Application:
         """Return the application of a claim whose volume Kairos can back up."""

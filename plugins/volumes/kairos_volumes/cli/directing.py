@@ -224,5 +224,5 @@ def wait_until_ready(client: VolumeClient, application: Application, claims: str
                 f"keeps trying. See: kubectl -n {namespace} describe pods"
             )
         progress.report(f"{names}: {reason}")
-        time.sleep(PAUSE)
+        progress.pause(PAUSE)
     say(f"The pods of {names} are ready.")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.progress import Progress
@@ -29,7 +28,7 @@ def provide_claim(client: VolumeClient, claim: str, node: str | None, size: int)
         if progress.is_over:
             raise ControlError(f"the claim {claim} has got no volume. See: kubectl -n {namespace} describe pvc {name}")
         progress.report(f"{claim}: waiting for its volume")
-        time.sleep(0.5)
+        progress.pause(0.5)
 
 
 async def _request_volume(api: KubernetesClient, claim: str, node: str | None, size: int) -> None:
