@@ -9,6 +9,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -118,6 +119,10 @@ class _Health(http.server.BaseHTTPRequestHandler):
 
     def log_message(self, format: str, *args: object) -> None:
         """Log nothing, since the kubelet logs no health checks."""
+
+    def handle(self) -> None:
+        with suppress(ConnectionError):  # a client may give up at any time
+            super().handle()
 
 
 def notify_systemd() -> None:
