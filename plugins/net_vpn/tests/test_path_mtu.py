@@ -101,3 +101,33 @@ def test_a_change_of_path_resets_the_mtu_search() -> None:
     search.forget()
     assert search.found is None
     assert search.is_idle
+
+
+def routine_search(search: PathMtuSearch, mtu: int) -> list[int]:
+    """Run the search that is due next on a path of this MTU; return the probed sizes."""
+    probed: list[int] = []
+    while sizes := search.sizes_to_probe(search.due):
+        probed += sizes
+        for size in sizes:
+            if size <= mtu:
+                search.acknowledge(size)
+    return probed
+
+
+@given(st.integers(MIN_PATH_MTU, MAX_PATH_MTU))
+def test_a_routine_search_confirms_an_unchanged_mtu_with_three_probes(mtu: int) -> None:
+    search, _, _ = search_on(lambda size: size <= mtu)
+    found = search.found
+    assert 1 <= len(routine_search(search, mtu)) <= 3
+    search.stop()
+    search.resume(10_000.0)
+    assert 1 <= len(routine_search(search, mtu)) <= 3
+    assert search.found == found
+
+
+@given(st.integers(MIN_PATH_MTU, MAX_PATH_MTU), st.integers(MIN_PATH_MTU, MAX_PATH_MTU))
+def test_a_routine_search_finds_a_changed_mtu(before: int, after: int) -> None:
+    search, _, _ = search_on(lambda size: size <= before)
+    routine_search(search, after)
+    assert search.found is not None
+    assert after - after // PRECISION <= search.found <= after

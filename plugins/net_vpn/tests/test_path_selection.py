@@ -167,6 +167,44 @@ def test_a_packet_queued_during_the_handshake_triggers_path_mtu_discovery(mesh: 
     assert alice.node.knows(bob.node).peer.path.mtu.found is not None
 
 
+def searched_pair(mesh: Any) -> Any:
+    """Return two nodes that have found the MTU of their path, 1500, long enough ago for another search."""
+    net = mesh(2)
+    net.wire.mtu = 1480
+    alice, bob = net.hosts
+    net.meet()
+    net.wire.run(2)
+    assert net.talks(alice, bob, 3)
+    assert net.talks(bob, alice, 3)
+    net.wire.run(20)
+    assert alice.node.knows(bob.node).peer.path.mtu.found == 1500
+    return net
+
+
+def test_an_unanswered_small_packet_starts_no_mtu_search(mesh: Any, packet: Any) -> None:
+    net = searched_pair(mesh)
+    alice, bob = net.hosts
+    alice.say(bob, packet(alice.node.address, bob.node.address, bytes(1300)))
+    net.wire.run(0.1)
+    before = len(net.wire.sent)
+    for _ in range(5):
+        bob.say(alice, packet(bob.node.address, alice.node.address))
+        net.wire.run(0.1)
+        alice.say(bob, packet(alice.node.address, bob.node.address))  # like the ACK that ends a TCP exchange
+        net.wire.run(11)
+    assert max(len(datagram) for _, datagram, _ in net.wire.sent[before:]) < 200
+
+
+def test_an_unanswered_large_packet_finds_a_smaller_mtu(mesh: Any, packet: Any) -> None:
+    net = searched_pair(mesh)
+    alice, bob = net.hosts
+    net.wire.mtu = 1280
+    net.wire.lose = lambda sender, datagram: len(datagram) + 28 > net.wire.mtu
+    alice.say(bob, packet(alice.node.address, bob.node.address, bytes(1300)))
+    net.wire.run(8)
+    assert 1290 <= alice.node.knows(bob.node).peer.path.mtu.found <= 1300
+
+
 def test_two_idle_nodes_send_each_other_no_path_probes(mesh: Any) -> None:
     net = mesh(2)
     net.meet()

@@ -13,6 +13,7 @@ from kairos_net_vpn.host.prefixes import Inside
 from kairos_net_vpn.peers.flow_cache import HOST_FIELDS, MIN_HOST_FRAME, HostFlow
 from kairos_net_vpn.peers.handshakes import Environment, Handshakes
 from kairos_net_vpn.peers.path import Via
+from kairos_net_vpn.peers.path_mtu import SAFE_DATAGRAM
 from kairos_net_vpn.peers.path_selection import PathSelection, UnderlayFacts
 from kairos_net_vpn.peers.peer import Endpoint, Peer, PeerState, Session
 from kairos_net_vpn.peers.relaying import Relaying
@@ -187,6 +188,8 @@ class Tunnel:
         peer.sent += size
         peer.owes_answer_since = None
         peer.path.used_at = now
+        if size > SAFE_DATAGRAM:
+            peer.path.large_sent_at = now
         if peer.awaits_answer_since is None:
             peer.awaits_answer_since = now
             if not peer.has_silence_timer:

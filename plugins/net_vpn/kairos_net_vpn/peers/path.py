@@ -40,6 +40,8 @@ class Path:
     __slots__ = (
         "answers",
         "check_at",
+        "is_large_unanswered",
+        "large_sent_at",
         "mtu",
         "ping_source",
         "pings",
@@ -60,6 +62,8 @@ class Path:
         self.received_at = -NEVER  # when the last datagram came from the endpoint in use
         self.proven_at = -NEVER  # when the endpoint in use last answered a PING, or a handshake
         self.used_at = -NEVER  # when we last sent data
+        self.large_sent_at = -NEVER  # when we last sent more than SAFE_DATAGRAM bytes at once
+        self.is_large_unanswered = False  # whether such data was unanswered at the last round of PINGs
         self.mtu = PathMtuSearch()
         # timers
         self.check_at: float | None = None  # when to send the next round of PINGs; None: the path works

@@ -108,7 +108,7 @@ class PathSelection:
             path.rounds = min(path.rounds, MAX_ROUNDS - 1)
         peer.wake = min(peer.wake, now + CHECK_AFTER)
         if path.mtu.is_idle and type(peer.endpoint) is not Via:
-            path.mtu.start(now)
+            path.mtu.resume(now)
             peer.wake = now
 
     def note_received(self, peer: Peer, source: Endpoint, now: float) -> None:
@@ -249,7 +249,8 @@ class PathSelection:
             if not is_better:
                 return
             self._use(peer, endpoint, now)
-        if path.rounds == 1 and rtt < CHECK_INTERVAL and type(endpoint) is not Via:
+        # Only large data is a reason: most TCP exchanges end with an ACK, which nothing answers.
+        if path.rounds == 1 and path.is_large_unanswered and rtt < CHECK_INTERVAL:
             self.search_mtu(peer, now)  # a small PING was answered but the data was not: it may be too large
         path.rtt = rtt
         path.proven_at = now
@@ -308,6 +309,7 @@ class PathSelection:
     def _check(self, peer: Peer, now: float) -> None:
         """Send a round of PINGs to all endpoints of a peer. From the second round on, also send them through relays."""
         path = peer.path
+        path.is_large_unanswered = path.large_sent_at >= path.received_at
         path.rounds += 1
         endpoints = [*self._direct_endpoints(peer), *filter(self._facts.is_detour, peer.candidates)]
         if path.rounds > 1:

@@ -142,3 +142,23 @@ def test_a_tcp_stream_survives_a_decrease_of_the_path_mtu(lab: Any, mtu: int) ->
     for machine in (one, two):
         machine.run("ip", "link", "set", "eth0", "mtu", str(mtu))
     assert transfer(one, two) + transfer(two, one) < 6
+
+
+@pytest.mark.thorough
+def test_a_path_that_begins_to_drop_large_datagrams_silently_gets_a_smaller_mtu(lab: Any, run: Any, wait: Any) -> None:
+    """The sender's own link keeps its MTU, so it gets neither an error from its kernel nor an ICMP message."""
+    one = lab.add()
+    two = lab.add()
+    for machine in (one, two):
+        machine.start()
+    one.reaches(two)
+    wait(lambda: one.way_to(two).get("mtu") == 1500, 8, "the first MTU")
+    one.run("ip", "link", "set", "eth0", "gso_max_segs", "1")  # or the rule would see several datagrams as one
+    rules = (
+        "table ip narrow { chain in { type filter hook prerouting priority -450; iif eth0 ip length > 1340 drop; }; }"
+    )
+    run("ip", "netns", "exec", two.namespace, "nft", rules)
+    large_ping = ("ping", "-n", "-W2", "-c1", "-s1352", two.address)
+    wait(lambda: " 0% packet loss" in one.run(*large_ping, check=False), 60, "a large ping")
+    assert 1330 <= one.way_to(two)["mtu"] <= 1340
+    transfer(one, two)
