@@ -14,7 +14,7 @@ from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.health.cluster_checks import ClusterFacts, configuration_advice, examine
 from kairos_app.health.duplicate_nodes import examine_addresses, examine_copies, examine_namesakes
 from kairos_app.health.etcd_latency import examine_distance, examine_etcd_size
-from kairos_app.health.ledger_usage import quota_warning
+from kairos_app.health.ledger_usage import examine_refused, quota_warning
 from kairos_app.health.peer_paths import examine_paths
 from kairos_app.health.summary import as_warning, judge, left_out
 from kairos_app.load_balancer.failover import Failover
@@ -174,10 +174,12 @@ class NodeReport:
     def _errors(self) -> list[Finding]:
         """Return the failures of the agent's own parts. Each message includes its fix."""
         node = self._node
+        refusal = self._reconciler.refusal
         found = [
             _error(self._reconciler.attachments.error, code="network-failed"),
             _error(self._reconciler.save_error, code="state-not-saved"),
-            _error(self._reconciler.refusal, code="entry-not-published"),
+            _error(refusal, code="entry-not-published"),
+            *examine_refused(each for each in self._driver.replica.refused if each.reason != refusal),
             _error(self._driver.store_error, code="ledger-not-saved"),
             _error(node.trust.save_error if node.trust else None, code="orders-not-saved"),
             _error(self._driver.store_damage, code="ledger-damaged"),

@@ -1,15 +1,19 @@
-"""Warns when the ledger is full or nearly full."""
+"""Warns when the ledger is full or nearly full, or has refused an entry of this node."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.ledger.quota import MAKES_ROOM
 from kairos_core.model import Finding, PeerId, Severity
+from kairos_core.node.refused_entries import RefusedEntry
 
 WARN_AT = 0.8
 """The fraction of a ledger limit at which the warning starts."""
+
+REDUCE = "Remove some of the things that this entry lists, or free space if the ledger is full. Otherwise, report a bug"
+"""The advice for an entry that does not fit."""
 
 
 def quota_warning(ledger: Ledger, me: PeerId, name_of: Callable[[PeerId], str]) -> Finding | None:
@@ -29,3 +33,19 @@ def quota_warning(ledger: Ledger, me: PeerId, name_of: Callable[[PeerId], str]) 
     whose = f"; {name_of(largest[0])} uses the most: {largest[1].value_bytes / (1 << 20):.1f} MiB" if largest else ""
     message = f"the ledger is {state} ({use}{whose}); {rest}. Machines can still join, and the cluster keeps running"
     return Finding("ledger", Severity.WRONG if is_full else Severity.NOTE, message, MAKES_ROOM, code="ledger-full")
+
+
+def examine_refused(refused: Iterable[RefusedEntry]) -> list[Finding]:
+    """Return one finding for each bucket in which the last write of an entry has failed."""
+    reasons = {each.bucket: each.reason for each in refused}
+    return [
+        Finding(
+            "warnings",
+            Severity.WRONG,
+            f"the other machines lack the current {bucket!r} entry of this machine: {reason}",
+            REDUCE,
+            code="entry-not-published",
+            subject=bucket,
+        )
+        for bucket, reason in sorted(reasons.items())
+    ]

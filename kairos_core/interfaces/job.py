@@ -311,7 +311,11 @@ class JobHost(ABC):
 
     @abstractmethod
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
-        """Write this node's ledger entry in a topic; None deletes it. Raises NetworkError for a value over 16 KiB."""
+        """Write this node's ledger entry in a topic; None deletes it.
+
+        Raises NetworkError for a value over 16 KiB, or if the ledger is full. Until a later write to the topic
+        succeeds, the status has the finding `entry-not-published`, and the node tries again every minute.
+        """
 
     @abstractmethod
     def published(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:

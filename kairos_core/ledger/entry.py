@@ -154,6 +154,11 @@ def unpack(raw: bytes) -> Any:
 
 def sign_entry(entry: Entry, identity: Identity, network: bytes) -> Entry:
     """Return the entry with its signature and ID. Raises ValueError if it exceeds a limit."""
+    if len(entry.value) > MAX_VALUE:
+        raise ValueError(
+            f"cannot write {entry.bucket}/{entry.key}: the value is oversized. It has {len(entry.value):,} bytes, and "
+            f"a ledger entry holds at most {MAX_VALUE:,}"
+        )
     body = entry.body
     raw = body + identity.sign(_CONTEXT + network + body)
     try:

@@ -23,6 +23,7 @@ from kairos_core.node.dialer import Dialer, SyncRequest
 from kairos_core.node.network_time import NetworkTime
 from kairos_core.node.peer_names import PeerNames
 from kairos_core.node.ready import Level, Place, Ready
+from kairos_core.node.refused_entries import RefusedEntries, RefusedEntry
 
 HOUSEKEEPING = 60.0
 """Seconds between two searches for entries whose leases end or are due for renewal; leases last a day."""
@@ -66,6 +67,7 @@ class Replica:
         self.is_admitted = True  # False while this machine is pending approval
         self.output = Ready()
         """The next `Ready`, to which all parts of the node add."""
+        self.refused = RefusedEntries()
         self._late: dict[Place, bytes] = {}  # saved entries that have expired according to our clock
         self._published: dict[Place, Any] = {}  # own values that this node has published; see `republish`
         self._written: set[Place] = set()  # the `lww` keys that were written here since the start
@@ -154,11 +156,20 @@ class Replica:
     def publish(self, bucket: str, key: str, value: Any, *, epoch: int = 0) -> bool:
         """Write a ledger entry as this node, unless it already has this value. A value of None deletes the entry.
 
-        Raises ValueError when the bucket's policy or a limit forbids it.
+        Raises ValueError when the bucket's policy or a limit forbids it. The entry is then listed in `refused`.
         """
-        packed = b"" if value is None else pack(value)
+        try:
+            is_new = self._write(bucket, key, value, epoch)
+        except ValueError as error:
+            self.refused.add(RefusedEntry(bucket, key, value, str(error)))
+            raise
+        self.refused.discard(bucket, key)
         if policy_of(bucket) is Policy.OWN and bucket != LEASES:  # a lease changes when it is renewed
             self._published[bucket, key] = value
+        return is_new
+
+    def _write(self, bucket: str, key: str, value: Any, epoch: int = 0) -> bool:
+        packed = b"" if value is None else pack(value)
         current = self.ledger.get(bucket, key, self.unix_now)
         is_hidden = current is not None and self.screen.is_revoked_value(current)
         if (current.value if current else b"") == packed and not is_hidden:
@@ -178,10 +189,14 @@ class Replica:
     def republish(self) -> None:
         """Publish this node's own entries again if a cloned machine with the same identity has overwritten them."""
         for (bucket, key), value in list(self._published.items()):
-            self.publish_or_log(bucket, key, value)
+            try:
+                self._write(bucket, key, value)  # not `publish`: a newer value may be listed in `refused`
+            except ValueError as error:
+                self.log(Level.ERROR, str(error))
 
     def retire(self) -> None:
         """Delete this node's own ledger entries. Shared entries that it wrote (roles, values, signed orders) stay."""
+        self.refused.take()
         mine: list[Entry] = [
             entry
             for entry in self.entries()
@@ -284,10 +299,17 @@ class Replica:
         self._late = {}
         self._corrected.clear()
         self._forget_deletions()
+        self._retry_refused()
         self._republish_offline()
         self._renew()
         if self.clock.recheck():
             self._query_clocks()
+
+    def _retry_refused(self) -> None:
+        """Write the refused entries again. The ledger may have room now, and most jobs write only after a change."""
+        for each in self.refused.take():
+            with suppress(ValueError):  # it is listed in `refused` again
+                self.publish(each.bucket, each.key, each.value)
 
     def _forget_deletions(self) -> None:
         """Forget the own keys whose tombstones have expired. Many keys are used only once."""

@@ -13,7 +13,7 @@ from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
 from kairos_core.config import parse_config
 from kairos_core.crypto.token import format_token
-from kairos_core.errors import ControlError, StoreError
+from kairos_core.errors import ControlError, NetworkError, StoreError
 from kairos_core.ledger import quota
 from kairos_core.ledger.buckets import CLUSTERS, REPORTS
 from kairos_core.ledger.quota import MAKES_ROOM
@@ -271,3 +271,15 @@ async def test_the_status_warns_while_the_node_cannot_publish_its_state_to_peers
     monkeypatch.undo()
     await node.reconciler._once()
     assert not any("cannot write" in warning for warning in control.status().warnings)
+
+
+async def test_an_entry_that_does_not_fit_is_a_finding_even_if_the_job_ignores_the_error(control, node):
+    def subjects():
+        return {each.subject for each in control.doctor() if each.code == "entry-not-published"}
+
+    with pytest.raises(NetworkError):
+        node.job_host.publish("inventory", {"rows": "x" * 20_000})
+    assert subjects() == {"inventory"}
+    assert any("at most 16,384" in warning for warning in control.status().warnings)
+    node.job_host.publish("inventory", {"rows": "few"})
+    assert not subjects()

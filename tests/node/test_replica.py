@@ -1,4 +1,4 @@
-"""A node's own ledger entries when time leaps."""
+"""A node's own ledger entries when time leaps, and when they do not fit."""
 
 from random import Random
 
@@ -7,7 +7,8 @@ import pytest
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.gossip.state_machine import Gossip
-from kairos_core.ledger.buckets import LEASES
+from kairos_core.ledger import quota
+from kairos_core.ledger.buckets import LEASES, VALUES, VPN_PEERS
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.node.network_time import NetworkTime
 from kairos_core.node.replica import CATCHING_UP, Replica
@@ -83,3 +84,36 @@ def test_a_node_with_peers_catches_up_when_they_confirm_its_clock_after_a_suspen
     run_until(replica.now + 1, START + 2 * DAY)
     assert replica.unix_now == START + 2 * DAY
     assert replica.is_catching_up
+
+
+def refused(replica) -> list[str]:
+    return [each.bucket for each in replica.refused]
+
+
+@pytest.mark.parametrize("later", [{"rows": "few"}, {"rows": "fewer"}, None])
+def test_an_oversized_entry_is_listed_until_a_later_write_succeeds(replica, later):
+    me = str(replica.me)
+    replica.publish("inventory", me, {"rows": "few"})
+    with pytest.raises(ValueError, match=r"has 20,009 bytes, and a ledger entry holds at most 16,384"):
+        replica.publish("inventory", me, {"rows": "x" * 20_000})
+    replica.publish("names", me, {"port": 53})
+    replica.republish()
+    replica.keep_house()
+    assert refused(replica) == ["inventory"]
+    assert replica.get("inventory", me).content == {"rows": "few"}
+    replica.publish("inventory", me, later)
+    assert refused(replica) == []
+
+
+def test_a_refused_entry_is_written_when_the_ledger_has_room_but_a_failed_command_is_not(replica, monkeypatch):
+    me = str(replica.me)
+    monkeypatch.setattr(quota, "MAX_PER_AUTHOR", 0)
+    for bucket in ("inventory", VPN_PEERS, VALUES):
+        with pytest.raises(ValueError, match="full"):
+            replica.publish(bucket, me, {"some": "thing"})
+    assert refused(replica) == ["inventory", VPN_PEERS]
+    monkeypatch.undo()
+    replica.keep_house()
+    replica.republish()
+    assert refused(replica) == []
+    assert [entry.bucket for entry in replica.entries()] == ["inventory"]
