@@ -298,6 +298,7 @@ def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str
         cluster_token=cluster_token,
         make_token=lambda: SecretStr(secrets.token_hex(TOKEN_BYTES)),
         site=(p2p.site or "").casefold(),
+        is_metered=p2p.metered,
         outage=p2p.auto.ha.replace_after,
         patience=p2p.auto.ha.replace_after,
     )

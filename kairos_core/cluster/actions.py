@@ -32,6 +32,8 @@ class Spec:
     """Returns a new random token. None: clusters begin with `cluster_token`."""
     site: str = ""
     """The machine's site, if configured. Masters are chosen from one site if possible."""
+    is_metered: bool = field(default=False, kw_only=True)
+    """Whether the machine is on a link that is paid by volume."""
     outage: float = 300.0
     """Seconds without a ready master after which this node supports a single member's request for a new generation. A
     higher value delays recovery; a lower one lets a malicious worker exploit a shorter outage."""

@@ -159,6 +159,10 @@ class P2P(Settings):
     site: OptionalText = setting(
         default=None, description="This node's location, as one word; masters are chosen from one site (extension)."
     )
+    metered: bool = setting(
+        default=False,
+        description="Send less while idle, for a link that is paid by volume; failures are noticed later (extension).",
+    )
     auto: Auto = setting(default_factory=Auto, description="Automatic roles.")
     dynamic_roles: bool = setting(default=False, description="Has no effect; accepted for compatibility.")
     peers: tuple[Seed, ...] = setting(default=(), description="Static peer addresses, as HOST:PORT (extension).")

@@ -5,6 +5,7 @@ order of `probe_targets`. A member that does not answer is pinged again, also th
 second it becomes a suspect, and is declared dead unless it refutes that in time. Two ideas come from Dadgar, Phillips,
 Currey 2018, "Lifeguard" (arXiv:1707.00788): a suspect is notified first, and a node does not suspect others because of
 its own stalls. An answer after the timeout still counts, and lengthens the timeouts (`late_answers`).
+Members on metered links send and get fewer probes (`metered_probes`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from kairos_core.gossip.callbacks import ProbeCallbacks
 from kairos_core.gossip.late_answers import MAX_DELAY, LateAnswers
 from kairos_core.gossip.membership import Membership, MemberState
 from kairos_core.gossip.membership_updates import UpdateQueue
+from kairos_core.gossip.metered_probes import MAX_INTERVAL, metered_turn
 from kairos_core.gossip.probe_targets import HELPERS, MAX_RELAYS, ask_for_help, distances, review_witness
 from kairos_core.gossip.relayed_probes import RelayedProber
 from kairos_core.gossip.wire import Ack, Life, MembershipUpdate, Ping, Probe, Reached, Updates
@@ -81,6 +83,7 @@ class FailureDetector:
         self._drops = drops
         self._queue = UpdateQueue()
         self._next_round = 0.0
+        self._metered_turn = -1
         self._next_dead = 0.0
         self._tried_dead = -1e9
         self._burst_ends = 0.0
@@ -287,9 +290,7 @@ class FailureDetector:
             self._next_round = now + PROBE_INTERVAL
             self._relays = {nonce: relay for nonce, relay in self._relays.items() if relay[3] > now}
             self._late.update(self._table.members.values(), now)
-            target = self._next_target(now, unix_now)
-            if target is not None:
-                self._start(target, now)
+            self._start_round(now, unix_now)
         if now >= self._next_dead and self._table.dead:
             self._probe_dead(now)
         for items in self._queue.to_push(now):
@@ -303,17 +304,30 @@ class FailureDetector:
         drawn = self._random.sample(places, min(len(places), wanted + len(without)))
         return [member for member in map(self._table.living, drawn) if member.peer not in without][:wanted]
 
-    def _next_target(self, now: float, unix_now: float) -> MemberState | None:
-        """Return the next member to probe. Skip members that are being probed or have just answered."""
-        for distance in distances(int(unix_now / PROBE_INTERVAL), self._table.size - 1):
-            member = self._table.ahead(distance)
-            if member.probe is None and now - member.heard > PROBE_INTERVAL / 2:
-                return member
-        return None
+    def _start_round(self, now: float, unix_now: float) -> None:
+        """Probe the next member of the usual schedule, and that of the schedule for metered links if it is due."""
+        table = self._table
+        slow_turn = metered_turn(unix_now, table.size - 1)
+        for distance in distances(int(unix_now / PROBE_INTERVAL), table.size - 1):
+            member = table.ahead(distance)
+            if _needs_probe(member, now) and not (slow_turn and self._is_metered(member)):
+                self._start(member, now)
+                break
+        if slow_turn is None or slow_turn[0] == self._metered_turn:
+            return
+        self._metered_turn, distance = slow_turn
+        member = table.ahead(distance)
+        if self._is_metered(member) and _needs_probe(member, now):
+            self._start(member, now)
+
+    def _is_metered(self, member: MemberState) -> bool:
+        """Return True if this node or the member is on a metered link."""
+        return self._table.is_metered or member.is_metered
 
     def _probe_dead(self, now: float) -> None:
         """Probe one random dead member. All live nodes together send about two such probes per second."""
-        self._next_dead = now + PROBE_INTERVAL * min(30.0, max(1.0, self._table.size / 2))
+        pause = MAX_INTERVAL if all(map(self._is_metered, self._table.dead.values())) else PROBE_INTERVAL
+        self._next_dead = now + min(30.0, pause * max(1.0, self._table.size / 2))
         member = self._random.choice(list(self._table.dead.values()))
         if member.probe is None:
             self._start(member, now)
@@ -426,6 +440,11 @@ class FailureDetector:
 
     def _broadcast(self, update: MembershipUpdate, now: float) -> None:
         self._queue.add(update, self._table.size, now)
+
+
+def _needs_probe(member: MemberState, now: float) -> bool:
+    """Return False for a member that is being probed, or has just answered."""
+    return member.probe is None and now - member.heard > PROBE_INTERVAL / 2
 
 
 def _update_of(member: MemberState) -> MembershipUpdate | None:

@@ -84,3 +84,9 @@ def addresses_of(entry: Entry) -> list[Address]:
         if getattr(ip, "scope_id", None) is None and not address.is_detour:
             found.append(address)
     return found
+
+
+def is_metered(entry: Entry) -> bool:
+    """Return True if a `peers` entry says that its author is on a metered link."""
+    content = entry.content
+    return isinstance(content, dict) and content.get("metered") is True

@@ -77,6 +77,7 @@ class MemberState:
     probed_at: float = -1e9  # when that probe began
     overdue: tuple[tuple[int, float], ...] = ()  # nonce and start of the last probes without a direct answer
     timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
+    is_metered: bool = field(default=False, kw_only=True)  # its entry asks for fewer probes; see `metered_probes`
 
     def took(self, seconds: float) -> None:
         """Update the peer's round-trip time with a new measurement.
@@ -130,6 +131,7 @@ class Membership:
     def __init__(self, ours: bytes) -> None:
         self.members: dict[PeerId, MemberState] = {}
         self.dead: dict[PeerId, MemberState] = {}
+        self.is_metered = False  # whether this node is on a metered link
         self._ours = ours
         self._by_tag: dict[bytes, MemberState] = {}
         self._ring: list[bytes] = []  # the tags of live peers, sorted

@@ -23,7 +23,7 @@ from kairos_core.gossip.callbacks import ProbeCallbacks
 from kairos_core.gossip.dissemination import Disseminator
 from kairos_core.gossip.echo import EchoRequest
 from kairos_core.gossip.failure_detector import FailureDetector
-from kairos_core.gossip.join import Introducer, addresses_of
+from kairos_core.gossip.join import Introducer, addresses_of, is_metered
 from kairos_core.gossip.membership import Membership, MemberState
 from kairos_core.gossip.wire import (
     Ack,
@@ -406,7 +406,10 @@ class Gossip:
         self._learn_member(change.entry, now)
 
     def _learn_member(self, entry: Entry, now: float) -> None:
-        if entry.bucket != PEERS or entry.author == self.identity.peer_id:
+        if entry.bucket != PEERS:
+            return
+        if entry.author == self.identity.peer_id:
+            self.membership.is_metered = is_metered(entry)
             return
         if entry.is_deleted or entry.author in self._banned.values():
             self._forget(entry.author)
@@ -415,6 +418,7 @@ class Gossip:
         ours = self._addresses()  # in two sites, the same address may be in each LAN
         addresses = [address for address in addresses_of(entry) if address not in ours]
         member, is_new = self.membership.add(entry.author, tag, addresses)
+        member.is_metered = is_metered(entry)
         if is_new:
             self._detector.begin(member, now)
 

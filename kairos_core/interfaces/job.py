@@ -45,6 +45,8 @@ class Member:
     predecessors: tuple[PeerId, ...] = field(default=(), kw_only=True)
     node: str = field(default="", kw_only=True)
     """The self-reported name of its Kubernetes Node, or empty."""
+    is_metered: bool = field(default=False, kw_only=True)
+    """Its self-reported `p2p.metered`. Prefer other members for work that moves data."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

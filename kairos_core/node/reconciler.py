@@ -248,6 +248,7 @@ class Reconciler:
             **({"replaces": durable.replaces} if durable.replaces else {}),
             **({"origin": durable.origin} if durable.origin else {}),
             **({"site": spec.site} if spec.site else {}),
+            **({"metered": True} if spec.is_metered else {}),
             **self._sources.marks(),
         }
         self._replica.publish(PEERS, str(self._replica.me), value)

@@ -20,6 +20,7 @@ from kairos_core.cluster.view_builder import MAX_NAME
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import KairosError
+from kairos_core.gossip.join import is_metered
 from kairos_core.health.situation import Situation
 from kairos_core.interfaces import Engine, Stream
 from kairos_core.interfaces.datastore import Snapshot
@@ -96,6 +97,7 @@ class NodeJobHost(JobHost):
             peer,
             name=actions.local.durable.name or spec.name,
             cluster=spec.rules.network_id,
+            is_metered=spec.is_metered,
             address=address,
             role=actions.role,
             is_in_vpn=is_leased,
@@ -283,6 +285,7 @@ class NodeJobHost(JobHost):
         self._driver.gossip.drops[name] += 1
 
     def _member(self, peer: PeerId, lease: str | None, replacements: Mapping[PeerId, Replacement]) -> Member:
+        entry = self._driver.get(PEERS, str(peer))
         return Member(
             peer,
             name=self._text(PEERS, peer, "name"),
@@ -293,6 +296,7 @@ class NodeJobHost(JobHost):
             is_in_vpn=lease is not None,
             site=self._text(PEERS, peer, "site"),
             node=self._text(PEERS, peer, "node"),
+            is_metered=entry is not None and is_metered(entry),
             predecessors=succession.predecessors(replacements, peer),
         )
 

@@ -48,7 +48,7 @@ SIGNS = {
         keys="apps zones",
     ),
     "deploy": Signs(commands="deploy build-archive init", words="build-archive install.sh", keys="deploy"),
-    "discovery_dht": Signs(commands="relay", words="dht p2p.bootstrap KAIROS_PUBLIC_DHT", keys="bootstrap"),
+    "discovery_dht": Signs(commands="relay", words="dht p2p.bootstrap KAIROS_PUBLIC_DHT", keys="bootstrap metered"),
     "discovery_mdns": Signs(words="mdns", is_default=True),
     "discovery_portmap": Signs(words="portmap KAIROS_PORTMAP"),
     "discovery_relay": Signs(commands="relay", words="relay relays"),

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from kairos_core import Address, Discovery, DiscoveryHost, Finding, Reachability, Settings, Severity, setting
-from kairos_discovery_dht.policy import ENTRIES, OWN, PUBLIC, VARIABLE, is_allowed
+from kairos_discovery_dht.policy import ENTRIES, OWN, PUBLIC, VARIABLE, for_metered_link, is_allowed
 
 if TYPE_CHECKING:
     from kairos_discovery_dht.driver import DhtDriver
@@ -26,6 +26,10 @@ class DhtSettings(Settings):
         default=(),
         description="Nodes (HOST:PORT) of a private DHT, the same on every node; empty: the public DHT (extension).",
     )
+    metered: bool = setting(
+        default=False,
+        description="Send less while idle, for a link that is paid by volume; failures are noticed later (extension).",
+    )
 
 
 class DhtDiscovery(Discovery):
@@ -36,6 +40,8 @@ class DhtDiscovery(Discovery):
         settings = settings or DhtSettings()
         self._reason = _reason_disabled(settings)
         self._policy = OWN if settings.bootstrap else PUBLIC
+        if settings.metered:
+            self._policy = for_metered_link(self._policy)
         self._bootstrap = settings.bootstrap or ENTRIES
         self._haste = haste
         self._is_disabled = False

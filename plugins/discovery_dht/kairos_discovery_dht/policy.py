@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 VARIABLE = "KAIROS_PUBLIC_DHT"
 """An environment variable of the agent. Any value except `on`, even a misspelt `off`, disables all queries to the
@@ -40,6 +40,15 @@ class Policy:
 
 OWN = Policy(is_public=False, to_one=40, steady=10.0, stagger=0.2, apart=10 / 3)
 PUBLIC = Policy(is_public=True, to_one=12, steady=30.0, stagger=4.0, apart=10.0)
+
+METERED_FACTOR = 5
+"""A node on a metered link that has peers reads the address lists this many times less often. With a higher value, it
+notices a new node behind NAT later."""
+
+
+def for_metered_link(policy: Policy) -> Policy:
+    """Return a policy with fewer lookups for a node that has peers. A node without peers searches as fast as before."""
+    return replace(policy, steady=policy.steady * METERED_FACTOR)
 
 
 def is_allowed(environment: Mapping[str, str]) -> bool:

@@ -363,7 +363,8 @@ class Rendezvous:
             return SEARCH_INTERVAL * (4 if self._policy.is_public and poller.rounds > BACKOFF_AFTER else 1)
         if family.who not in poller.page.records and poller.is_answered and others:
             return IDLE_INTERVAL
-        return self._policy.steady * (others + 1) * self._random.uniform(0.5, 1.5)
+        pause = self._policy.steady * (others + 1) * self._random.uniform(0.5, 1.5)
+        return min(pause, IDLE_INTERVAL)  # or the record could expire before it is rewritten
 
     def _keep(self, poller: RecordPoller, now: float) -> None:
         """Store the address list on this DHT node too, since peers may be unable to reach any other DHT node."""

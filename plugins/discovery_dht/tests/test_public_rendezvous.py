@@ -5,7 +5,7 @@ import hashlib
 import pytest
 from kairos_discovery_dht import rendezvous as module
 from kairos_discovery_dht.krpc import Contact, decode_message, encode_query, encode_reply, pack_contacts
-from kairos_discovery_dht.policy import PUBLIC
+from kairos_discovery_dht.policy import PUBLIC, for_metered_link
 from kairos_discovery_dht.storage import _Stored
 
 from kairos_core import Address, ProtocolError, RendezvousNames
@@ -218,3 +218,18 @@ def test_a_replayed_address_list_hides_a_member_for_at_most_a_minute(public):
         storage._places[target] = place
     late = net.add(3, "token", entries, nat=True, policy=PUBLIC)
     assert net.run(200, lambda: {one.address, two.address} <= {*late.found}) < 60
+
+
+def test_nodes_on_metered_links_send_fewer_queries_and_still_find_a_new_node(public):
+    sent = []
+    for policy in (PUBLIC, for_metered_link(PUBLIC)):
+        net, entries = public(1)
+        old = [net.add(n, "token", entries, nat=True, policy=policy, is_lonely=False) for n in range(1, 4)]
+        net.run(600)
+        before = sum(host.sent for host in old)
+        net.run(3600)
+        sent.append(sum(host.sent for host in old) - before)
+    assert sent[1] < sent[0] / 3
+    new = net.add(9, "token", entries, nat=True, policy=PUBLIC)
+    net.run(700)
+    assert all(new.address in host.found for host in old)

@@ -57,6 +57,12 @@ def test_earlier_holders_stay_and_only_online_nodes_of_the_cluster_count():
     assert (ranked[:2], len(ranked)) == (previous, len(able))
 
 
+def test_machines_on_metered_links_are_the_last_new_holders():
+    metered = [member(number, is_metered=True) for number in range(2, 8)]
+    assert rank_holders(member(1), [*metered, member(8)], ())[0] == member(8).peer
+    assert rank_holders(member(1), [*metered, member(8)], [metered[0].peer])[0] == metered[0].peer
+
+
 def test_the_newest_backup_of_the_owner_is_chosen_whatever_others_sign():
     wanted = backup(1, 20)
     assert choose_backup(volume(1), [backup(1, 10), wanted, backup(2, 30), backup(1, 40, uid="old")], None) is wanted

@@ -69,12 +69,13 @@ def rank_holders(
 ) -> list[Member]:
     """Rank machines for storing a backup: prefer this site, then machines with earlier copies, then workers.
 
+    Both at this site and among the others, machines on metered links come last.
     Holders rarely change, so a hostile member cannot take the place of a good holder by choosing its peer ID.
     """
 
-    def rank(member: Member) -> tuple[bool, bool, bool, bytes]:
+    def rank(member: Member) -> tuple[bool, bool, bool, bool, bytes]:
         lot = hashlib.sha256(me.peer.public_key + member.peer.public_key).digest()
-        return member.site != me.site, member.peer not in previous, member.peer in masters, lot
+        return member.site != me.site, member.is_metered, member.peer not in previous, member.peer in masters, lot
 
     return sorted(candidates, key=rank)
 

@@ -51,11 +51,13 @@ ABANDON_TIME = 2.0
 def rank_holders(me: Member, members: Iterable[Member], previous: Collection[PeerId]) -> list[PeerId]:
     """Rank the machines that could hold a backup: one of this site, one of another site, and then the rest.
 
-    Earlier holders come first, because they need only the new files. Bridges have no role, and hold nothing.
+    Earlier holders come first, because they need only the new files. Of the others, those on metered links come
+    last. Bridges have no role, and hold nothing.
     """
 
-    def rank(member: Member) -> tuple[bool, bytes]:
-        return member.peer not in previous, hashlib.sha256(me.peer.public_key + member.peer.public_key).digest()
+    def rank(member: Member) -> tuple[bool, bool, bytes]:
+        lot = hashlib.sha256(me.peer.public_key + member.peer.public_key).digest()
+        return member.peer not in previous, member.is_metered, lot
 
     able = (
         each for each in members if each.alive and each.role and each.cluster == me.cluster and each.peer != me.peer
