@@ -41,6 +41,7 @@ from kairos_core.host.lan_addresses import LanAddress, lan_addresses
 from kairos_core.host.memory import keep_small
 from kairos_core.interfaces import Discovery, NetworkHost, Stream
 from kairos_core.interfaces.job import ClosedPorts
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address, PeerId, PodNetworks, Role
 from kairos_core.node.reconciler import Sources
@@ -270,7 +271,8 @@ class Node:
             self.driver.tick()
             self._pure.start()
             self.driver.flush()
-            await self._run_tasks(sessions, serve)
+            async with keep_connections():
+                await self._run_tasks(sessions, serve)
         finally:
             await sessions.close()
             await self.parts.transport.close()

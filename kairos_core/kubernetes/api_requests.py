@@ -1,14 +1,16 @@
-"""A minimal HTTP client for Kubernetes' programs. It uses HTTP/1.0, so the connection closes after a response."""
+"""A minimal HTTP client for Kubernetes' programs. In an agent, GET requests share their connections."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import lru_cache
+from http import HTTPStatus
 from typing import TypeAlias
 
+from kairos_core.kubernetes.connections import Connection, Server, current_pool
 from kairos_core.kubernetes.credentials import Credentials
 from kairos_core.model import Address
 from kairos_core.system.tls import load_certificate
@@ -54,9 +56,48 @@ async def request_server(
 
 def request_stream(
     credentials: Credentials, request: str, headers: Mapping[str, str], body: str = ""
-) -> AbstractAsyncContextManager[Response]:
-    """Send a request to the API server with `open_request`."""
-    return open_request(Address(credentials.host, credentials.port), request, _context(credentials), headers, body)
+) -> AbstractAsyncContextManager[tuple[int, Connection]]:
+    """Send a request to the API server with `exchange`."""
+    return exchange(Server(credentials.address, _context(credentials)), request, headers, body)
+
+
+@asynccontextmanager
+async def exchange(
+    server: Server, request: str, headers: Mapping[str, str], body: str = ""
+) -> AsyncIterator[tuple[int, Connection]]:
+    """Send `METHOD PATH`; provide the status code, and the connection to read the body from. Raises OSError.
+
+    If a kept connection turns out to be dead, the request is repeated on a new one. That is safe only for GET, so every
+    other request gets a connection of its own. The caller sets a timeout.
+    """
+    is_get = request.startswith("GET ")
+    length = {} if is_get and not body else {"Content-Length": len(body.encode())}
+    message = _message(f"{request} HTTP/1.1", {"Host": server.address, **length, **headers}, body)
+    pool = current_pool() if is_get else None
+    connection = pool.take(server) if pool else None
+    status = None
+    try:
+        if pool and connection:
+            with suppress(OSError):
+                status = await connection.send_again(message)
+            if status in (None, HTTPStatus.REQUEST_TIMEOUT):  # a proxy's last words on an idle connection
+                status = None
+                connection.close()
+                pool.close_idle(server.address)
+        if connection is None or status is None:
+            connection = await Connection.open(server)
+            status = await connection.send(message)
+        yield status, connection
+    except BaseException:
+        if connection:
+            connection.close()
+        if pool and status is None:
+            pool.close_idle(server.address)  # otherwise each of them would cost another timeout
+        raise
+    if pool:
+        pool.give_back(server, connection)
+    else:
+        connection.close()
 
 
 @asynccontextmanager
@@ -65,10 +106,9 @@ async def open_request(
 ) -> AsyncIterator[Response]:
     """Send `METHOD PATH`, and provide the status code and the body. Raises OSError. The caller sets a timeout."""
     fields = {"Host": address, "Content-Length": len(body.encode()), **headers}
-    head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
     reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context, limit=MAX_OBJECT)
     try:
-        writer.write(f"{request} HTTP/1.0\r\n{head}\r\n{body}".encode())  # so the response is not chunked
+        writer.write(_message(f"{request} HTTP/1.0", fields, body))  # so the response is not chunked
         try:
             status = int((await reader.readuntil(b"\r\n\r\n")).split()[1])
         except (EOFError, ValueError, IndexError, asyncio.LimitOverrunError):
@@ -79,16 +119,16 @@ async def open_request(
 
 
 async def read_response(
-    request: AbstractAsyncContextManager[Response], *, is_one_object: bool = False
+    request: AbstractAsyncContextManager[tuple[int, Connection]], *, is_one_object: bool = False
 ) -> tuple[int, str]:
     """Return the status code and text of a response. Raises OSError, such as TimeoutError and AnswerTooLargeError."""
     limit = MAX_OBJECT if is_one_object else MAX_ANSWER
     answer = bytearray()
     try:
-        async with asyncio.timeout(HEALTH_TIMEOUT) as timeout, request as (status, reader):
+        async with asyncio.timeout(HEALTH_TIMEOUT) as timeout, request as (status, connection):
             if is_one_object:
                 timeout.reschedule(asyncio.get_running_loop().time() + OBJECT_TIMEOUT)
-            while part := await reader.read(1 << 16):
+            while part := await connection.read():
                 answer += part
                 if len(answer) > limit:
                     raise AnswerTooLargeError(f"the answer is larger than {limit >> 20} MiB")
@@ -99,10 +139,21 @@ async def read_response(
     return status, answer.decode(errors="replace")
 
 
+def read_events(connection: Connection) -> AsyncIterator[bytearray]:
+    """Yield the events of a watch, as JSON. Raises OSError, and ValueError for an object that is too large."""
+    return connection.lines(MAX_OBJECT)
+
+
+def _message(line: str, fields: Mapping[str, object], body: str) -> bytes:
+    head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+    return f"{line}\r\n{head}\r\n{body}".encode()
+
+
 @lru_cache(maxsize=8)
 def _context(credentials: Credentials) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=credentials.authority)
     # Kubernetes CA certificates lack extensions that OpenSSL's strict mode (the default since Python 3.13) requires.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    load_certificate(context, credentials.client.encode())
+    if credentials.client:
+        load_certificate(context, credentials.client.encode())
     return context

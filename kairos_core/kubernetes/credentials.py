@@ -5,26 +5,36 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import yaml
 
+from kairos_core.model import Address
 from kairos_core.yaml.parsers import load_yaml
+
+_CACHED = 8
+"""Kubeconfigs whose results are cached. A master reads up to four at each poll, and YAML is slow."""
 
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
     """The address of an API server, and the credentials to connect to it.
 
-    `client` is the client certificate with its key (PEM). The repr hides it.
+    `client` is the client certificate with its key (PEM), or "" for anonymous requests. The repr hides it.
     """
 
     host: str
     port: int
     authority: str
     client: str = field(repr=False)
+
+    @property
+    def address(self) -> Address:
+        """The address of the API server."""
+        return Address(self.host, self.port)
 
 
 def parse_kubeconfig(text: str) -> Credentials:
@@ -49,7 +59,7 @@ def read_kubeconfig(file: Path) -> Credentials:
 
 
 def _credentials(text: str, read: Callable[[Mapping[str, str], str], str]) -> Credentials:
-    document = _document(text)
+    document = _shared_document(text)
     try:
         cluster = document["clusters"][0]["cluster"]
         user = document["users"][0]["user"]
@@ -62,12 +72,22 @@ def _credentials(text: str, read: Callable[[Mapping[str, str], str], str]) -> Cr
 
 def with_server(text: str, host: str) -> str:
     """Replace the host in a kubeconfig's server addresses, and keep the ports. Raises ValueError."""
+    return _with_server(text, host)
+
+
+@lru_cache(maxsize=_CACHED)
+def _with_server(text: str, host: str) -> str:
     document = _document(text)
     for entry in document.get("clusters", ()):
         cluster = entry["cluster"]
         port = urlsplit(cluster["server"]).port or 443
         cluster["server"] = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
     return yaml.safe_dump(document, sort_keys=False)
+
+
+@lru_cache(maxsize=_CACHED)
+def _shared_document(text: str) -> Mapping[str, Any]:
+    return _document(text)
 
 
 def _document(text: str) -> dict[str, Any]:

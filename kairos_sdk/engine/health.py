@@ -7,7 +7,8 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from kairos_core.kubernetes.api_requests import NAMES, open_request, read_response, request_server, silence
+from kairos_core.kubernetes.api_requests import NAMES, exchange, read_response, request_server, silence
+from kairos_core.kubernetes.connections import Server
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig, with_server
 from kairos_core.model import Address
 
@@ -68,7 +69,7 @@ async def ask_kubelet(port: int) -> bool:
 
 async def ask_local(port: int, path: str) -> tuple[int, str]:
     """Return the status code and text of a plain HTTP server on 127.0.0.1. Raises OSError or TimeoutError."""
-    return await read_response(open_request(Address("127.0.0.1", port), f"GET {path}", None, {}))
+    return await read_response(exchange(Server(Address("127.0.0.1", port), None), f"GET {path}", {}))
 
 
 async def node_names(credentials: Credentials) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ from kairos_core.kubernetes.api_requests import (
     AnswerTooLargeError,
     SlowAnswerError,
     open_request,
+    read_events,
     request_stream,
 )
 from kairos_core.kubernetes.credentials import Credentials
@@ -32,7 +33,11 @@ GROW_AFTER = 4
 """Good pages after which a halved page doubles again. With fewer, a run of large objects is read in vain more often."""
 
 WATCH_SECONDS = 300
-"""Seconds after which the API server ends a watch. A connection that died silently is noticed 30 s after that."""
+"""Seconds after which the API server ends a watch. The next one uses the same connection."""
+
+PROBE_AFTER = 75
+"""Seconds of silence after which the kernel checks a watch's connection. Bookmarks arrive every 60 s, so it rarely has
+to. A connection that has died behind a proxy is noticed only 30 s after the watch should have ended."""
 
 RETRY_DELAYS = (0.5, 5.0)
 """The first and the longest pause after a failed watch, in seconds."""
@@ -154,7 +159,8 @@ class KubernetesClient(ClusterObjects):
 class Follower:
     """Fills `tables` from one list, and keeps them current with one watch. After any failure it lists again."""
 
-    def __init__(self, scope: Scope, tables: Collection[Table[Any]]) -> None:
+    def __init__(self, scope: Scope, tables: Collection[Table[Any]], probe_after: int = PROBE_AFTER) -> None:
+        self._probe_after = probe_after
         self._scope = scope
         self._tables = tables
         self._page_size = PAGE
@@ -200,10 +206,12 @@ class Follower:
         query = {"watch": 1, "allowWatchBookmarks": "true", "resourceVersion": version, "timeoutSeconds": WATCH_SECONDS}
         request = request_stream(client._credentials, f"GET {self._scope.target(**query)}", {"Accept": JSON})
         began = time.monotonic()
-        async with asyncio.timeout(WATCH_SECONDS + 30), request as (status, reader):
+        async with asyncio.timeout(self._probe_after) as timeout, request as (status, connection):
             if status != HTTPStatus.OK:
                 raise EngineError(f"the API server refuses to watch the kind {self._scope.kind}, with status {status}")
-            async for text in reader:
+            timeout.reschedule(asyncio.get_running_loop().time() + WATCH_SECONDS + 30)
+            connection.probe_after(self._probe_after)
+            async for text in read_events(connection):
                 event = json.loads(text)
                 if event["type"] == "ERROR":  # such as 410 Gone: the server has forgotten the version
                     return ""
@@ -212,6 +220,7 @@ class Follower:
                     for table in self._tables:
                         table.update(event["object"], is_deleted=event["type"] == "DELETED")
                 await asyncio.sleep(0)  # a full buffer never makes the reader wait
+            connection.probe_after(0)
         await asyncio.sleep(began + RETRY_DELAYS[0] - time.monotonic())  # a proxy may end each watch at once
         return version
 

@@ -9,6 +9,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, ClassVar
@@ -22,13 +23,17 @@ from kairos_testing.k3s.log import Fatal, log
 MAX_REQUEST = 1 << 20
 """The maximum size of a request in bytes, which bounds the memory that a client can use."""
 
+IDLE_TIMEOUT = 90
+"""Seconds after which a connection without a request is closed, as by the real API server."""
+
 
 class _ApiHandler(http.server.BaseHTTPRequestHandler):
-    """Parses one HTTP request and passes it to `Api`."""
+    """Parses the HTTP requests of one connection, and passes them to `Api`."""
 
     api: ClassVar[Api]
     authority: ClassVar[str]
-    timeout = 10
+    timeout = IDLE_TIMEOUT
+    disable_nagle_algorithm = True  # as in Go; otherwise a body would wait for the acknowledgement of its headers
     protocol_version = "HTTP/1.1"
     server_version = "fake k3s"
     sys_version = ""
@@ -61,14 +66,18 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(data)
 
     def _watch(self) -> None:
-        """Send the events of a collection that the client may list. The end of the connection ends the response."""
+        """Send the events of a collection that the client may list. Only HTTP/1.1 has chunks."""
         path, _, query = self.path.partition("?")
         collection = self._nodes() if path == "/api/v1/nodes" else objects.collection_of(self.api.store, path)
         self.send_response(HTTPStatus.OK)
-        self.send_header("Connection", "close")
+        is_chunked = self.request_version == "HTTP/1.1"
+        self.send_header(*(("Transfer-Encoding", "chunked") if is_chunked else ("Connection", "close")))
         self.end_headers()
         for event in collection.watch(query):
-            self.wfile.write(f"{_encode(event)}\n".encode())
+            line = f"{_encode(event)}\n".encode()
+            self.wfile.write(b"%x\r\n%b\r\n" % (len(line), line) if is_chunked else line)
+        if is_chunked:
+            self.wfile.write(b"0\r\n\r\n")
 
     def _nodes(self) -> Collection:
         return Collection(self.api.store, "nodes", lambda: self.api.nodes()["items"])
@@ -164,6 +173,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
     def _body(self) -> Mapping[str, Any]:
         length = self.headers.get("Content-Length", "0")
         if not length.isdecimal() or int(length) > MAX_REQUEST:
+            self.close_connection = True  # the unread body is not a request
             raise ErrorAnswer(HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
         try:
             body = json.loads(self.rfile.read(int(length)) or b"{}")
@@ -204,6 +214,24 @@ class _Listener(http.server.ThreadingHTTPServer):
     daemon_threads = True
     request_queue_size = 64
     context: ssl.SSLContext
+
+    def __init__(self, address: tuple[str, int], handler: type[_ApiHandler]) -> None:
+        self._connections: dict[int, socket.socket] = {}
+        super().__init__(address, handler)
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        self._connections[id(request)] = request
+        try:
+            super().finish_request(request, client_address)
+        finally:
+            del self._connections[id(request)]
+
+    def server_close(self) -> None:
+        """Also end the kept connections, as the end of a process would."""
+        super().server_close()
+        for connection in list(self._connections.values()):
+            with suppress(OSError):
+                socket.socket.shutdown(connection, socket.SHUT_RDWR)  # SSLSocket's would disturb the reading thread
 
     def server_bind(self) -> None:
         keep_to_loopback(self.socket)

@@ -109,13 +109,16 @@ def _serve_health(port: int) -> None:
 
 
 class _Health(http.server.BaseHTTPRequestHandler):
-    timeout = 5
+    protocol_version = "HTTP/1.1"  # like the kubelet, it keeps connections
+    disable_nagle_algorithm = True
 
     def do_GET(self) -> None:
         found = self.path.split("?")[0] == "/healthz"
         self.send_response(200 if found else 404)
+        body = b"ok" if found else b"404 page not found\n"
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(b"ok" if found else b"404 page not found\n")
+        self.wfile.write(body)
 
     def log_message(self, format: str, *args: object) -> None:
         """Log nothing, since the kubelet logs no health checks."""
