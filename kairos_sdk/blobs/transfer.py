@@ -2,6 +2,9 @@
 
 {"request": "blob", digest, size, offset, length}
 {"state": "complete"}, then the bytes in messages of CHUNK; or {"state": "arriving", received}; or "missing"
+
+With a `nonce` in the request, {"state": "complete", "proof": SHA-256(nonce | the bytes)} takes the place of the bytes.
+Version 0.3.0 ignores the nonce, and so does any peer for more than MAX_PROVEN bytes.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.peers.messages import Message, ServiceClient, number, receive_bytes, send
 
-__all__ = ["CHUNK", "Blobs", "Download", "LocalError", "MismatchError", "MissingError"]
+__all__ = ["CHUNK", "Blobs", "Download", "LocalError", "MismatchError", "MissingError", "Proof"]
 
 CHUNK = 1 << 17
 """Bytes per message. Each must arrive within `messages.TIMEOUT`, so a larger value needs a faster link."""
@@ -60,6 +63,12 @@ SWEEP_INTERVAL = 3600.0
 SWEEP_DELAY = 600.0
 """Seconds by which a search waits while the node catches up. A machine that restarts more often never searches."""
 
+MAX_PROVEN = 1 << 26
+"""Bytes that a peer can have hashed with one request. A higher value lets small requests keep the disk busy."""
+
+MAX_NONCE = 64
+"""Characters of a nonce."""
+
 MISMATCH = "its copy does not match the hash"
 
 
@@ -85,6 +94,14 @@ class Download:
 
     blob: Blob
     pace: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Proof:
+    """The SHA-256 of a nonce and a part of a peer's copy. If it `is_read`, the peer has sent the bytes instead."""
+
+    digest: str
+    is_read: bool = False
 
 
 class Blobs:
@@ -161,16 +178,28 @@ class Blobs:
             raise OperationError(MISMATCH)
 
     async def check_sample(self, blob: Blob, peer: PeerId) -> None:
-        """Compare a random part of a peer's copy of a file with the local copy. Raises KairosError."""
+        """Compare the hash of a random part of a peer's copy of a file with the local copy. Raises KairosError."""
         length = min(blob.size, CHUNK)
         offset = secrets.randbelow(blob.size - length + 1)
+        part = range(offset, offset + length)
+        nonce = secrets.token_hex(16)
+        proof = await self.ask_proof(blob, peer, part, nonce)
+        if proof.digest != await self._prove(blob, part, nonce):
+            raise OperationError(MISMATCH)
 
-        async def consume(data: bytes) -> None:
-            async with self._opened(blob) as read:
-                if [data] != await read(offset, offset + length):
-                    raise OperationError(MISMATCH)
+    async def ask_proof(self, blob: Blob, peer: PeerId, part: range, nonce: str) -> Proof:
+        """Ask a peer to hash a part of its copy. Use a new random nonce for each check. Raises KairosError.
 
-        await self._read(blob, peer, range(offset, offset + length), consume)
+        If the part is the whole file, an honest peer's copy is also compared with the file's own hash.
+        """
+        async with self.client.exchange(peer, {**_request(blob, part), "nonce": nonce}) as (reply, stream):
+            _require_complete(reply)
+            if isinstance(digest := reply.get("proof"), str):
+                return Proof(digest=digest)
+            prover = _Prover(blob, part, nonce)
+            for offset in part[::CHUNK]:
+                prover.update(await _receive_chunk(stream, part.stop - offset))
+        return Proof(digest=prover.finish(), is_read=True)
 
     async def serve(self, stream: Stream, request: Message, *, forward: bool = False) -> Message | None:
         """Send the requested part of a stored file to a peer. Raises KairosError.
@@ -183,17 +212,30 @@ class Blobs:
         end = start + number(request, "length")
         if end > blob.size:
             raise ProtocolError(Drop.MALFORMED, "range")
+        nonce = request.get("nonce", "")
+        if not (isinstance(nonce, str) and nonce.isascii() and len(nonce) <= MAX_NONCE):
+            raise ProtocolError(Drop.MALFORMED, "nonce")
         if not self._may_read(stream.peer, blob):
             return {"state": "missing"}  # the peer must not learn which files are here
         if not (self.store.has(blob) or (forward and self.store.is_growing(blob))):
             is_arriving = self.store.is_arriving(blob)
             return {"state": "arriving", "received": self.store.received(blob)} if is_arriving else {"state": "missing"}
+        if nonce and end - start <= MAX_PROVEN and self.store.has(blob):
+            return {"state": "complete", "proof": await self._prove(blob, range(start, end), nonce)}
         async with self._opened(blob) as read:
             await send(stream, {"state": "complete"})
             for offset in range(start, end, READ_SIZE):
                 for chunk in await read(offset, min(offset + READ_SIZE, end)):
                     await send(stream, chunk)
         return None
+
+    async def _prove(self, blob: Blob, part: range, nonce: str) -> str:
+        prover = _Prover(blob, part, nonce)
+        async with self._opened(blob) as read:
+            for offset in part[::READ_SIZE]:
+                for chunk in await read(offset, min(offset + READ_SIZE, part.stop)):
+                    prover.update(chunk)
+        return prover.finish()
 
     def _lock(self, blob: Blob) -> asyncio.Lock:
         return self._locks.setdefault(blob.digest, asyncio.Lock())
@@ -312,12 +354,43 @@ class Blobs:
         return True
 
     async def _read(self, blob: Blob, peer: PeerId, part: range, consume: Callable[[bytes], Awaitable[None]]) -> None:
-        request = {"digest": blob.digest, "size": blob.size, "offset": part.start, "length": len(part)}
-        async with self.client.exchange(peer, {"request": "blob", **request}) as (reply, stream):
-            if reply.get("state") != "complete":
-                raise MissingError(number(reply, "received") if "received" in reply else 0)
+        async with self.client.exchange(peer, _request(blob, part)) as (reply, stream):
+            _require_complete(reply)
             for offset in part[::CHUNK]:
-                data = await receive_bytes(stream)
-                if len(data) != min(CHUNK, part.stop - offset):  # so a peer cannot keep us waiting with single bytes
-                    raise TransportError("the peer sent a piece of the file with the wrong size")
-                await consume(data)
+                await consume(await _receive_chunk(stream, part.stop - offset))
+
+
+class _Prover:
+    """Hashes a nonce and a part of a file. If that is the whole file, it also verifies the file."""
+
+    def __init__(self, blob: Blob, part: range, nonce: str) -> None:
+        self._blob = blob
+        self._proof = hashlib.sha256(nonce.encode())
+        self._whole = hashlib.sha256() if len(part) == blob.size else None
+
+    def update(self, data: bytes) -> None:
+        self._proof.update(data)
+        if self._whole:
+            self._whole.update(data)
+
+    def finish(self) -> str:
+        """Return the proof. Raises OperationError if the file is damaged."""
+        if self._whole and self._whole.hexdigest() != self._blob.digest:
+            raise OperationError(MISMATCH)
+        return self._proof.hexdigest()
+
+
+def _request(blob: Blob, part: range) -> Message:
+    return {"request": "blob", "digest": blob.digest, "size": blob.size, "offset": part.start, "length": len(part)}
+
+
+def _require_complete(reply: Message) -> None:
+    if reply.get("state") != "complete":
+        raise MissingError(number(reply, "received") if "received" in reply else 0)
+
+
+async def _receive_chunk(stream: Stream, remaining: int) -> bytes:
+    data = await receive_bytes(stream)
+    if len(data) != min(CHUNK, remaining):  # so a peer cannot keep us waiting with single bytes
+        raise TransportError("the peer sent a piece of the file with the wrong size")
+    return data

@@ -192,6 +192,9 @@ async def test_serving_a_large_file_needs_little_memory(network) -> None:
         {"offset": -1},
         {"length": 1 << 50},
         {"request": []},
+        {"nonce": 7},
+        {"nonce": "\ud800"},
+        {"nonce": "0" * 65},
     ],
 )
 async def test_an_invalid_request_gets_no_data(network, change) -> None:
@@ -230,3 +233,43 @@ async def test_a_download_stops_using_a_peer_that_sent_a_wrong_file_in_several_p
     async with asyncio.timeout(60):
         assert (await target.blobs.fetch(blob, [liar.peer, honest.peer])).read_bytes() == DATA
     assert network.traffic["liar", "target"] < 6 * len(DATA)
+
+
+@pytest.mark.parametrize("is_old", [False, True], ids=["current", "0.3.0"])
+@pytest.mark.parametrize("data", [b"small", DATA], ids=["small", "large"])
+async def test_only_an_old_peer_sends_the_bytes_of_a_sample(network, data, is_old) -> None:
+    master = await network.add("master")
+    holder = await network.add("holder")
+    if is_old:
+        holder.fleet.handlers["blob"] = lambda stream, request: holder.blobs.serve(stream, {**request, "nonce": ""})
+    blob = master.put(data)
+    holder.put(data)
+    await master.blobs.check_sample(blob, holder.peer)
+    assert network.traffic["holder", "master"] < 120 + is_old * CHUNK
+    holder.store.path(blob).write_bytes(bytes(blob.size))
+    with pytest.raises(KairosError, match="does not match the hash"):
+        await master.blobs.check_sample(blob, holder.peer)
+    holder.store.remove(blob)
+    with pytest.raises(KairosError, match="does not have the file"):
+        await master.blobs.check_sample(blob, holder.peer)
+
+
+async def test_an_earlier_answer_does_not_pass_a_check(network) -> None:
+    master = await network.add("master")
+    holder = await network.add("holder")
+    blob = master.put(b"small, so that each sample is the whole file")
+    holder.put(master.store.path(blob).read_bytes())
+    answers = []
+    holder.tamper = lambda message: answers.append(message) or answers[0]
+    await master.blobs.check_sample(blob, holder.peer)
+    with pytest.raises(KairosError, match="does not match the hash"):
+        await master.blobs.check_sample(blob, holder.peer)
+
+
+async def test_a_peer_hashes_only_a_limited_part_for_one_request(network, monkeypatch) -> None:
+    monkeypatch.setattr(transfer, "MAX_PROVEN", CHUNK)
+    master = await network.add("master")
+    holder = await network.add("holder")
+    blob = holder.put(DATA)
+    proofs = [await master.blobs.ask_proof(blob, holder.peer, range(size), "nonce") for size in (CHUNK, CHUNK + 1)]
+    assert [each.is_read for each in proofs] == [False, True]

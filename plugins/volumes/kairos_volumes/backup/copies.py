@@ -11,8 +11,8 @@ import hashlib
 import math
 import secrets
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from kairos_core import KairosError, Member, PeerId
@@ -46,6 +46,12 @@ PACK = 20_000_000
 
 ABANDON_TIME = 2.0
 """Seconds to wait for a holder after a backup has failed."""
+
+READ_ONE_IN = 28
+"""One of so many checks reads the file although its holders agree on the hash, in case all of them lie: one a week."""
+
+READ_ONE_IN_ALONE = 4
+"""The same for a single holder, whose hash nothing confirms: one check a day."""
 
 
 def rank_holders(me: Member, members: Iterable[Member], previous: Collection[PeerId]) -> list[PeerId]:
@@ -201,14 +207,31 @@ class Copies:
         return [peer for peer in peers if peer not in self.problems]
 
     async def audit(self, peers: Sequence[PeerId]) -> list[PeerId]:
-        """Read one random file from each holder, and return those whose copy is right."""
+        """Check one random file on each holder, and return those whose copy is right.
+
+        This node does not have the file. So each holder hashes it with the same nonce, and the hashes are compared.
+        """
         blob = secrets.choice(list(self._repository.files.values()))
+        spool = self._repository.spool
+        nonce = secrets.token_hex(16)
+        proofs = {}
         for peer in set(peers) - {self._parts.me}:
-            try:
-                await self._repository.spool.check_copy(blob, peer)
-            except KairosError as error:
-                self.problems[peer] = f"a check of its files has failed: {error}"
+            with self._checking(peer):
+                proofs[peer] = await spool.ask_proof(blob, peer, range(blob.size), nonce)
+        do_differ = len({each.digest for each in proofs.values()}) > 1
+        odds = READ_ONE_IN if len(proofs) > 1 else READ_ONE_IN_ALONE
+        if do_differ or secrets.randbelow(odds) == 0:
+            for peer in (peer for peer, proof in proofs.items() if not proof.is_read):
+                with self._checking(peer):
+                    await spool.check_copy(blob, peer)
         return [peer for peer in peers if peer not in self.problems]
+
+    @contextmanager
+    def _checking(self, peer: PeerId) -> Iterator[None]:
+        try:
+            yield
+        except KairosError as error:
+            self.problems[peer] = f"a check of its files has failed: {error}"
 
     async def abandon(self) -> None:
         """Tell the holders to delete the files of this backup, which has failed. This is quick, and raises nothing."""
