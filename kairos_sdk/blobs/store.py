@@ -75,6 +75,8 @@ class BlobStore:
         self.engine = engine
         self.setting = setting
         self._is_bridge = is_bridge
+        self.is_durable = True
+        """Set it to False if the directory is deleted after a restart. Files are then not synced to the disk."""
         self.pins: list[Callable[[], Collection[str]]] = []
         self.arriving: dict[str, tuple[Blob, bool]] = {}
         """By hash, each file that has a reservation, and whether it is temporary."""
@@ -217,7 +219,7 @@ class BlobStore:
         growth = (0 if file.parent == self.directory else blob.size) - _size(self.path(blob))
         with disk_errors(f"write to {self.directory}"):
             make_directory(self.directory)
-            await asyncio.to_thread(commit, file, self.path(blob))
+            await asyncio.to_thread(commit if self.is_durable else os.replace, file, self.path(blob))
         self._account(growth)
 
     def remove(self, blob: Blob) -> None:

@@ -163,6 +163,12 @@ async def test_a_volume_comes_back_from_a_machine_that_cannot_read_it(lab: Lab) 
     assert not [path for path in held_files(holder) if re.search(f"{SECRET}|sparse".encode(), path.read_bytes())]
     await cluster.until_row("db", lambda row: row["state"] == "ok")  # so a new cluster needs no `volume enable`
 
+    stored = {path: path.stat().st_ino for path in held_files(holder)}
+    again = await cluster.back_up("db")
+    assert {path: path.stat().st_ino for path in held_files(holder)} == stored, "an unchanged volume has new files"
+    assert again["time"] > backup["time"]
+    assert (again["size"], again["kind"]) == (backup["size"], "consistent")
+
     (volume / "file").write_text("newer")
     shutil.rmtree(volume / "sub")
     (volume / "sub").symlink_to(f"{DATA}/outside")

@@ -84,7 +84,7 @@ def in_sandbox() -> int:
     summary: dict[str, int] = {}
     if command == "backup":
         excluded = [each.removeprefix("--exclude=/data/") for each in arguments if each.startswith("--exclude=")]
-        summary = back_up(repository, Path(volume), excluded)
+        summary = back_up(repository, Path(volume), excluded, may_skip="--skip-if-unchanged" in arguments)
     elif command == "prune":
         repository.prune({chunk for _, node in _walk(repository, _top(repository)) for chunk in _chunks(node)})
     elif "--dry-run" in arguments:
@@ -103,14 +103,17 @@ def on_export() -> None:
     _restore(Repository(backend, password.stdout.strip()), Path(options["--target"]))
 
 
-def back_up(repository: Repository, volume: Path, excluded: Sequence[str] = ()) -> dict[str, int]:
-    """Take a snapshot in which the volume is /data, and return restic's summary."""
+def back_up(
+    repository: Repository, volume: Path, excluded: Sequence[str] = (), *, may_skip: bool = False
+) -> dict[str, int]:
+    """Take a snapshot in which the volume is /data, and return restic's summary. It `may_skip` an identical one."""
     before = _files(repository)
     paths = [each for each in sorted(volume.iterdir()) if not any(map(each.match, excluded))]
     root = _save_tree(repository, [_node(volume, "data", subtree=_save_directory(repository, paths))])
     snapshot = {"time": datetime.now(UTC).isoformat(), "tree": root, "paths": ["/data"], "hostname": "kairos"}
-    repository.add_snapshot(snapshot)
-    repository.latest = snapshot
+    if not (may_skip and repository.latest and repository.latest["tree"] == root):
+        repository.add_snapshot(snapshot)
+        repository.latest = snapshot
     after = _files(repository)
     changed = sum(before.get(name) != node for name, node in after.items())
     return {"files_changed": changed, "total_bytes_processed": sum(node["size"] for node in after.values())}

@@ -34,6 +34,21 @@ def test_restic_checks_and_restores_a_backup_of_the_fake(backend, tmp_path):
     assert restored == {"same": "first same", "changed": "second"}
 
 
+@pytest.mark.system
+def test_both_skip_a_snapshot_only_if_nothing_has_changed(backend, tmp_path):
+    volume = tmp_path / "volume"
+    volume.mkdir()
+    real = Directory(tmp_path / "real")
+    create(real, PASSWORD)
+    restic = [fetch_restic(), "--no-cache", "--no-lock", "-r", tmp_path / "real", "backup", "--skip-if-unchanged", "."]
+    for change, count in (("first", 1), ("", 1), ("second", 2)):
+        if change:
+            (volume / "file").write_text(change)
+        back_up(Repository(backend, PASSWORD), volume, may_skip=True)
+        subprocess.run(restic, env={"RESTIC_PASSWORD": PASSWORD}, cwd=volume, check=True)
+        assert [len(each.list("snapshots")) for each in (backend, real)] == [count, count]
+
+
 def test_a_wrong_password_opens_nothing(backend):
     with pytest.raises(WrongPassword):
         Repository(backend, "another")

@@ -38,7 +38,7 @@ TRY_IN_FULL = 24
 """Failed attempts after which a volume that was too large is sent again, because it may have shrunk: about a day."""
 
 AUDIT_INTERVAL = 6 * 3600.0
-"""Seconds between two checks that the holders really have the files. Each reads up to 16 MB from each holder."""
+"""Seconds between two checks that the holders really have the files. For each, they read up to 16 MB."""
 
 PRUNE_GROWTH = 2
 """A repository is pruned when it has grown by this factor since it was last pruned, plus PRUNE_SLACK."""
@@ -267,7 +267,7 @@ class _Backup:
             has_pod = await asyncio.to_thread(writers, self._directory)
             live = "a pod has started during the backup" if has_pod else ""
             return _Reading(summary=summary, live=live, group=plan.group_id)
-        summary = await self._snapshot(nice=BACKGROUND)
+        summary = await self._snapshot(nice=BACKGROUND, may_skip=True)
         await self._copies.flush()
         moment = await plan.group.meet(self._volume.uid, is_unchanged=plan.was_good and _is_unchanged(summary))
         try:
@@ -310,16 +310,26 @@ class _Backup:
     async def _touch_mapped_files(self) -> None:
         await asyncio.to_thread(lambda: touch_mapped_files(writers(self._directory), self._directory))
 
-    async def _snapshot(self, *more: str, nice: int) -> Mapping[str, Any]:
-        """Take a snapshot, which replaces the previous one in the list."""
-        earlier = [path for path in self._repository.files if path.startswith("snapshots/")]
+    async def _snapshot(self, *more: str, nice: int, may_skip: bool = False) -> Mapping[str, Any]:
+        """Take a snapshot, which replaces the previous one in the list.
+
+        With `may_skip`, an identical one stays instead. The new record then names the same list of files as the last
+        one, and is all that the holders have to write.
+        """
+        earlier = self._snapshots()
         options = ["--host=kairos", "--no-scan", *(f"--exclude=/data/{prefix}*" for prefix in OWN_NAMES)]
         options += more or [f"--parent={path[-64:]}" for path in earlier]
+        if may_skip:
+            options.append("--skip-if-unchanged")
         self._read_ms = int(time.time() * 1000)
         summary = await self._repository.restic(self._directory, "backup", "/data", *options, nice=nice)
-        for path in earlier:
-            del self._repository.files[path]
+        if self._snapshots() != earlier:
+            for path in earlier:
+                del self._repository.files[path]
         return summary
+
+    def _snapshots(self) -> list[str]:
+        return [path for path in self._repository.files if path.startswith("snapshots/")]
 
     async def _save_list(self) -> Blob:
         content = format_files({path: blob for path, blob in self._repository.files.items() if path[:6] != "locks/"})

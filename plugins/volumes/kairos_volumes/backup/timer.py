@@ -26,7 +26,8 @@ async def timeout_by_either_clock(host: JobHost, seconds: float | None) -> Async
 
     async def watch(limit: asyncio.Timeout) -> None:
         while time.time() < end or host.clock_offset:  # noqa: ASYNC110 - nothing announces a change of the clock
-            await asyncio.sleep(LOOK)
+            # The timers of all volumes look at the same moment, so that the agent wakes only once.
+            await asyncio.sleep(LOOK - asyncio.get_running_loop().time() % LOOK)
         if not limit.expired():
             limit.reschedule(asyncio.get_running_loop().time())
 

@@ -29,6 +29,8 @@ from kairos_volumes.shared_parts import SharedParts
 KEPT_PACKS = 8
 """Fetched files that stay on the disk, because restic may read another part of them. Each has about 16 MB."""
 
+_SCRATCH = ("spool", "tmp")
+
 
 async def _nothing(*_: object) -> None:
     pass
@@ -146,16 +148,19 @@ async def open_repository(parts: SharedParts, work: Path) -> AsyncIterator[Repos
     """Provide an empty repository. Only restic's cache stays in `work`. Raises KairosError, also for an OSError."""
 
     def clean_up() -> None:
-        for name in ("spool", "tmp"):
+        for name in _SCRATCH:
             shutil.rmtree(work / name, ignore_errors=True)
 
     program = await restic_program(parts)
     spool = parts.open_store(work / "spool")
     spool.client = parts.client
+    spool.store.is_durable = False
     try:
         with disk_errors(f"use {work}"):
             await asyncio.to_thread(clean_up)
-            make_directory(work / "tmp")
+            make_directory(work)
+            for name in _SCRATCH:  # without a sync, since each operation deletes them
+                (work / name).mkdir(0o700, exist_ok=True)
             async with parts.client.keep_open():
                 yield Repository(parts, work, spool, program)
     finally:
