@@ -17,7 +17,8 @@ from kairos_sdk.text import clean
 from kairos_volumes import orders
 from kairos_volumes.orders import BackupOrder, PlannedMove, Restore
 from kairos_volumes.record import Record
-from kairos_volumes.topics import MAX_STEP, REPORTS, RESTORES, is_online, of_master
+from kairos_volumes.reports import read_reports
+from kairos_volumes.topics import MAX_STEP, RESTORES, is_online, of_master
 from kairos_volumes.volume import Report
 
 MAX_CLAIMS = 3
@@ -70,7 +71,7 @@ def _first_backup(host: JobHost, move: PlannedMove) -> Iterator[Activity]:
         if order is None or order.id not in move.backups:
             continue
         owner = PeerId.parse(order.owner)
-        report = Report.from_json(host.published(REPORTS).get(owner, {}).get(order.uid))
+        report = Report.from_json(read_reports(host).get(owner, {}).get(order.uid))
         if report is not None and report.order.startswith(order.id):
             continue
         is_running = report is not None and is_online(host, owner)

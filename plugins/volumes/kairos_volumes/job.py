@@ -11,10 +11,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import ControlError, Finding, Job, JobHost, KairosError, Metric, PeerService, Severity, Stream
+from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
 from kairos_core.model import Command
 from kairos_volumes.settings import LOCAL_PATH, NAME, VolumeSettings
-from kairos_volumes.topics import HEALTH, HOLDERS, RESTORES, has_volumes, of_master
+from kairos_volumes.topics import HEALTH, HOLDERS, RESTORES, has_volumes, of_master, publish_entry
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.job import Activity
@@ -151,9 +151,7 @@ def _mark_as_waiting(host: JobHost) -> None:
     entries = host.published(RESTORES)
     if entry := entries and entries.get(host.me.peer):
         waiting = {"step": "waiting for Kubernetes on the master", "is_waiting": True}
-        if (changed := {name: {**row, **waiting} for name, row in entry.items()}) != entry:
-            with suppress(KairosError):  # the ledger is full, which the status shows
-                host.publish(RESTORES, changed)
+        publish_entry(host, RESTORES, {name: {**row, **waiting} for name, row in entry.items()})
 
 
 def _without_numbers(message: str) -> str:

@@ -1,13 +1,15 @@
 """The plugin's entries in the ledger. Its orders are in `orders.py`.
 
 volumes         a master: {"version": changes with the list of volumes, "owners": the short IDs of their machines,
-                "versions": for each owner, changes with its own volumes}. It has no "versions" if they do not fit, and
-                no "version" while the master cannot list the volumes
+                "versions": for each owner, changes with its own volumes, "is_split": true}. It has no "version" while
+                the master cannot list the volumes. With many owners, it has no "versions", and only the first "owners"
+volume-owners-N a master with many owners: a share of "versions"
 volume-health   a master: {"count", "recent", "problems": [[claim, is_wrong, message, remedy], …], "more",
                 "details": [{"code", "subject", "commands"}, …] in the same order}. The subject defaults to the claim
-volume-backups  a node: for each of its claims, by `report_key`, the fields of a `Report`
+volume-backups  a node: for each of its claims, by `report_key`, the fields of a `Report`. With many claims, it
+                continues in volume-backups-N; see `reports.py`
 volume-holders  a holder: {"short": [[claim, kind of shortage, reason], …], "only": the claims with a backup that no
-                other machine has}
+                other machine has, "more": the number of shortages that do not fit}
 volume-restores a master: for each restore or move that it directs, by the ID of its first order, {"step",
                 "is_swapping", "is_waiting"}
 
@@ -16,10 +18,13 @@ The list of volumes itself could exceed a ledger entry, so nodes ask the master 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from typing import Any
 
-from kairos_core import JobHost, PeerId
+from kairos_core import JobHost, KairosError, PeerId
+
+logger = logging.getLogger(__name__)
 
 VOLUMES = "volumes"
 HEALTH = "volume-health"
@@ -27,8 +32,17 @@ REPORTS = "volume-backups"
 HOLDERS = "volume-holders"
 RESTORES = "volume-restores"
 
+OWNERS = tuple(f"volume-owners-{number}" for number in range(16))
+"""The buckets for the versions of many owners. Together, they have room for about 10,000."""
+
+IS_SPLIT = "is_split"
+"""The key by which a master says that it uses the buckets with a number. Version 0.3.0 does not know them."""
+
+MAX_OWNERS = 1600
+"""Short peer IDs that fit into the entry `volumes`."""
+
 MAX_STEP = 200
-"""Characters of the description of a step, so that an entry has room for about 50 restores."""
+"""Characters of the description of a step. It is shorter if there are more than about 50 restores."""
 
 OWN_MACHINE = "own-machine"
 """The shortage of a claim that has backups only on the machine with its volume."""
@@ -55,6 +69,17 @@ def of_master(host: JobHost, topic: str) -> tuple[PeerId | None, Mapping[str, An
     return master, host.published(topic).get(master, {}) if master else {}
 
 
+def publish_entry(host: JobHost, topic: str, value: Mapping[str, Any] | None) -> None:
+    """Write this machine's entry. Backups go on if the ledger refuses it: the node reports that, and tries again.
+
+    Call it even if the ledger has this value already, or the node would later write a refused one that is outdated.
+    """
+    try:
+        host.publish(topic, value)
+    except KairosError as error:
+        logger.debug("cannot publish the ledger entry %s: %s", topic, error)
+
+
 def is_online(host: JobHost, peer: PeerId) -> bool:
     """Return True if a peer is this machine, or a member that answers."""
     return peer == host.identity.peer_id or (host.is_alive(peer) and host.is_member(peer))
@@ -68,7 +93,26 @@ def is_node(host: JobHost, peer: PeerId) -> bool:
 def has_volumes(host: JobHost, peer: PeerId) -> bool:
     """Return True if the master says that a machine has volumes."""
     owners = of_master(host, VOLUMES)[1].get("owners")
-    return isinstance(owners, list) and peer.short in owners
+    if not isinstance(owners, list):
+        return False
+    if peer.short in owners:
+        return True
+    return len(owners) >= MAX_OWNERS and peer.short in of_master(host, owners_topic(peer.short))[1]
+
+
+def version_of(host: JobHost, peer: PeerId) -> object:
+    """Return a value that changes with a machine's volumes, or None if no master has published one."""
+    entry = of_master(host, VOLUMES)[1]
+    if isinstance(versions := entry.get("versions"), dict):
+        return versions.get(peer.short, "")
+    if entry.get(IS_SPLIT):  # if the share has not arrived, any change counts
+        return of_master(host, owners_topic(peer.short))[1].get(peer.short, entry.get("version"))
+    return entry.get("version")
+
+
+def owners_topic(short: str) -> str:
+    """Return the bucket with the version of an owner, given its short peer ID."""
+    return OWNERS[sum(short.encode()) % len(OWNERS)]
 
 
 def report_key(uid: str) -> str:

@@ -4,7 +4,7 @@ import os
 import random
 
 import pytest
-from kairos_volumes.holding import copying, expiry, retention
+from kairos_volumes.holding import copying, expiry, repair, retention
 from kairos_volumes.holding.holder import ROUNDS
 from kairos_volumes.holding.repair import ABSENCE, LASTING, MAX_RETRY
 from kairos_volumes.holding.retention import DAY, HOUR, WEEK
@@ -453,3 +453,15 @@ async def test_the_rule_of_the_last_release_loses_the_last_good_backup(site, mon
     monkeypatch.setattr(expiry, "retained", by_age)
     with pytest.raises(AssertionError, match="a good backup is lost"):
         await Life(site, 0).play(40)
+
+
+async def test_shortages_that_do_not_fit_are_counted(site, node, monkeypatch):
+    monkeypatch.setattr(repair, "MAX_ENTRY", 400)
+    for number in range(12):
+        site.assign(node, f"db-{number}")
+        await node.back_up([node], name=f"db-{number}")
+    await site.settle(HOUR)
+    *listed, rest = node.findings()
+    assert 0 < len(listed) < 12
+    assert rest.code == "more-volume-shortages"
+    assert f"about {12 - len(listed)} more volumes" in rest.message

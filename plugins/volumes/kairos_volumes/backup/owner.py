@@ -6,7 +6,6 @@ A volume that has moved is no longer assigned to its old machine, so a machine t
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import shutil
 import time
@@ -29,9 +28,10 @@ from kairos_volumes.backup.timer import timeout_by_either_clock
 from kairos_volumes.cluster.listing import ask_master
 from kairos_volumes.orders import BackupOrder
 from kairos_volumes.record import is_token
+from kairos_volumes.reports import has_old_master, publish_reports
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.steps import Steps, require_stopped
-from kairos_volumes.topics import MAX_ENTRY, REPORTS, VOLUMES, of_master, report_key
+from kairos_volumes.topics import report_key, version_of
 from kairos_volumes.volume import Report, Volume
 
 logger = logging.getLogger(__name__)
@@ -76,6 +76,7 @@ class Owner:
         self._runs = Runs(parts, self._volumes, self._histories, self._report)
         self._queues = Queues(time_limits(parts.settings.interval))
         self._steps = Steps()
+        self._has_old_master = False
         for work in self._directory.glob("*"):
             thaw_leftovers(work)
 
@@ -84,7 +85,8 @@ class Owner:
         seen = None
         async with asyncio.TaskGroup() as tasks, self._steps:
             async for _ in self._host.changes():
-                while (version := self._version()) not in (seen, None):
+                self._follow_masters()
+                while (version := version_of(self._host, self._parts.me)) not in (seen, None):
                     try:
                         listing = await ask_master(self._parts, only_mine=True)
                     except KairosError as error:
@@ -102,11 +104,12 @@ class Owner:
                     await self._assign(volumes)
                     running |= {key: tasks.create_task(self._look_after(key)) for key in wanted - running.keys()}
 
-    def _version(self) -> object:
-        """Return a value that changes with this machine's volumes, or None if no master has published one."""
-        entry = of_master(self._host, VOLUMES)[1]
-        versions = entry.get("versions")
-        return versions.get(self._parts.me.short, "") if isinstance(versions, dict) else entry.get("version")
+    def _follow_masters(self) -> None:
+        """Arrange the reports again when the first master of version 0.3.0 appears, or the last one is upgraded."""
+        before = self._has_old_master
+        self._has_old_master = has_old_master(self._host, otherwise=before)
+        if self._histories and self._has_old_master != before:
+            self._report()
 
     async def _assign(self, volumes: list[Volume]) -> None:
         mine = {each.uid: each for each in volumes if not each.is_stranded}
@@ -276,27 +279,22 @@ class Owner:
         self._report()
 
     def _report(self) -> None:
-        """Publish the state of each volume. Long texts are cut until the entry fits."""
+        """Publish the state of each volume."""
         reports = {report_key(uid): self._report_on(uid, history) for uid, history in self._histories.items()}
-        for limit in (400, 120, 40, 8):
-            entry = {key: each.to_json(limit) for key, each in reports.items()}
-            if len(json.dumps(entry)) <= MAX_ENTRY:
-                break
-        with suppress(KairosError):  # the ledger is full, which the status shows
-            self._host.publish(REPORTS, entry or None)
+        publish_reports(self._host, reports, fills_first=self._has_old_master)
 
     def _report_on(self, uid: str, history: History) -> Report:
-        last = history.last
+        live = history.last if history.last and history.last.live else None  # an incomplete backup is live too
         interval = self._settings.interval
         due = history.complete_time + interval if history.complete_time else history.since
         return Report(
             time=history.complete_time,
             deadline=int(due + interval + LATE),
             holders=" ".join(peer.short for peer in history.holders),
-            live=last.live if last and not last.is_good else "",
+            live=live.live if live and not live.is_good else "",
             error=history.error,
             order=history.order,
-            missing=last.missing if last and not history.is_restored else "",
+            missing=live.missing if live and not history.is_restored else "",
             break_reason=history.break_reason,
             before_break=history.before_break,
         )

@@ -1,16 +1,14 @@
-"""Writes a master's entries `volumes` and `volume-health`, which `topics.py` describes."""
+"""Writes a master's entries `volumes`, `volume-owners-N` and `volume-health`, which `topics.py` describes."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import Finding, JobHost, KairosError, Severity
+from kairos_core import Finding, JobHost, Severity
 from kairos_sdk.findings import details_of
 from kairos_volumes.cluster.health import fitting_problems
-from kairos_volumes.topics import HEALTH, MAX_ENTRY, VOLUMES, is_online
+from kairos_volumes.topics import HEALTH, IS_SPLIT, MAX_OWNERS, OWNERS, VOLUMES, is_online, owners_topic, publish_entry
 
 if TYPE_CHECKING:
     from kairos_volumes.cluster.summary import Summary
@@ -18,7 +16,8 @@ if TYPE_CHECKING:
 MAX_FINDINGS = 10
 """Findings about Kubernetes' objects in an entry. They must leave room for the problems of volumes."""
 
-_NO_VOLUMES: Mapping[str, Any] = {"version": "empty", "owners": [], "versions": {}}
+MAX_VERSIONS = 300
+"""Owners whose versions fit into the entry `volumes`."""
 
 
 def has_deputy(host: JobHost, *, is_failing: bool) -> bool:
@@ -32,32 +31,32 @@ def has_deputy(host: JobHost, *, is_failing: bool) -> bool:
 
 def withdraw(host: JobHost) -> None:
     """Delete this master's entries, which makes another master responsible."""
-    _write(host, VOLUMES, None)
-    _write(host, HEALTH, None)
+    for topic in (VOLUMES, HEALTH, *OWNERS):
+        publish_entry(host, topic, None)
 
 
 def publish(host: JobHost, summary: Summary | None, findings: Sequence[Finding], failure: Finding | None) -> None:
     """Publish the volumes; without a `summary`, that there are none. With a `failure`, the volumes are not known."""
     if failure is None:
-        _write(host, VOLUMES, _listed(summary))
+        publish_owners(host, summary.version if summary else "empty", summary.versions if summary else {})
     else:  # without a version, the owners ask for nothing and keep what they have
-        _write(host, VOLUMES, {"owners": host.published(VOLUMES).get(host.identity.peer_id, {}).get("owners", [])})
-    _write(host, HEALTH, _health(summary, [failure, *findings] if failure else findings))
+        owners = host.published(VOLUMES).get(host.identity.peer_id, {}).get("owners", [])
+        publish_entry(host, VOLUMES, {"owners": owners})
+    publish_entry(host, HEALTH, _health(summary, [failure, *findings] if failure else findings))
 
 
-def _write(host: JobHost, topic: str, value: Mapping[str, Any] | None) -> None:
-    if host.published(topic).get(host.identity.peer_id) != value:
-        with suppress(KairosError):  # the ledger is full, which the status shows
-            host.publish(topic, value)
-
-
-def _listed(summary: Summary | None) -> Mapping[str, Any]:
-    if summary is None:
-        return _NO_VOLUMES
-    versions = summary.versions
-    entry = {"version": summary.version, "owners": sorted(versions)}
-    with_versions = {**entry, "versions": versions}
-    return with_versions if len(json.dumps(with_versions)) <= MAX_ENTRY else entry
+def publish_owners(host: JobHost, version: str, versions: Mapping[str, str]) -> None:
+    """Publish the version of all volumes, and that of each owner's, by short peer ID."""
+    entry: dict[str, Any] = {"version": version, "owners": sorted(versions)[:MAX_OWNERS], IS_SPLIT: True}
+    shares: dict[str, dict[str, str]] = {}
+    if len(versions) <= MAX_VERSIONS:
+        entry["versions"] = dict(versions)
+    else:
+        for owner, own_version in versions.items():
+            shares.setdefault(owners_topic(owner), {})[owner] = own_version
+    for topic in OWNERS:
+        publish_entry(host, topic, shares.get(topic))
+    publish_entry(host, VOLUMES, entry)
 
 
 def _health(summary: Summary | None, findings: Sequence[Finding]) -> Mapping[str, Any] | None:

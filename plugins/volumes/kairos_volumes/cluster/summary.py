@@ -13,7 +13,8 @@ from kairos_core import JobHost, Member
 from kairos_volumes import orders
 from kairos_volumes.cluster.discovery import Inventory
 from kairos_volumes.cluster.health import Facts, facts_of, summarize
-from kairos_volumes.topics import REPORTS, report_key
+from kairos_volumes.reports import read_reports
+from kairos_volumes.topics import report_key
 from kairos_volumes.volume import Volume
 
 MAX_ROWS = 200
@@ -62,7 +63,7 @@ class Summary:
         for claim in stale:
             self._count(claim)
         members = {str(each.peer): each for each in self._host.members()}
-        reports = {str(peer): entry for peer, entry in self._host.published(REPORTS).items()}
+        reports = {str(peer): entry for peer, entry in read_reports(self._host).items()}
         machines = {
             peer: _Machine(members.get(peer), reports.get(peer, {})) for peer in members.keys() | reports.keys()
         }
@@ -128,7 +129,7 @@ class Summary:
             new = machines.get(owner, _NO_MACHINE)
             if old.member != new.member:
                 yield from self._inventory.owned_by(owner)
-            elif old.reports is not new.reports:
+            elif old.reports != new.reports:
                 keys = (key for key in {*old.reports, *new.reports} if old.reports.get(key) != new.reports.get(key))
                 yield from filter(None, (self._claims_by_key.get((owner, key)) for key in keys))
 

@@ -25,7 +25,17 @@ from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.holding.spreading import Spread, Spreader, candidates
 from kairos_volumes.record import Record
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import COPYING, DAMAGED, FEW, HOLDERS, MAX_ENTRY, OWN_MACHINE, VOLUMES, of_master
+from kairos_volumes.topics import (
+    COPYING,
+    DAMAGED,
+    FEW,
+    HOLDERS,
+    MAX_ENTRY,
+    OWN_MACHINE,
+    VOLUMES,
+    of_master,
+    publish_entry,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -312,10 +322,9 @@ class Repair:
         ]
         short.sort(key=lambda row: row[1] not in (OWN_MACHINE, COPYING))
         only = [claim for claim, each in self._states.items() if each.is_only_holder]
-        entry = {name: _first(rows, MAX_ENTRY // 2) for name, rows in (("short", short), ("only", only)) if rows}
-        if self._host.published(HOLDERS).get(self._parts.me, {}) != entry:
-            with suppress(KairosError):  # the ledger is full, which the status shows
-                self._host.publish(HOLDERS, entry or None)
+        listed = _first(short, MAX_ENTRY // 2)
+        fields = {"short": listed, "only": _first(only, MAX_ENTRY // 2), "more": len(short) - len(listed)}
+        publish_entry(self._host, HOLDERS, {name: value for name, value in fields.items() if value} or None)
 
 
 def _first(rows: Iterable[object], room: int) -> list[object]:

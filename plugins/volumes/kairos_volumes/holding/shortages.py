@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
 
-from kairos_core import Finding, JobHost, Severity, safe_name
+from kairos_core import Finding, JobHost, Member, Severity, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_sdk.text import clean
 from kairos_volumes.record import CLAIM
@@ -21,7 +22,14 @@ def shortages(host: JobHost, mentioned: Collection[str]) -> list[Finding]:
         is_repeated = kind == OWN_MACHINE and not reason and claim in mentioned
         if not is_repeated and (finding := _finding(claim, kind, reason, holder)):
             found.setdefault(claim, finding)
-    return list(found.values())[:MAX_SHOWN]
+    findings = list(found.values())[:MAX_SHOWN]
+    # Two holders may count the same claim.
+    left_out = [more for _, entry in _entries(host) if type(more := entry.get("more")) is int]
+    if more := max(0, len(found) + max(left_out, default=0) - len(findings)):
+        message = f"the backups of about {more} more volumes lack a copy, or are damaged"
+        remedy = "fix the problems of the volumes that are listed; the others then appear"
+        findings.append(Finding("volumes", Severity.NOTE, message, remedy, code="more-volume-shortages"))
+    return findings
 
 
 def _finding(claim: str, kind: str, reason: str, holder: str) -> Finding | None:
@@ -45,12 +53,18 @@ def _finding(claim: str, kind: str, reason: str, holder: str) -> Finding | None:
     return None
 
 
-def _published(host: JobHost) -> Iterator[tuple[str, str, str, str]]:
+def _entries(host: JobHost) -> Iterator[tuple[Member, Mapping[str, Any]]]:
+    """Yield the entries of the online nodes that have a shortage."""
     entries = host.published(HOLDERS)
     for member in host.members():
-        rows = entries.get(member.peer, {}).get("short")
-        if isinstance(rows, list) and is_online(host, member.peer) and is_node(host, member.peer):
-            for row in rows:
-                match row:
-                    case [str(claim), str(kind), str(reason)] if CLAIM.fullmatch(claim):
-                        yield claim, kind, clean(reason, 400), safe_name(member.name, member.peer)
+        entry = entries.get(member.peer, {})
+        if isinstance(entry.get("short"), list) and is_online(host, member.peer) and is_node(host, member.peer):
+            yield member, entry
+
+
+def _published(host: JobHost) -> Iterator[tuple[str, str, str, str]]:
+    for member, entry in _entries(host):
+        for row in entry["short"]:
+            match row:
+                case [str(claim), str(kind), str(reason)] if CLAIM.fullmatch(claim):
+                    yield claim, kind, clean(reason, 400), safe_name(member.name, member.peer)

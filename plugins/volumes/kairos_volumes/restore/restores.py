@@ -5,20 +5,23 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import defaultdict
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import KairosError
+from kairos_core import Finding, Severity
+from kairos_core.model import Command
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_volumes import orders
 from kairos_volumes.orders import Restore
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import MAX_ENTRY, MAX_STEP, RESTORES
+from kairos_volumes.topics import MAX_ENTRY, MAX_STEP, RESTORES, publish_entry
 from kairos_volumes.volume import Volume
 
 if TYPE_CHECKING:
     from kairos_volumes.restore.director import Director
+
+MAX_LISTED = 120
+"""Restores in the ledger entry. Each step then has room for 40 characters, as the job needs to say that it waits."""
 
 
 class Restores:
@@ -79,14 +82,19 @@ class Restores:
         host = self._parts.host
         if host.kubeconfig is None:  # the job publishes that the restores wait
             return
-        entry: dict[str, Any] = {}
-        for each in self._working():
-            row = {"step": each.progress[:MAX_STEP], "is_swapping": each.is_swapping, "is_waiting": each.is_waiting}
-            if len(json.dumps([entry, each.group[0].id, row])) <= MAX_ENTRY:
-                entry[each.group[0].id] = row
-        if entry != host.published(RESTORES).get(self._parts.me, {}):
-            with suppress(KairosError):  # the ledger is full, which the status shows
-                host.publish(RESTORES, entry or None)
+        rows = {
+            each.group[0].id: {"step": each.progress, "is_swapping": each.is_swapping, "is_waiting": each.is_waiting}
+            for each in self._working()
+        }
+        entry = fitting_steps(rows)
+        publish_entry(host, RESTORES, entry or None)
+        self._parts.findings.pop("restores", None)
+        if more := len(rows) - len(entry):
+            message = f"{more} more restores or moves of volumes are running than the status lists"
+            remedy = Command("kairos volume list")
+            self._parts.findings["restores"] = Finding(
+                "volumes", Severity.NOTE, message, remedy, code="more-volume-restores"
+            )
 
     def _groups(self) -> dict[tuple[str, ...], list[Restore]]:
         """Return the orders that belong together, by their IDs."""
@@ -100,3 +108,13 @@ class Restores:
         if volume is None or volume.is_lost:
             return False
         return volume.is_switching or not volume.restore.startswith(order.id)
+
+
+def fitting_steps(rows: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the first rows of the entry `volume-restores`, with their steps cut until it fits."""
+    listed = list(rows.items())[:MAX_LISTED]
+    for limit in (MAX_STEP, 80, 40, 0):
+        entry = {name: {**row, "step": row["step"][:limit]} for name, row in listed}
+        if len(json.dumps(entry)) <= MAX_ENTRY:
+            break
+    return entry

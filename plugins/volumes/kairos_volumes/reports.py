@@ -1,0 +1,102 @@
+"""Spreads a node's reports on its volumes over several ledger entries, and reads them back.
+
+Every member receives an entry whenever it changes, so each has only a few reports. A master of version 0.3.0 reads
+only the first entry. While the cluster has such a master, that entry gets all reports that fit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from kairos_core import JobHost, PeerId
+from kairos_volumes.topics import IS_SPLIT, REPORTS, VOLUMES, publish_entry
+from kairos_volumes.volume import Report
+
+TOPICS = (REPORTS, *(f"{REPORTS}-{number}" for number in range(1, 64)))
+"""The buckets of a node's entries. Together, they have room for over 15,000 reports."""
+
+PER_ENTRY = 8
+"""Reports in an entry, until all entries have that many. With fewer, the ledger has more entries to renew."""
+
+ROOM = 16_000
+"""Bytes of packed reports that fit into an entry."""
+
+LIMITS = (400, 120, 40, 8)
+"""Characters to which the sentences of an entry are cut, one after the other, until it fits."""
+
+
+def read_reports(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
+    """Return each node's reports, by `report_key`. Some may be missing, because entries arrive one by one."""
+    found: dict[PeerId, dict[str, Any]] = {}
+    for topic in reversed(TOPICS):  # the first entry wins, because a node that is back at 0.3.0 writes only that one
+        for peer, entry in host.published(topic).items():
+            found.setdefault(peer, {}).update(entry)
+    return dict(found)
+
+
+def has_old_master(host: JobHost, *, otherwise: bool) -> bool:
+    """Return True if a master reads only the first entry. While a master has no entry, that may not be known."""
+    masters = host.cluster.masters if host.cluster else frozenset()
+    entries = [entry for peer, entry in host.published(VOLUMES).items() if peer in masters]
+    if any("version" in entry and not entry.get(IS_SPLIT) for entry in entries):
+        return True
+    return otherwise if len(entries) < len(masters) else False
+
+
+def publish_reports(host: JobHost, reports: Mapping[str, Report], *, fills_first: bool) -> None:
+    """Write this node's entries, given its reports by `report_key`. Only those that have changed are sent."""
+    before = [list(host.published(topic).get(host.me.peer, ())) for topic in TOPICS]
+    groups = arrange(reports, before, fills_first=fills_first)
+    # A report that changes its entry should appear in the new one before it leaves the old one.
+    order = range(len(TOPICS)) if fills_first else reversed(range(len(TOPICS)))
+    for number in order:
+        publish_entry(host, TOPICS[number], _fitted({key: reports[key] for key in groups[number]}) or None)
+
+
+def arrange(reports: Mapping[str, Report], before: Sequence[Sequence[str]], *, fills_first: bool) -> list[list[str]]:
+    """Return the keys for each entry. A report stays where it was `before`, so other volumes do not affect it."""
+    keys = sorted(reports)
+    first = _first_that_fit(keys, reports) if fills_first else []
+    waiting = dict.fromkeys(keys[len(first) :])
+    capacity = max(PER_ENTRY, -(-len(waiting) // (len(before) - 1)))
+    groups = [first, *([] for _ in before[1:])]
+    usable = range(1 if fills_first else 0, len(groups))
+    for number in usable:
+        groups[number] = [key for key in before[number] if key in waiting][:capacity]
+        for key in groups[number]:
+            del waiting[key]
+    for key in waiting:
+        next(groups[number] for number in usable if len(groups[number]) < capacity).append(key)
+    return groups
+
+
+def _first_that_fit(keys: Sequence[str], reports: Mapping[str, Report]) -> list[str]:
+    room = ROOM
+    for count, key in enumerate(keys):
+        room -= _packed_size([key, reports[key].to_json(LIMITS[-1])])
+        if room < 0:
+            return list(keys[:count])
+    return list(keys)
+
+
+def _fitted(reports: Mapping[str, Report]) -> dict[str, list[object]]:
+    for limit in LIMITS:
+        entry = {key: reports[key].to_json(limit) for key in sorted(reports)}
+        if sum(_packed_size([key, values]) for key, values in entry.items()) <= ROOM:
+            break
+    return entry
+
+
+def _packed_size(values: Sequence[object]) -> int:
+    """Return at least the bytes of some texts, numbers and short lists in the ledger. Source: MessagePack's spec."""
+    size = 0
+    for value in values:
+        if isinstance(value, list):
+            size += 1 + _packed_size(value)
+        elif isinstance(value, str):
+            length = len(value.encode(errors="replace"))
+            size += length + (1 if length < 32 else 3)
+        else:
+            size += 5 if isinstance(value, int) and 0 <= value < 1 << 32 else 9
+    return size

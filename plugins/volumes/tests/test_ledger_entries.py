@@ -1,0 +1,180 @@
+"""The plugin's ledger entries fit, whatever the number of volumes and machines, and a change sends little."""
+
+import hashlib
+import os
+import time
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from kairos_volumes import reports
+from kairos_volumes.backup.owner import Owner
+from kairos_volumes.cluster.entries import publish_owners, withdraw
+from kairos_volumes.holding.owners import Owned, is_in_use
+from kairos_volumes.holding.retention import Series
+from kairos_volumes.job import _mark_as_waiting
+from kairos_volumes.parts import Parts
+from kairos_volumes.reports import PER_ENTRY, TOPICS, has_old_master, publish_reports, read_reports
+from kairos_volumes.restore.restores import MAX_LISTED, fitting_steps
+from kairos_volumes.settings import VolumeSettings
+from kairos_volumes.topics import REPORTS, RESTORES, VOLUMES, has_volumes, owners_topic, version_of
+from kairos_volumes.volume import Report, Volume
+
+from kairos_core import ClusterInfo, Member, NetworkError, PeerId
+from kairos_core.ledger.entry import MAX_VALUE, pack
+from kairos_testing.jobs import FakeJobHost
+
+REPORT = Report(time=1_800_000_000, deadline=1_800_008_100, holders="aaaaaaaa bbbbbbbb")
+OTHER = PeerId(b"\2" * 32)
+OF_OLD_MASTER = {"version": "1", "owners": []}
+
+
+class Host(FakeJobHost):
+    """Requires that each entry fits, and counts the bytes of those that change."""
+
+    me = Member(FakeJobHost.identity.peer_id, "node-1", "kairos")
+    sent = 0
+    is_full = False
+
+    def publish(self, topic, value):
+        if self.is_full:
+            raise NetworkError("the ledger is full")
+        assert len(pack(value)) <= MAX_VALUE
+        if self.published(topic).get(self.me.peer) != value:
+            self.sent += len(pack(value))
+        super().publish(topic, value)
+
+    def elect(self, *others):
+        self.cluster = ClusterInfo(id="c", generation=0, masters=frozenset({self.me.peer, *others}))
+
+    def reported(self):
+        return read_reports(self).get(self.me.peer, {})
+
+
+@pytest.fixture
+def host(tmp_path):
+    host = Host(tmp_path)
+    host.elect()
+    return host
+
+
+def many(count, report=REPORT):
+    return {hashlib.sha256(b"%d" % number).hexdigest()[:12]: report for number in range(count)}
+
+
+@pytest.mark.parametrize("count", [1, 200, 400])
+def test_the_report_of_one_backup_is_small(host, count):
+    given = many(count)
+    publish_reports(host, given, fills_first=False)
+    host.sent = 0
+    given[min(given)] = REPORT._replace(time=REPORT.time + 3600)
+    publish_reports(host, given, fills_first=False)
+    assert 0 < host.sent < 400
+    assert {key: Report.from_json(each) for key, each in host.reported().items()} == given
+
+
+@pytest.mark.parametrize("fills_first", [False, True])
+@pytest.mark.parametrize(
+    ("count", "error"), [(15_000, ""), (8, "\N{PILE OF POO}" * 400), (2000, "é" * 400)], ids=range(3)
+)
+def test_every_volume_is_reported(host, count, error, fills_first):
+    report = REPORT._replace(error=error, live=error, missing=error, break_reason=error, order="0" * 8)
+    publish_reports(host, many(count, report), fills_first=fills_first)
+    assert len(host.reported()) == count
+    assert all(bool(Report.from_json(each).error) == bool(error) for each in host.reported().values())
+
+
+@settings(max_examples=30)
+@given(st.lists(st.tuples(st.sets(st.integers(0, 40)), st.booleans()), max_size=5))
+def test_each_report_is_in_one_entry_and_stays_there(steps):
+    before = [[] for _ in TOPICS]
+    did_fill = False
+    for numbers, fills_first in steps:
+        given = {str(number): REPORT for number in numbers}
+        after = reports.arrange(given, before, fills_first=fills_first)
+        assert sorted(key for keys in after for key in keys) == sorted(given)
+        if not (fills_first or did_fill):
+            assert all(set(old) & given.keys() <= set(new) for old, new in zip(before, after, strict=True))
+        before = after
+        did_fill = fills_first
+
+
+def test_the_entries_of_deleted_volumes_are_deleted(host):
+    publish_reports(host, many(100), fills_first=False)
+    publish_reports(host, {}, fills_first=False)
+    assert not any(host.topics.values())
+
+
+async def test_the_first_entry_has_all_reports_while_a_master_reads_no_other(host):
+    owner = Owner(Parts(host, None, VolumeSettings(), 0))
+    await owner._assign([Volume(claim=f"default/{key}", uid=key, name=key) for key in many(20)])
+    host.elect(OTHER)
+    publish_owners(host, "1", {})
+    upgraded = host.published(VOLUMES)[host.me.peer]
+    # A master has no entry while its Kubernetes restarts.
+    for entry, count in ((None, PER_ENTRY), (OF_OLD_MASTER, 20), (None, 20), (upgraded, PER_ENTRY)):
+        host.topics[VOLUMES] = {host.me.peer: upgraded} | ({OTHER: entry} if entry else {})
+        owner._follow_masters()
+        assert len(host.published(REPORTS)[host.me.peer]) == count
+        assert len(host.reported()) == 20
+
+
+def test_an_old_master_gets_about_as_many_reports_as_from_an_old_node(host):
+    publish_reports(host, many(400), fills_first=True)
+    assert len(host.published(REPORTS)[host.me.peer]) >= 350
+
+
+def test_only_a_master_can_ask_for_a_single_entry(host):
+    host.topics[VOLUMES] = {OTHER: OF_OLD_MASTER}
+    assert not has_old_master(host, otherwise=False)
+
+
+def test_entries_from_before_a_downgrade_hide_no_report(host):
+    publish_reports(host, many(20), fills_first=False)
+    later = {key: REPORT._replace(time=int(time.time())).to_json(400) for key in many(20)}
+    host.publish(REPORTS, later)
+    assert host.reported() == later
+
+
+def test_a_report_that_has_not_arrived_retires_no_backup():
+    assert is_in_use(Series("node", "uid", "default/db"), Owned(uid="uid", machines=("node",)), "holder") is None
+
+
+def test_a_full_ledger_does_not_stop_the_node(host):
+    host.is_full = True
+    publish_reports(host, many(20), fills_first=False)
+    host.is_full = False
+    publish_reports(host, many(20), fills_first=False)
+    assert len(host.reported()) == 20
+
+
+@pytest.mark.parametrize("count", [300, 301, 1999])
+def test_each_owner_learns_only_of_its_own_changes(host, count):
+    peers = sorted((PeerId(os.urandom(32)) for _ in range(count)), key=lambda peer: peer.short)
+    versions = {peer.short: "a" * 12 for peer in peers}
+    publish_owners(host, "1" * 12, versions)
+    publish_owners(host, "2" * 12, versions | {peers[-1].short: "b" * 12})
+    assert all(has_volumes(host, peer) for peer in peers)
+    assert not has_volumes(host, OTHER)
+    assert [version_of(host, peer) for peer in peers] == ["a" * 12] * (count - 1) + ["b" * 12]
+    withdraw(host)
+    assert not any(host.topics.values())
+
+
+def test_an_owner_follows_all_changes_without_a_current_share(host):
+    versions = {key[:8]: "a" for key in many(400)} | {OTHER.short: "a"}
+    publish_owners(host, "1", versions)
+    host.publish(owners_topic(OTHER.short), None)
+    assert version_of(host, OTHER) == "1"
+    publish_owners(host, "1", versions)
+    host.publish(VOLUMES, {"version": "from 0.3.0", "owners": [OTHER.short]})
+    assert version_of(host, OTHER) == "from 0.3.0"
+
+
+@pytest.mark.parametrize("step", ["", "é" * 500], ids=["short", "long"])
+@pytest.mark.parametrize("count", [50, 100, 1000])
+def test_the_steps_of_many_restores_fit(host, count, step):
+    rows = {key: {"step": step, "is_swapping": False, "is_waiting": False} for key in many(count)}
+    host.publish(RESTORES, fitting_steps(rows))
+    _mark_as_waiting(host)
+    assert len(host.published(RESTORES)[host.me.peer]) == min(count, MAX_LISTED)
