@@ -187,6 +187,9 @@ class Site:
 
     async def on_volumes(self, caller, request):
         volumes = [each for each in self.volumes.values() if request.get("claim") in (None, each["claim"])]
+        if "claims" in request and not self.master.is_old:
+            volumes = [each for each in volumes if each["claim"] in request["claims"]]
+            return {"volumes": volumes, "is_enabled": True, "is_selection": True}
         return {"volumes": volumes, "is_enabled": True}
 
     async def settle(self, seconds=0):

@@ -11,6 +11,7 @@ from kairos_volumes.claims import BACKUP, MACHINES, successor_of
 from kairos_volumes.cluster import discovery, master, summary, tracker
 from kairos_volumes.cluster.listing import PAGE, ask_master
 from kairos_volumes.cluster.provisioned_claims import PROVISIONER, SELECTED_NODE, WANTED_PROVISIONER
+from kairos_volumes.holding.owners import Owners
 from kairos_volumes.parts import Parts
 from kairos_volumes.provisioning import directories, provisioner
 from kairos_volumes.restore.saved_volumes import SAVED
@@ -402,3 +403,14 @@ async def test_the_provisioner_follows_a_claim_from_its_creation_to_its_deletion
     await world.api.patch_status(VOLUME, "", name, {"phase": "Released"})
     await world.cluster.delete(CLAIM, "db")
     await until(lambda: not (tmp_path / "local-path" / name).exists())
+
+
+async def test_a_holder_gets_only_the_volumes_that_it_asks_for(world):
+    world.add_volumes("one", "two", "three")
+    world.parts.start("master")
+    await until(lambda: world.entry().get("owners"))
+    owners = Owners(world.parts)
+    assert (await owners.volumes(["default/one", "default/deleted"])).keys() == {"default/one"}
+    assert (await owners.volumes(["default/one", "default/two"])).keys() == {"default/one", "default/two"}
+    assert len(await owners.volumes()) == 3
+    assert (await world.ask(claims=[7, {}, None]))["volumes"] == []

@@ -465,3 +465,12 @@ async def test_shortages_that_do_not_fit_are_counted(site, node, monkeypatch):
     assert 0 < len(listed) < 12
     assert rest.code == "more-volume-shortages"
     assert f"about {12 - len(listed)} more volumes" in rest.message
+
+
+async def test_a_master_of_the_last_release_is_asked_for_its_whole_list_only_once(site, node):
+    site.master.is_old = True
+    site.assign(node, "other")
+    owners = node.holder._copying.owners
+    for claim in ("default/db", "default/other"):
+        assert claim in await owners.volumes([claim])
+    assert site.requests == [(site.master.number, "volumes")]

@@ -64,6 +64,8 @@ class Answers:
             "more": len(claims) > PAGE,
             "is_enabled": self._tracker.is_enabled,
         }
+        if isinstance(request.get("claims"), list):
+            reply["is_selection"] = True
         if not claim or not claims:
             return reply
         group = sorted(self._inventory.group_of(self._inventory.volumes[claim]))
@@ -93,6 +95,8 @@ class Answers:
         claims = self._inventory.owned_by(str(caller)) if request.get("only_mine") else self._inventory.volumes.keys()
         if claim := request.get("claim"):
             claims = {str(claim)} & claims
+        if isinstance(named := request.get("claims"), list):
+            claims = {each for each in named if isinstance(each, str) and each in claims}
         if after := str(request.get("after") or ""):
             return heapq.nsmallest(PAGE + 1, (each for each in claims if each > after))
         return sorted(claims)[number(request, "skip") :][: PAGE + 1]

@@ -79,7 +79,7 @@ class Copying:
         if caller != source:
             self._parts.require_master(caller)
         if not is_node(self._parts.host, caller):  # a machine with the role `none` can be a holder too
-            volume = (await self.owners.volumes()).get(claim)
+            volume = (await self.owners.volumes([claim])).get(claim)
             if volume is None or caller.short not in volume.holders:
                 raise OperationError("only a node of the cluster may ask for copies")
         if not digests:
@@ -162,7 +162,7 @@ class Copying:
             raise OperationError("its backups name two claims with the same UID")
         if any(not entry.source for entry in self._shelf.history(series)):
             return
-        volumes = await self.owners.volumes()
+        volumes = await self.owners.volumes([series.claim, *self._shelf.claims()])
         if is_confirmed(series, volumes.get(series.claim)):
             return
         if not is_node(self._parts.host, source):

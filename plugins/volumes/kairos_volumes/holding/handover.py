@@ -104,7 +104,7 @@ class Handover:
         latest = await ask_holder(self._parts, peer, "")
         records = await asyncio.to_thread(_verified, latest.items)
         claims = sorted({record.claim for record in records.values()})
-        volumes = await self._owners.volumes() if claims else {}
+        volumes = await self._owners.volumes(claims)
         spreader = Spreader(self._parts)
         outcomes = []
         has_copied = False

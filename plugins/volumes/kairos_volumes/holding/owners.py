@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,6 +16,9 @@ from kairos_volumes.topics import VOLUMES, of_master
 
 FRESH = 60.0
 """Seconds for which the master's list is used again, unless its version has changed."""
+
+MAX_NAMED = 500
+"""Claims that a request can name. For more, the holder asks for all."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,18 +57,31 @@ class Owners:
     def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._volumes: dict[str, Owned] = {}
+        self._asked: set[str] | None = set()  # None stands for all claims
         self._version: object = None
         self._read_at: float | None = None
         self._reading = asyncio.Lock()
 
-    async def volumes(self) -> Mapping[str, Owned]:
-        """Return the claims that exist. Raises KairosError."""
+    async def volumes(self, claims: Collection[str] | None = None) -> Mapping[str, Owned]:
+        """Return those of some claims that exist, or all. The result may have others too. Raises KairosError."""
         async with self._reading:
             version = of_master(self._parts.host, VOLUMES)[1].get("version")
             if version != self._version or self._read_at is None or time.monotonic() - self._read_at >= FRESH:
-                self._volumes = _parse(await ask_master(self._parts))
+                self._volumes = {}
+                self._asked = set()
                 self._version = version
                 self._read_at = time.monotonic()
+            if self._asked is None:
+                return self._volumes
+            new = sorted(set(claims or ()) - self._asked)
+            if claims is None or len(new) > MAX_NAMED:
+                self._volumes = _parse(await ask_master(self._parts))
+                self._asked = None
+            elif new:
+                listing = await ask_master(self._parts, claims=new)
+                self._volumes = self._volumes | _parse(listing)
+                # A master of version 0.3.0 lists all volumes.
+                self._asked = self._asked.union(new) if listing.get("is_selection") else None
             return self._volumes
 
 

@@ -11,7 +11,7 @@ import json
 import logging
 import math
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -156,20 +156,23 @@ class Repair:
         """Check each claim that is due, or has moved. Raises KairosError if no master answers."""
         self._states = {claim: self._states.get(claim) or _State() for claim in self._shelf.claims()}
         if self._states:
-            volumes = await self._copying.owners.volumes()
-            await self._observe_use(volumes)
+            asked = dict(self._states)
+            volumes = await self._copying.owners.volumes(asked)
+            await self._observe_use(volumes, asked)
             spreader = Spreader(self._parts)
             async with self._parts.client.keep_open():
-                for claim, state in list(self._states.items()):
+                for claim, state in asked.items():
                     volume = volumes.get(claim)
                     if state.due <= time.monotonic() or state.owner != (volume.owner if volume else ""):
                         await self._check(spreader, claim, state, volume)
         self._publish()
 
-    async def _observe_use(self, volumes: Mapping[str, Owned]) -> None:
+    async def _observe_use(self, volumes: Mapping[str, Owned], asked: Collection[str]) -> None:
         me = self._parts.me.short
         async with self._shelf.changing:
-            held = (series for claim in self._shelf.claims() for series in self._shelf.of_claim(claim))
+            # The master was not asked about a claim that has arrived meanwhile.
+            claims = (claim for claim in self._shelf.claims() if claim in asked)
+            held = (series for claim in claims for series in self._shelf.of_claim(claim))
             await self._expiry.observe({series: is_in_use(series, volumes.get(series.claim), me) for series in held})
 
     async def _check(self, spreader: Spreader, claim: str, state: _State, volume: Owned | None) -> None:
