@@ -10,6 +10,7 @@ effect, not even on this node's own status, until the driver reports that it is 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from math import inf
 from random import Random
@@ -27,8 +28,9 @@ from kairos_core.cluster.peer_filter import REMOVED
 from kairos_core.cluster.secret_distribution import SERVER_TOKEN
 from kairos_core.cluster.view import GENERATION_BYTES, MAX_OWN, OrderedState, RemovalStatus, Report, View, shortened
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder
-from kairos_core.ledger.buckets import CONTINUATIONS, FAREWELLS, GENERATIONS, PEERS, REPORTS
+from kairos_core.ledger.buckets import CONTINUATIONS, FAREWELLS, GENERATIONS, PEERS, REPORTS, SECRETS
 from kairos_core.model import Attachment, EngineState, EngineStatus, Role
+from kairos_core.node import sealed_secrets
 from kairos_core.node.join_tokens import JoinTokens
 from kairos_core.node.ready import Level
 from kairos_core.node.replica import Replica
@@ -54,6 +56,9 @@ MAX_REPORT_PAUSE = 60.0
 
 SAVE_AGAIN = 5.0
 """Seconds until a failed save of the durable state (a full disk) is tried again."""
+
+READS = (SERVER_TOKEN, continuation.FEATURE, leave_requests.FEATURE, succession.FEATURE, sealed_secrets.FEATURE)
+"""The newer secrets and ledger values that this version can read. Peers read only the first eight."""
 
 
 def pause_after(took: float) -> float:
@@ -244,7 +249,7 @@ class Reconciler:
             "serves": durable.served,
             "node": durable.node_name or "",
             "seal_key": self.vault.public_key,
-            "reads": [SERVER_TOKEN, continuation.FEATURE, leave_requests.FEATURE, succession.FEATURE],
+            "reads": list(READS),
             **({"replaces": durable.replaces} if durable.replaces else {}),
             **({"origin": durable.origin} if durable.origin else {}),
             **({"site": spec.site} if spec.site else {}),
@@ -275,14 +280,20 @@ class Reconciler:
     def _publish(self, actions: Actions, tokens: JoinTokens) -> None:
         for publication in actions.publish:
             self._write_entry(publication.bucket, publication.key, publication.value)
+            if publication.bucket == SECRETS and publication.value is None:
+                with suppress(ValueError):  # the parts are invalid without their main entry
+                    self.vault.delete_parts(publication.key)
         decision = actions.decision
+        if decision is None or not actions.share:
+            return
         engine = actions.local.engine
-        masters = roles.masters(self.view, decision) if decision and actions.share else set()
+        masters = roles.masters(self.view, decision)
+        older = [peer for peer, node in self.view.nodes.items() if sealed_secrets.FEATURE not in node.reads]
         for name, recipients in actions.share.items():
             plaintext = tokens.text(name, actions.share, engine, self._replica.me, masters)
-            if plaintext is not None and decision is not None:
+            if plaintext is not None:
                 try:
-                    self.vault.share(decision.cluster_id, name, plaintext, recipients, self.view)
+                    self.vault.share(decision.cluster_id, name, plaintext, recipients, self.view, older=older)
                 except ValueError as error:
                     self._log_once(error)
 

@@ -1,0 +1,220 @@
+"""A secret reaches every machine of the largest cluster, also together with the code of release 0.3.0."""
+
+import json
+import os
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from kairos_core.cluster.election import Rules
+from kairos_core.cluster.secret_distribution import WORKER_TOKEN
+from kairos_core.cluster.view import NodeEntry, View
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.token import format_token
+from kairos_core.gossip.state_machine import Gossip
+from kairos_core.ledger.buckets import PEERS, SECRETS
+from kairos_core.ledger.entry import Entry, pack, sign_entry
+from kairos_core.ledger.hybrid_clock import stamp
+from kairos_core.ledger.ledger import AUTHOR_BURST, Ledger
+from kairos_core.model import Role
+from kairos_core.node.join_tokens import JoinTokens
+from kairos_core.node.network_time import NetworkTime
+from kairos_core.node.reconciler import READS
+from kairos_core.node.replica import Replica
+from kairos_core.node.sealed_secrets import FEATURE, FEW, SealedSecrets
+from kairos_testing.simulator import World
+from kairos_testing.simulator.world import KEYRING, TOKEN
+
+ROOT = Path(__file__).parents[2]
+RELEASE = "672f4b32"
+CLUSTER = "kairos-1"
+NOW = 1.8e9
+TEXT = f"K10{'a' * 64}::node:{'b' * 32}"  # the format of k3s
+
+
+def seed_of(number: int) -> bytes:
+    return number.to_bytes(32)
+
+
+@cache
+def machine(number: int) -> Identity:
+    return Identity(seed_of(number))
+
+
+@cache
+def seal_key(number: int) -> bytes:
+    return machine(number).exchange_key("seal").public_key().public_bytes_raw()
+
+
+def vault_of(number: int, replica: Replica) -> SealedSecrets:
+    """Return the secrets of a machine that holds the same ledger as `replica`."""
+    identity = machine(number)
+    gossip = SimpleNamespace(identity=identity, drops=replica.gossip.drops)
+    shelf = SimpleNamespace(gossip=gossip, ledger=replica.ledger, me=identity.peer_id, get=replica.get)
+    return SealedSecrets(shelf, os.urandom)
+
+
+class Master:
+    """Machine 0, which shares the workers' token with other numbered machines."""
+
+    def __init__(self, entries=()):
+        self.replica = Replica(Gossip(machine(0), KEYRING, Ledger(KEYRING.network), Random(1)), NetworkTime())
+        self.replica.tick(1.0, NOW)
+        self.replica.restore(list(entries))
+        self.vault = SealedSecrets(self.replica, os.urandom)
+        self.place = f"{CLUSTER}/{WORKER_TOKEN}/{self.replica.me}"
+
+    def entries(self) -> list[bytes]:
+        return [entry.raw for entry in self.replica.entries(SECRETS)]
+
+    def share(self, numbers, text=TEXT, older=()) -> list[bytes]:
+        """Share the token, and return the entries that this has written."""
+        before = set(self.entries())
+        nodes = {machine(each).peer_id: NodeEntry(machine(each).peer_id, seal_key=seal_key(each)) for each in numbers}
+        old = [machine(each).peer_id for each in older]
+        self.vault.share(CLUSTER, WORKER_TOKEN, text, nodes, View(self.replica.me, nodes=nodes), older=old)
+        return [raw for raw in self.entries() if raw not in before]
+
+    def opened_by(self, numbers) -> set[str | None]:
+        return {vault_of(each, self.replica).open(CLUSTER, WORKER_TOKEN, [self.replica.me]) for each in numbers}
+
+    def is_recipient(self, number: int) -> bool:
+        return self.vault.is_recipient(CLUSTER, WORKER_TOKEN, self.replica.me, machine(number).peer_id)
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    """Return a function that runs `released_secrets.py` as a numbered machine of the release."""
+    directory = tmp_path_factory.mktemp("release")
+    archive = subprocess.check_output(["git", "archive", RELEASE, "kairos_core"], cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
+
+    def run(number: int, entries: list[bytes], **fields) -> dict:
+        request = {
+            "token": format_token(TOKEN),
+            "seed": seed_of(number).hex(),
+            "entries": [raw.hex() for raw in entries],
+            "now": NOW + 1,
+            "cluster": CLUSTER,
+            "author": str(machine(0).peer_id),
+            "asked": str(machine(number).peer_id),
+        }
+        argv = [sys.executable, Path(__file__).with_name("released_secrets.py")]
+        environment = {**os.environ, "PYTHONPATH": str(directory)}
+        return json.loads(subprocess.check_output(argv, input=json.dumps(request | fields).encode(), env=environment))
+
+    return run
+
+
+def test_1999_machines_get_a_secret_and_a_join_or_a_removal_rewrites_one_small_entry():
+    master = Master()
+    assert len(master.share(range(1, 1998))) < AUTHOR_BURST / 3
+    (joined,) = master.share(range(1, 1999))
+    assert len(joined) < 4000
+    assert master.opened_by(range(1999)) == {TEXT}
+    assert len(master.share(range(2, 1999))) == 1
+    assert master.opened_by([1, 2000]) == {None}
+    assert [master.is_recipient(number) for number in (1, 2, 1998)] == [False, True, True]
+
+
+def test_a_rotated_secret_reaches_all_and_a_restarted_master_writes_nothing():
+    master = Master()
+    master.share(range(1, FEW))
+    assert len(master.entries()) == 1
+    master.share(range(1, 100))
+    master.share(range(1, 100), "rotated")
+    assert master.opened_by(range(100)) == {"rotated"}
+    assert Master(master.entries()).share(range(1, 100), "rotated") == []
+
+
+def test_no_machine_misses_the_secret_while_the_first_parts_are_on_the_way():
+    master = Master()
+    master.share(range(1, FEW))
+    master.share(range(1, FEW + 1))
+    only_main = Master([master.replica.get(SECRETS, master.place).raw])
+    assert only_main.opened_by(range(FEW)) == {TEXT}
+
+
+def test_a_long_secret_is_divided_although_it_has_few_recipients():
+    master = Master()
+    master.share(range(1, 20), "x" * 15_800)
+    assert master.opened_by(range(20)) == {"x" * 15_800}
+
+
+def test_the_parts_of_a_deleted_secret_never_count_again():
+    master = Master()
+    parts = master.share(range(1, 100))[1:]
+    master.replica.publish(SECRETS, master.place, None)
+    assert master.opened_by(range(100)) == {None}
+    master.vault.delete_parts(master.place)
+    assert master.entries() == []
+    main = master.share(range(1, 100), "after a restore")[0]
+    assert Master([main, *parts]).opened_by(range(1, 100)) == {None}
+
+
+def test_older_machines_that_do_not_fit_are_reported_and_all_others_get_the_secret():
+    master = Master()
+    with pytest.raises(ValueError, match=r"does not reach 10 of the machines .* at most 240 .* kairos upgrade agent"):
+        master.share(range(1, 301), older=range(1, 251))
+    assert master.opened_by(range(251, 301)) == {TEXT}
+    master.share(range(1, 301), older=range(11, 251))
+
+
+def test_a_machine_of_the_release_still_recognizes_newer_workers(released):
+    master = Master()
+    master.share(range(1, 200))
+    master.share(range(1, 201), older=[200])
+    answer = released(200, master.entries(), asked=str(machine(150).peer_id))
+    assert answer["opened"] == TEXT
+    assert answer["is_recipient"]
+
+
+def test_workers_get_the_secret_from_a_master_that_has_gone_back_to_the_release(released):
+    master = Master()
+    master.share(range(1, 100))
+    recipients = {str(machine(each).peer_id): seal_key(each).hex() for each in range(2, 100)}
+    answer = released(0, master.entries(), recipients=recipients, text="rotated")
+    ledger = Master(map(bytes.fromhex, answer["entries"]))
+    assert ledger.opened_by(range(2, 100)) == {"rotated"}
+    assert ledger.opened_by([1]) == {None}, "its part is left over"
+    assert not ledger.is_recipient(1)
+
+
+def introduction(number: int, reads: list[str], unix_now: float) -> bytes:
+    """Return the `peers` entry of a worker."""
+    peer = machine(number).peer_id
+    value = {"network_id": "kairos", "name": f"w{number}", "kind": "node", "seal_key": seal_key(number), "reads": reads}
+    return sign_entry(Entry(PEERS, str(peer), pack(value), peer, stamp(unix_now)), machine(number), KEYRING.network).raw
+
+
+@pytest.mark.simulation
+def test_in_a_simulated_cluster_1000_workers_and_one_of_the_release_get_the_join_token(released):
+    """Two nodes run. The workers are only their `peers` entries, and read the ledger that the second node receives."""
+    world = World(seed=1)
+    rules = Rules("kairos", quorum=2)
+    master = world.add(rules, wish=Role.MASTER)
+    witness = world.add(rules, wish=Role.WORKER)
+    world.meet_all(within=1.0)
+    world.settle(60.0)
+    decision = master.actions.decision
+    token = master.actions.local.engine.worker_token
+    raws = [introduction(number, list(READS), master.unix_now()) for number in range(1, 1001)]
+    raws.append(introduction(1001, [each for each in READS if each != FEATURE], master.unix_now()))
+    for node in (master, witness):
+        node.tick()
+        node.replica.take_entries(raws, master.peer)
+        node.flush()
+        node.look_soon()
+    world.run(until=world.now + 10.0)
+    assert master.reconciler.refusal is None
+    for number in range(1, 1001):
+        view = View(machine(number).peer_id)
+        assert JoinTokens.read(vault_of(number, witness.replica), view, decision).of_workers == token
+    entries = [entry.raw for entry in witness.replica.entries(SECRETS)]
+    answer = released(1001, entries, cluster=decision.cluster_id, author=str(master.peer), now=witness.unix_now())
+    assert answer["opened"] == token.get_secret_value()
