@@ -13,6 +13,9 @@ from kairos_shares import manifests
 from kairos_shares.catalogue import MAX_CLUSTERS, MAX_PORTS, MAX_SERVICES, TOPIC, Share
 from kairos_shares.manifests import Key, Object
 
+KINDS = ("EndpointSlice", "Service", "Namespace")
+"""The kinds that this plugin writes."""
+
 MAX_LISTING = 15_000
 """Maximum characters of the exported Services as JSON. The ledger entry is shorter than that, and limited to 16 KiB."""
 
@@ -34,15 +37,19 @@ class Convergence:
         self.findings: list[Finding] = []
         self.has_failed = False
         """True if an API request failed, so the pass should be retried."""
+        self.is_blocked = False
+        """True if someone else's object has a name that a share needs. No watch shows when it is deleted."""
         self._cluster = cluster
         self._heard_from = heard_from
         self._owned: dict[Key, Object] = {}
         self._kept: set[Key] = set()
+        self._namespaces: set[str] = set()  # those in `_owned`
 
     async def run(self, labelled: Sequence[Object], shares: Sequence[Share]) -> None:
         """Export labelled Services and import those of other clusters. Raises EngineError if the API is unreadable."""
-        for kind in ("EndpointSlice", "Service", "Namespace"):
+        for kind in KINDS:
             self._owned |= {Key.of(each): each for each in await self._cluster.owned(kind) if manifests.is_ours(each)}
+        self._namespaces = {key.name for key in self._owned if key.kind == "Namespace"}
         for service in sorted(labelled, key=lambda each: (each["metadata"].get("creationTimestamp", ""), Key.of(each))):
             await self._export(service)
         for share in shares:
@@ -103,12 +110,11 @@ class Convergence:
 
     def _namespace_obstacle(self, cluster: str) -> str | None:
         """Return why Kairos may not create the namespace for another cluster's Services, or None if Kairos may."""
-        namespaces = {key.name for key in self._owned if key.kind == "Namespace"}
-        if cluster in namespaces:
+        if cluster in self._namespaces:
             return None
         if (len(cluster) == 2 and cluster.isalpha()) or cluster in DOMAINS:
             return f"they would hide names in the domain .{cluster} from pods"
-        return f"the limit of {MAX_CLUSTERS} namespaces is reached" if len(namespaces) >= MAX_CLUSTERS else None
+        return f"the limit of {MAX_CLUSTERS} namespaces is reached" if len(self._namespaces) >= MAX_CLUSTERS else None
 
     async def _ensure(self, wanted: Object) -> Object | None:
         """Create or update a Kubernetes object and return the result. Return None if Kairos does not own the object."""
@@ -118,6 +124,7 @@ class Convergence:
             return self._owned[key]
         try:
             if not await self._cluster.apply(wanted):
+                self.is_blocked = True
                 remedy = "Delete it, or rename the shared Service or its cluster"
                 self._note(
                     f"a share needs the {key}, which already exists and is not managed by Kairos",
@@ -128,6 +135,8 @@ class Convergence:
                 return None
             if found := await self._cluster.get(*key):
                 self._owned[key] = found
+                if key.kind == "Namespace":
+                    self._namespaces.add(key.name)
         except EngineError as error:
             self.has_failed = True
             self._note(

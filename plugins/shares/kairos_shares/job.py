@@ -12,7 +12,7 @@ from kairos_core import Finding, Job, JobHost, Severity, VpnSettings
 logger = logging.getLogger(__name__)
 
 INTERVAL = 2.0
-"""Seconds between syncs. A label takes effect within two syncs; each costs one request to the API server."""
+"""Seconds between syncs. A label takes effect within two syncs; one that finds no change costs no request."""
 
 MARK = "shares-in-use"
 """Marker file in the state directory: the cluster may contain our objects, even if the other clusters are gone."""
@@ -31,9 +31,10 @@ class Shares(Job):
         from kairos_shares.sync import ShareSync  # noqa: PLC0415 - most nodes never need it
 
         sync = ShareSync(host, self._pool)
-        while True:
-            self._report(await sync.run())
-            await asyncio.sleep(INTERVAL)
+        async with sync.watching():
+            while True:
+                self._report(await sync.run())
+                await asyncio.sleep(INTERVAL)
 
     def examine(self) -> Sequence[Finding]:
         return self._findings

@@ -3,21 +3,32 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import IPv4Network
 from typing import Any
 
 from kairos_core import EngineError, Finding, JobHost, Member, Severity
 from kairos_core.model import Command, Remedy
-from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.cache import Query, cache_of
+from kairos_sdk.kubernetes.client import MANAGED_BY, KubernetesClient
+from kairos_sdk.kubernetes.tables import Table
 from kairos_shares.catalogue import TOPIC, is_namespace, read_shares
-from kairos_shares.convergence import Convergence
-from kairos_shares.manifests import OWNER
+from kairos_shares.convergence import KINDS, Convergence
+from kairos_shares.manifests import OWNER, Object, is_ours
 
 LABEL = "kairos.io/share=yes"
 
 RESYNC = 30.0
-"""Seconds between full resyncs, which restore modified or deleted objects. Each costs three API requests."""
+"""Seconds between full resyncs, while they depend on something that is not watched. Each costs three API requests."""
+
+
+def _version_of_ours(item: Object) -> str | None:
+    return item["metadata"]["resourceVersion"] if is_ours(item) else None
+
+
+_LABELLED: Query[Object] = Query("Service", lambda item: item, selector=LABEL)
+_OWNED = [Query(kind, _version_of_ours, selector=f"{MANAGED_BY}={OWNER}") for kind in KINDS]
 
 
 class ShareSync:
@@ -30,6 +41,18 @@ class ShareSync:
         self._inputs: object = None
         self._due = 0.0
         self._heard_from: set[str] = set()
+        self._tables: dict[Query[Any], Table[Any]] = {}
+        self._has_changed = False
+
+    @asynccontextmanager
+    async def watching(self) -> AsyncIterator[None]:
+        """Watch the labelled Services and this plugin's objects. While a watch fails, `run` lists them instead."""
+        cache = cache_of(self._host)
+        async with AsyncExitStack() as stack:
+            stack.callback(self._tables.clear)
+            for query in (_LABELLED, *_OWNED):
+                self._tables[query] = await stack.enter_async_context(cache.follow(query, self._on_change))
+            yield
 
     async def run(self) -> Sequence[Finding]:
         """Sync the shared Services once and return the findings. Raises NetworkError when the ledger is full."""
@@ -52,24 +75,47 @@ class ShareSync:
             ]
 
     async def _converge(self, cluster: KubernetesClient) -> Sequence[Finding]:
-        labelled = await cluster.list("Service", LABEL)
+        labelled = await self._labelled(cluster)
         me = self._host.me
         members = self._host.members()
         shares = read_shares(self._host.published(TOPIC), members, me.cluster, self._pool) if me.is_in_vpn else []
         obstacles = _obstacles(me) if labelled else []
-        inputs = (() if obstacles else labelled, shares)
-        heard_from = self._listen(members)
+        exported = () if obstacles else labelled
+        listening = self._listen(members)
+        heard_from = frozenset(listening) if self._host.is_catching_up else None
+        inputs = (exported, shares, heard_from)
         last = self._last
-        if last is None or last.has_failed or inputs != self._inputs or time.monotonic() >= self._due:
-            last = Convergence(cluster, heard_from=heard_from if self._host.is_catching_up else None)
+        if last is None or inputs != self._inputs or self._is_due(last):
+            last = Convergence(cluster, heard_from=heard_from)
+            self._has_changed = False
             self._last = None  # if the run is interrupted, the next call starts another
-            await last.run(*inputs)
+            await last.run(exported, shares)
             self._last = last
             self._inputs = inputs
             self._due = time.monotonic() + RESYNC
         self._publish(last.exported, [each for each in members if each.cluster == me.cluster and each.peer != me.peer])
         summary = f"services shared with other clusters: {len(last.exported)}, by other clusters: {last.imported}"
         return [Finding(TOPIC, Severity.OK, summary), *obstacles, *last.findings]
+
+    def _on_change(self, _: object) -> None:
+        self._has_changed = True
+
+    @property
+    def _is_watched(self) -> bool:
+        return bool(self._tables) and not any(table.error or table.problems for table in self._tables.values())
+
+    async def _labelled(self, cluster: KubernetesClient) -> Sequence[Object]:
+        if self._is_watched:
+            return list(self._tables[_LABELLED].objects.values())
+        return await cluster.list("Service", LABEL)
+
+    def _is_due(self, last: Convergence) -> bool:
+        """Return True if a pass must be repeated, although it would have the same Services."""
+        if last.has_failed:
+            return True
+        if self._is_watched and self._has_changed:
+            return True
+        return (last.is_blocked or not self._is_watched) and time.monotonic() >= self._due
 
     def _listen(self, members: Sequence[Member]) -> set[str]:
         """Return the clusters that have a list of Services, or have withdrawn it.

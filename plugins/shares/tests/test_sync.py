@@ -11,6 +11,7 @@ from kairos_shares import Shares, convergence, job, sync
 from kairos_shares.manifests import OWNER
 
 from kairos_core import ClusterObjects, Member, PeerId, Role, SecretStr, Severity
+from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost, check_job, running
 from kairos_testing.k3s.in_process import api_server
 
@@ -201,3 +202,55 @@ async def test_without_other_clusters_service_sharing_only_deletes_obsolete_obje
 
 async def test_the_service_sharing_job_passes_the_conformance_check_for_jobs():
     await check_job(Shares)
+
+
+async def sync_until(master: Master, is_done) -> None:
+    async with asyncio.timeout(60):
+        while True:
+            await settle(master)
+            if await is_done():
+                return
+            await asyncio.sleep(0.02)
+
+
+async def test_a_master_that_watches_makes_no_request_until_something_changes(home, monkeypatch):
+    requests = []
+    send = KubernetesClient._request
+
+    async def counting(client, method, path, *arguments, **options):
+        requests.append(path)
+        return await send(client, method, path, *arguments, **options)
+
+    async def is_quiet():
+        requests.clear()
+        await settle(home)
+        return not requests
+
+    monkeypatch.setattr(KubernetesClient, "_request", counting)
+    monkeypatch.setattr(sync, "RESYNC", 0)
+    async with home.sync.watching():
+        await sync_until(home, is_quiet)
+        assert [await is_quiet() for _ in range(3)] == [True] * 3
+        await home.service()
+        await sync_until(home, home.made)
+        await sync_until(home, is_quiet)
+        (entrance,) = await home.made()
+        assert await home.job.delete("Service", "default", entrance["metadata"]["name"])
+        await sync_until(home, home.made)
+
+
+async def test_a_master_that_watches_imports_a_service_when_its_name_becomes_free(home, shop, monkeypatch):
+    monkeypatch.setattr(sync, "RESYNC", 0)
+    await shop.job.apply({"kind": "Namespace", "metadata": {"name": "home"}})
+    await shop.service(namespace="home", share=None)
+    await home.service()
+    await settle(home)
+
+    async def is_watched():
+        return shop.sync._is_watched
+
+    async with shop.sync.watching():
+        await sync_until(shop, is_watched)
+        assert "already exists" in await settle(shop)
+        assert await shop.user.delete("Service", "home", "db")
+        await sync_until(shop, shop.made)
