@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 
-from kairos_core import JobHost, Member, PeerId
+from kairos_core import JobHost, PeerId
 from kairos_names.zone import DOMAIN, MAX_ADDRESSES
 
 TOPIC = "apps"
@@ -23,16 +23,17 @@ def application_records(host: JobHost) -> dict[str, object]:
         return peer != host.me.peer and not host.is_alive(peer), "is_stale" in entries[peer], peer
 
     if master := min(cluster.masters & entries.keys() if cluster else (), key=rank, default=None):
+        members = host.members()
+        alive = {each.address for each in members if each.alive}
+        known = {each.address for each in members}
         with suppress(AttributeError, LookupError, TypeError, ValueError):
-            groups = [_reachable(each, host.members()) for each in entries[master]["addresses"]]
+            groups = [_reachable(each, alive, known) for each in entries[master]["addresses"]]
             rows = entries[master]["hosts"]
             return {name.removesuffix(f".{DOMAIN}"): groups[index] for name, index, *_ in rows if groups[index]}
     return {}
 
 
-def _reachable(addresses: Sequence[str], members: Sequence[Member]) -> list[str]:
+def _reachable(addresses: Sequence[str], alive: Container[str | None], known: Container[str | None]) -> list[str]:
     """Prefer the addresses of live members, then unknown ones such as a load balancer's, to those of dead members."""
-    alive = {each.address for each in members if each.alive}
-    known = {each.address for each in members}
     best = [each for each in addresses if each in alive] or [each for each in addresses if each not in known]
     return list(best or addresses)[:MAX_ADDRESSES]

@@ -100,12 +100,17 @@ class Publisher:
     async def _follow(self) -> None:
         host = self._host
         before = None
+        sources = None
         async for _ in host.changes():
             me = host.me
             members = host.members()
             signed = host.signed_values(RECORDS)
             applications = application_records(host)
-            self._zone = make_zone(members, host.values(RECORDS), me.cluster, signed=signed, applications=applications)
+            records = host.values(RECORDS)
+            # Most changes of the ledger concern no name, and a new zone validates all of them.
+            if (current := (list(members), dict(records), me.cluster, dict(signed), applications)) != sources:
+                sources = current
+                self._zone = make_zone(members, records, me.cluster, signed=signed, applications=applications)
             self._servers = self._find_servers(members)
             self._patterns.update(host.values(PATTERNS))
             self._report_faults()
@@ -117,7 +122,8 @@ class Publisher:
         """Return the DNS servers for pods: those of the masters, and then of the workers if there are applications."""
         host = self._host
         cluster = self._host.cluster
-        nodes = [each for each in members if each.is_in_vpn and each.cluster == host.me.cluster and each.role]
+        network_id = host.me.cluster
+        nodes = [each for each in members if each.is_in_vpn and each.cluster == network_id and each.role]
         if self._zone.applications and cluster:
             nodes.sort(key=lambda each: each.peer not in cluster.masters)
         else:

@@ -68,3 +68,13 @@ def test_the_upstream_server_is_the_machines_own_by_default(tmp_path, configured
     (tmp_path / "etc/resolv.conf").write_text("# nameserver 192.0.2.9\nnameserver 10.1.0.1\nnameserver 192.0.2.1\n")
     found = find_upstream(configured and IPv4Address(configured), tmp_path, {"10.1.0.1"})
     assert found == (expected and Address(expected, 53))
+
+
+def test_the_members_are_read_once_for_all_groups_of_addresses():
+    rows = [[f"app-{number}.kairos", number] for number in range(50)]
+    host = host_with({MASTER.peer: {"addresses": [[f"10.2.0.{number}"] for number in range(50)], "hosts": rows}})
+    calls = []
+    host.is_alive = lambda _: True
+    host.members = lambda: calls.append(1) or [MASTER, WORKER]
+    assert len(application_records(host)) == 50
+    assert len(calls) == 1
