@@ -9,11 +9,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import Finding, JobHost, KairosError, Metric, Severity, Stream
-from kairos_core.model import Command
+from kairos_core.model import Command, Remedy
 from kairos_images.catalog import CURRENT, Image, distinct, read_images
 from kairos_images.fetcher import Fetcher
 from kairos_images.masters import ask_masters, pull_findings
-from kairos_images.placement import COPIES, Placement
+from kairos_images.placement import COPIES, MAX_HELD, Placement
 from kairos_images.registry import Registry
 from kairos_images.settings import NAME, prefix
 from kairos_images.uses import Users
@@ -35,11 +35,11 @@ HOURLY = 180
 DAILY = 4320
 """Checks after which a node verifies its files."""
 
-MAX_HELD = 700
-"""Images that fit into a ledger entry."""
-
 MAX_PROBLEMS = 15
-"""Problems that fit into the rest of it."""
+"""Problems that fit into a ledger entry, besides the images."""
+
+MAX_TEXT = 250
+"""Bytes of each problem."""
 
 
 class Library:
@@ -49,6 +49,8 @@ class Library:
         self._host = host
         self._tasks = tasks
         self._survey: Survey | None = None
+        self._known: tuple[object, Placement] | None = None  # the last placement, and what it was made from
+        self._reconciled: tuple[Sequence[Image], Placement] | None = None
         self.fetcher = Fetcher(host, tasks, quota, self._placement)
         self._store = self.fetcher.store
         self._registry = Registry(self.fetcher)
@@ -96,11 +98,14 @@ class Library:
             yield Finding(NAME, Severity.WRONG, self._registry.problem, Command("ss -ltnp"), code="registry-failed")
         yield from pull_findings(self._host, self._images)
         placement = self._placement()
-        for image in (each for each in self._images if each.state == CURRENT):
+        yield from _limit_findings(placement)
+        for image in self._images:
+            if image.state != CURRENT or placement.may_be_unlisted(image):
+                continue
             holders = placement.holders(image)
             push = Command(f"kairos image push {image.name}")
             problems = _describe(image, placement)["problems"]
-            if not any(image.id in node.held for node in placement.nodes):
+            if not placement.all_holders(image):
                 yield Finding(
                     NAME,
                     Severity.WRONG,
@@ -133,7 +138,7 @@ class Library:
         """Return the gauges of the plugin."""
         placement = self._placement()
         current = [image for image in self._images if image.state == CURRENT]
-        lost = sum(not placement.holders(image) for image in current)
+        lost = sum(not placement.holders(image) and not placement.may_be_unlisted(image) for image in current)
         return (
             Metric("images", "Pushed images in the cluster", len(current)),
             Metric("images_without_holder", "Pushed images that no online node holds", lost),
@@ -158,7 +163,11 @@ class Library:
 
     def _placement(self) -> Placement:
         cluster = self._host.me.cluster
-        return Placement((each for each in self._host.members() if each.cluster == cluster), self._host.published(NAME))
+        members = [each for each in self._host.members() if each.cluster == cluster]
+        entries = dict(self._host.published(NAME))
+        if self._known is None or self._known[0] != (members, entries):
+            self._known = (members, entries), Placement(members, entries)
+        return self._known[1]
 
     def _read_tags(self) -> bool:
         """Take over the signed tags, and delete the files that they no longer name. Return True if there are images."""
@@ -183,9 +192,10 @@ class Library:
                 async with asyncio.timeout(SETTLE):
                     await self._host.wait_until(lambda: self._placement().is_complete)
             checking = self._tasks.create_task(self._check_regularly())
-            await self._host.wait_until(lambda: not self._reconcile())
+            await self._host.wait_until(lambda: not self._follow_ledger())
             serving.cancel()
             checking.cancel()
+            self._reconciled = None
             await asyncio.wait([serving])
         self._host.publish(NAME, None)
         with suppress(OSError):
@@ -209,6 +219,16 @@ class Library:
                 for blob in {blob for image in self._duties for blob in image.files}:
                     await self._store.is_intact(blob)
             self._reconcile()
+
+    def _follow_ledger(self) -> bool:
+        """Like `_reconcile`, but do nothing after the many changes that concern neither images nor members."""
+        if not self._read_tags():
+            return False
+        current = (self._images, self._placement())
+        if current == self._reconciled:
+            return True
+        self._reconciled = current
+        return self._reconcile()
 
     def _reconcile(self) -> bool:
         """Start to copy the images that this node should hold, and publish its entry. Return False without images."""
@@ -242,20 +262,27 @@ class Library:
                         if not self._store.has(blob):
                             await self.fetcher.fetch(blob)
             except KairosError as error:
-                self._problems.setdefault(image.push_id, str(error)[:250])
+                self._problems.setdefault(image.push_id, str(error).encode()[:MAX_TEXT].decode(errors="ignore"))
             self._reconcile()
             await asyncio.sleep(RETRY)
 
 
+def _limit_findings(placement: Placement) -> Iterator[Finding]:
+    for node in placement.full:
+        message = f"{node.name} has reached the limit of {MAX_HELD} images, counting earlier ones. A push may fail"
+        remedy = Remedy("remove some images. See: ", Command("kairos image list"))
+        yield Finding(NAME, Severity.NOTE, message, remedy, code="too-many-images", subject=node.name)
+
+
 def _describe(image: Image, placement: Placement) -> dict[str, Any]:
     holders = placement.holders(image)
-    failed = [node for node in placement.online if image.push_id in node.problems]
+    failed = placement.failed(image)
     return {
         **{name: getattr(image, name) for name in ("name", "state", "reference", "digest", "time")},
         "architectures": list(image.architectures),
         "size": sum(blob.size for blob in image.files),
         "holders": [node.name for node in holders],
-        "held_by": [str(node.peer) for node in placement.nodes if image.id in node.held],  # also offline nodes
+        "held_by": [str(node.peer) for node in placement.all_holders(image)],  # also offline nodes
         "copying": [node.name for node in placement.chosen(image) if node not in (*holders, *failed)],
         "problems": [f"{node.name}: {node.problems[image.push_id]}" for node in failed],
     }

@@ -6,8 +6,9 @@ While the cluster has images, each node publishes {"held": [ID, …], "problems"
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 from kairos_core import Member, PeerId, safe_name
@@ -15,6 +16,9 @@ from kairos_images.catalog import INCOMPLETE, Image
 from kairos_sdk.text import clean
 
 COPIES = 2
+
+MAX_HELD = 700
+"""Images that fit into a ledger entry. A node that holds more lists those with the lowest IDs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,12 +34,24 @@ class Node:
 
 
 class Placement:
-    """The members of one cluster at one moment."""
+    """The members of one cluster at one moment. The cost of a question about an image does not grow with them."""
 
     def __init__(self, members: Iterable[Member], entries: Mapping[PeerId, Mapping[str, Any]]) -> None:
         self.members = {each.peer: each for each in members}
         self.nodes = [_read(each, entries[peer]) for peer, each in sorted(self.members.items()) if peer in entries]
         self.online = [node for node in self.nodes if node.alive]
+        self.full = [node for node in self.online if len(node.held) >= MAX_HELD]
+        self._by_site: dict[str, list[Node]] = {}
+        self._by_image: dict[str, list[Node]] = {}
+        self._by_problem: dict[str, list[Node]] = {}
+        for node in self.nodes:
+            for image_id in node.held:
+                self._by_image.setdefault(image_id, []).append(node)
+        for node in self.online:
+            self._by_site.setdefault(node.site, []).append(node)
+            for push_id in node.problems:
+                self._by_problem.setdefault(push_id, []).append(node)
+        self._last_listed = min((max(node.held) for node in self.full), default=None)
 
     @property
     def is_complete(self) -> bool:
@@ -45,7 +61,19 @@ class Placement:
 
     def holders(self, image: Image) -> list[Node]:
         """Return the online nodes that have all files of an image."""
-        return [node for node in self.online if image.id in node.held]
+        return [node for node in self.all_holders(image) if node.alive]
+
+    def all_holders(self, image: Image) -> Sequence[Node]:
+        """Like `holders`, but with the offline nodes."""
+        return self._by_image.get(image.id, ())
+
+    def failed(self, image: Image) -> Sequence[Node]:
+        """Return the online nodes that could not copy an image."""
+        return self._by_problem.get(image.push_id, ())
+
+    def may_be_unlisted(self, image: Image) -> bool:
+        """Return True if an online node may hold an image, although its entry has no room to say so."""
+        return self._last_listed is not None and image.id > self._last_listed
 
     def chosen(self, image: Image) -> list[Node]:
         """Return the nodes that should hold an image: at two sites if possible, and the pushing site's node first.
@@ -56,7 +84,7 @@ class Placement:
         source = self.members.get(image.source)
         home = source.site if source else None
         chosen = list[Node]()
-        rest = list(self.online)
+        rest = self._candidates(image, home)
 
         def cost(node: Node) -> tuple[bool, ...]:
             shares_site = any(each.site == node.site for each in chosen)
@@ -68,6 +96,21 @@ class Placement:
         if image.state == INCOMPLETE and len({node.site for node in chosen}) > 1:
             chosen += sorted((node for node in rest if node.site == chosen[0].site), key=cost)[:1]
         return chosen
+
+    def _candidates(self, image: Image, home: str | None) -> list[Node]:
+        """Return those online nodes that `chosen` could pick, sorted by peer ID.
+
+        Nodes that neither hold the image nor have failed differ only in their site. So the first few of the first few
+        sites will do, besides those at `home` and next to the nodes that do differ.
+        """
+        special = [*self.holders(image), *self.failed(image)]
+        few = len(special) + COPIES + 1
+        sites = {*islice(self._by_site, few), *(node.site for node in special)}
+        if home is not None:
+            sites.add(home)
+        ordinary = [node for site in sites for node in self._by_site.get(site, [])[:few]]
+        by_peer = {node.peer: node for node in (*special, *ordinary)}
+        return [by_peer[peer] for peer in sorted(by_peer)]
 
     def should_hold(self, image: Image, peer: PeerId) -> bool:
         """Return True for a chosen node, and for a former holder until its replacement has the image."""
@@ -87,9 +130,9 @@ class Placement:
         That is one node of its own site. That node asks the first holder, so each file enters a site once.
         """
         chosen = self.chosen(image)
-        willing = [node for node in (*chosen, *self.online) if image.push_id not in node.problems]
-        near = [node for node in willing if node.site == me.site]
-        return next((node.peer for node in (*near[:1], *chosen[:1]) if node.peer != me.peer), None)
+        neighbours = (*(node for node in chosen if node.site == me.site), *self._by_site.get(me.site, ()))
+        near = list(islice((node for node in neighbours if image.push_id not in node.problems), 1))
+        return next((node.peer for node in (*near, *chosen[:1]) if node.peer != me.peer), None)
 
 
 def _read(member: Member, entry: Mapping[str, Any]) -> Node:

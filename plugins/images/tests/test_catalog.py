@@ -1,5 +1,6 @@
 """The names of images, their signed values, and the choice of holders."""
 
+import random
 from dataclasses import replace
 
 import pytest
@@ -100,3 +101,32 @@ def test_only_one_node_fetches_from_another_site():
 @given(VALUES, VALUES)
 def test_a_malformed_entry_of_a_node_changes_nothing(held, problems):
     assert keepers(placement(shop1={"held": held, "problems": problems})) == {"office0", "shop0"}
+
+
+class Exhaustive(Placement):
+    """Considers every online node, as Kairos 0.3.0 does."""
+
+    def _candidates(self, image, home):
+        return list(self.online)
+
+
+def test_the_holders_are_those_that_a_search_of_all_nodes_finds():
+    for number in range(300):
+        chance = random.Random(number)
+        sites = ["office", *map(str, range(chance.choice([1, 3, 30])))]
+        members = [
+            Member(PeerId(bytes([at]) * 32), "n", "kairos", site=chance.choice(sites), alive=chance.random() < 0.9)
+            for at in range(40)
+        ]
+        kinds = chance.choices([{}, HELD, FULL, HELD | FULL], [chance.choice([3, 100]), 2, 2, 1], k=len(members))
+        entries = {each.peer: entry for each, entry in zip(members, kinds, strict=True)}
+        image = replace(IMAGE, state=chance.choice(STATES))
+        expected = Exhaustive([LAPTOP, *members], entries).chosen(image)
+        assert Placement([LAPTOP, *members], entries).chosen(image) == expected, number
+
+
+@pytest.mark.parametrize("sites", [1, 30, 1000])
+def test_few_of_a_thousand_nodes_are_compared_for_an_image(sites):
+    members = [Member(PeerId(at.to_bytes(32)), "n", "kairos", site=str(at % sites), alive=True) for at in range(1000)]
+    entries = {each.peer: {} for each in members} | {each.peer: HELD for each in members[-2:]}
+    assert len(Placement(members, entries)._candidates(IMAGE, "office")) < 40

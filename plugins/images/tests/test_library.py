@@ -10,13 +10,14 @@ from dataclasses import replace
 from http.client import HTTPConnection, IncompleteRead
 
 import pytest
-from kairos_images import fetcher, library, registry
+from kairos_images import fetcher, library, placement, registry
 from kairos_images.catalog import CURRENT, INCOMPLETE, PREVIOUS, Image, key, write_tag
 from kairos_images.job import ImagesJob, ImagesService
 from kairos_images.settings import NAME, ImageSettings
 
 from kairos_app.api.server import serve_http
 from kairos_core import Address, Member, PeerId, Role, Severity, Stream, TransportError
+from kairos_core.ledger.entry import MAX_VALUE, pack
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError
 from kairos_testing.jobs import FakeJobHost, check_job, running
@@ -395,3 +396,33 @@ async def test_a_copy_is_deleted_only_while_two_other_nodes_hold_the_image(clust
         third.library._reconcile()
         third.library.fetcher.store.sweep()
         assert (LAYER in third.files) is is_kept
+
+
+async def test_an_image_that_a_full_entry_cannot_list_is_not_reported_as_lost(cluster, monkeypatch):
+    monkeypatch.setattr(library, "MAX_HELD", 1)
+    monkeypatch.setattr(placement, "MAX_HELD", 1)
+    (node,) = await cluster.add("home1")
+    cluster.tags[key("kairos", "other:1")] = write_tag("other:1", {CURRENT: await cluster.upload(b"other")})
+    cluster.sign(current=await cluster.upload(b"index"))
+    await until(lambda: {b"index", b"other"} <= node.files and node.published(NAME)[node.me.peer]["held"])
+    await until(lambda: [each.code for each in node.library.findings()] == ["too-many-images"])
+    assert {each.name: each.value for each in node.library.metrics()}["images_without_holder"] == 0
+
+
+async def test_a_change_that_concerns_no_image_costs_no_look_at_the_files(cluster, monkeypatch):
+    (node,) = await cluster.add("home1")
+    cluster.sign(current=await cluster.upload(b"index"))
+    await cluster.until_held_by("home1")
+    node.library._follow_ledger()
+    looked_at = []
+    monkeypatch.setattr(node.library.fetcher.store, "has", lambda blob: looked_at.append(blob) or True)
+    node.library._follow_ledger()
+    assert not looked_at
+    node.me = replace(node.me, site="elsewhere")
+    node.library._follow_ledger()
+    assert looked_at
+
+
+def test_the_largest_entry_fits_into_the_ledger():
+    problems = {f"{number:012}-{2**40}": "x" * library.MAX_TEXT for number in range(library.MAX_PROBLEMS)}
+    assert len(pack({"held": ["a" * 12] * placement.MAX_HELD, "problems": problems})) <= MAX_VALUE
