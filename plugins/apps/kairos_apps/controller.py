@@ -20,7 +20,7 @@ RETRY = 5.0
 """Seconds until the next reconciliation after an error."""
 
 RESYNC = 60.0
-"""Seconds until the next reconciliation after findings, whose causes are not watched."""
+"""Seconds until the next reconciliation after a result that depends on something that is not watched."""
 
 T = TypeVar("T")
 
@@ -34,7 +34,7 @@ class Controller(ABC):
         self._tables: dict[Query[Any], Table[Any] | None] = {}
         self._changed = asyncio.Event()
         self._tasks = asyncio.TaskGroup()
-        self._must_retry = False
+        self._pause: float | None = None
 
     @abstractmethod
     async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
@@ -53,7 +53,7 @@ class Controller(ABC):
             self._tasks.create_task(self._follow_members())
             while True:
                 self._changed.clear()
-                self._must_retry = False
+                self._pause = None
                 try:
                     if self.is_responsible():
                         self.findings = await self.reconcile(self._connect())
@@ -65,12 +65,17 @@ class Controller(ABC):
                     self.mark_stale()
                     self.retry_soon()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(self._pause()):  # Python 3.11's wait_for can lose a cancellation
+                    async with asyncio.timeout(self._pause):  # Python 3.11's wait_for can lose a cancellation
                         await self._changed.wait()
 
     def retry_soon(self) -> None:
         """Reconcile again after `RETRY` seconds, even if nothing changes."""
-        self._must_retry = True
+        self._pause = RETRY
+
+    def check_later(self) -> None:
+        """Reconcile again after `RESYNC` seconds at the latest, even if nothing changes."""
+        if self._pause is None:
+            self._pause = RESYNC
 
     def watched(self, kind: str, keep: Callable[[Object], T | None]) -> Mapping[str, T]:
         """Return the objects of a kind from the agent's shared cache. Raises EngineError while they are outdated."""
@@ -90,11 +95,6 @@ class Controller(ABC):
         """Return the members of this cluster."""
         cluster = self.host.me.cluster
         return [member for member in self.host.members() if member.cluster == cluster]
-
-    def _pause(self) -> float | None:
-        if self._must_retry:
-            return RETRY
-        return RESYNC if self.findings else None
 
     def is_responsible(self) -> bool:
         """Return True if this master must act now."""

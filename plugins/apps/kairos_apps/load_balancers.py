@@ -12,7 +12,7 @@ import re
 import socket
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
@@ -74,6 +74,13 @@ class _Write(NamedTuple):
     error: str
 
 
+def _is_ipvs(config_map: Object) -> bool:
+    return _IPVS.search("".join((config_map.get("data") or {}).values())) is not None
+
+
+_PROXY = Query("ConfigMap", _is_ipvs, namespace="kube-system", fields="metadata.name=kube-proxy")
+
+
 class LoadBalancers(Controller):
     """Assigns addresses to the Services that have none, or only addresses of the VPN's `pool`.
 
@@ -99,13 +106,14 @@ class LoadBalancers(Controller):
         record = await client.get("ConfigMap", "kube-system", RECORD)
         if not services and not _ports_in(record):
             return findings_of(table, time.monotonic())
-        proxy = await client.get("ConfigMap", "kube-system", "kube-proxy")
-        if proxy is None:
+        proxies = list(self.table(self._loopback, _PROXY).objects.values())
+        if not proxies:
             return _left_to("the engine")
         if other := await self._other_implementation(client):
+            self.check_later()  # its ServiceAccount is not watched
             return _left_to(other)
 
-        held, problems = await self._decide(services, _ports_in(record), unreadable, proxy)
+        held, problems = await self._decide(services, _ports_in(record), unreadable, is_ipvs=any(proxies))
         for key in _namespaces_in_turn(services):
             if key in problems:
                 problems |= await self._write(client, key, services[key], [])
@@ -113,6 +121,8 @@ class LoadBalancers(Controller):
             return _left_to("the cloud provider")
         problems = await self._record(client, record, held) | problems
         problems |= await self._assign(client, {key: services[key] for key in services.keys() - problems.keys()})
+        if problems:
+            self.check_later()  # a program of this machine may release a port
         return [*findings_of(table, time.monotonic()), *_findings(problems)]
 
     def _managed_service(self, service: Object) -> Service | None:
@@ -139,14 +149,14 @@ class LoadBalancers(Controller):
         return await installed_program(client, list(self.table(self._loopback, BINDINGS).objects.values()))
 
     async def _decide(
-        self, services: Mapping[str, Service], held: Mapping[str, str], unreadable: set[str], proxy: Object
+        self, services: Mapping[str, Service], held: Mapping[str, str], unreadable: set[str], *, is_ipvs: bool
     ) -> tuple[dict[str, str], dict[str, Problem]]:
         """Return the ports that each Service has from now on, and the Services that must have no address."""
         if not self._reserved:
             ports = reserved_ports(self.host.reserved_ports(), (await self.host.closed_ports()).inbound)
             self._reserved = {*NODE_PORTS, *(number for _, number in purposes_of(ports))}
         # In this mode, every node would take the other nodes' addresses as its own.
-        if _IPVS.search("".join(proxy.get("data", {}).values())):
+        if is_ipvs:
             problem = Problem("has no address: kube-proxy runs in IPVS mode", "Change its type to NodePort")
             return dict(held), dict.fromkeys(services, problem)
         requests = {
@@ -198,14 +208,16 @@ class LoadBalancers(Controller):
         if any(service.is_local for service in services.values()):
             for key, names in self.watched("EndpointSlice", _ready_nodes).values():
                 with_pods.setdefault(key, set()).update(names)
+        of_all_nodes = _addresses_of(usable, usable)
         problems = {}
         for key in _namespaces_in_turn(services):
             service = services[key]
-            names = set(usable)
+            found = of_all_nodes
             if service.is_local:  # the other nodes would drop its traffic
-                names &= with_pods.get(key, set())
-            found = {address for name in names for address in usable[name] if address}
-            addresses = sorted((each for each in found if service.requested in ("", each)), key=ip_address)
+                found = _addresses_of(with_pods.get(key, ()), usable)
+            addresses = found
+            if service.requested:
+                addresses = [service.requested] if service.requested in found else []
             if found and not addresses:
                 message = f"has no address: no node that can serve it has the VPN address {service.requested}"
                 problems[key] = Problem(message, "Change or remove its loadBalancerIP")
@@ -234,6 +246,10 @@ class LoadBalancers(Controller):
             last = _Write(service, addresses, time.monotonic(), reason)
             self._writes[key] = last
         return {key: Problem(f"has outdated addresses: {last.error}", "")} if last.error else {}
+
+
+def _addresses_of(nodes: Iterable[str], usable: Mapping[str, Iterable[str | None]]) -> list[str]:
+    return sorted({address for name in nodes for address in usable.get(name, ()) if address}, key=ip_address)
 
 
 def _is_due(write: _Write) -> bool:

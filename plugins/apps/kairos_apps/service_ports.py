@@ -92,7 +92,8 @@ class ServicePorts(Controller):
         has_host_ports = any(map(_is_balancer, services.values())) and self._has_service_lb()
         # After a restart, only the last entry has the ports of a Service that cannot be read.
         earlier = self._open_ports() if table.problems.keys() - services.keys() else ()
-        self.host.publish(SERVICE_PORTS, entry_for(services, has_host_ports=has_host_ports, earlier=earlier))
+        entry = entry_for(services, has_host_ports=has_host_ports, earlier=earlier)
+        self.host.publish(SERVICE_PORTS, entry)
         if not self._reserved:
             inbound = (await self.host.closed_ports()).inbound
             ports = reserved_ports(self.host.reserved_ports(), inbound)
@@ -100,7 +101,9 @@ class ServicePorts(Controller):
             self._shared = [each for each in ports if each.is_only_in_vpn]
         await self._apply_policies(client)
         findings = list(self._conflicts(services, has_host_ports=has_host_ports))[:MAX_FINDINGS]
+        findings += limit_findings(entry)
         if self._policy_error and has_host_ports:
+            self.check_later()
             message = f"Kubernetes does not refuse Services on the nodes' own ports: {self._policy_error}"
             findings.append(
                 Finding(
@@ -191,6 +194,17 @@ def entry_for(services: Mapping[str, Service], *, has_host_ports: bool, earlier:
     if any(each.type == "LoadBalancer" and each.has_ipv6 for each in services.values()):
         entry["has_ipv6"] = True
     return entry
+
+
+def limit_findings(entry: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield a finding if an entry has no room for more node ports."""
+    if len(entry["open"]) >= MAX_OPEN:
+        message = (
+            f"the Services have reached the limit of {MAX_OPEN} node ports: nodes with p2p.apps.private close those "
+            f"above {entry['open'][-1]} outside the VPN"
+        )
+        remedy = Remedy("Give some Services the type ClusterIP. See: ", Command("kubectl get services -A"))
+        yield Finding(CHECK, Severity.NOTE, message, remedy, code="too-many-node-ports")
 
 
 def _is_balancer(service: Service) -> bool:

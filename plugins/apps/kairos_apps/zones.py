@@ -31,10 +31,11 @@ class Zones(Controller):
     """Keeps the Nodes' zones equal to the sites."""
 
     async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
-        machines = self.machines()
+        sites = _Sites(self.machines())
+        stranded: dict[str, str] = {}  # by zone
         findings = []
         for name, node in self.watched("Node", _managed_node).items():
-            site = _site_of(name, node, machines)
+            site = sites.of(name, node)
             if site is None or site == node.zone:
                 continue
             if not _LABEL_VALUE.fullmatch(site):
@@ -43,7 +44,11 @@ class Zones(Controller):
                     "Use up to 63 letters, digits, '-', '_' and '.' in p2p.site, with a letter or digit at each end"
                 )
                 findings.append(Finding("zones", Severity.NOTE, message, remedy, code="site-invalid", subject=name))
-            elif volume := _stranded_volume(self.watched("PersistentVolume", _tied_zones), node.zone, machines):
+                continue
+            if node.zone not in stranded:
+                volumes = self.watched("PersistentVolume", _tied_zones)
+                stranded[node.zone] = _stranded_volume(volumes, node.zone, sites.names)
+            if volume := stranded[node.zone]:
                 message = f"the zone of {name} does not follow its site, because the volume {volume} is tied to a zone"
                 remedy = Remedy(
                     "If no pod there needs the volume: ",
@@ -81,19 +86,29 @@ def _managed_node(node: Object) -> Node | None:
     return Node(labels.get(ZONE, ""), internal_addresses(node))
 
 
-def _site_of(name: str, node: Node, machines: Sequence[Member]) -> str | None:
-    """Return the site of a Node's machine, or None if that is not clear.
+class _Sites:
+    """The sites of a cluster's machines. `names` has all of them."""
 
-    The address comes first: any member can claim a Node's name, and older agents report none.
-    """
-    found = [each for each in machines if each.address in node.addresses]
-    found = found or [each for each in machines if each.node == name]
-    return found[0].site if len(found) == 1 else None
+    def __init__(self, machines: Sequence[Member]) -> None:
+        self.names = {each.site for each in machines}
+        self._by_address: dict[str | None, list[str]] = {}
+        self._by_node: dict[str, list[str]] = {}
+        for machine in machines:
+            self._by_address.setdefault(machine.address, []).append(machine.site)
+            self._by_node.setdefault(machine.node, []).append(machine.site)
+
+    def of(self, name: str, node: Node) -> str | None:
+        """Return the site of a Node's machine, or None if that is not clear.
+
+        The address comes first: any member can claim a Node's name, and older agents report none.
+        """
+        found = [site for address in set(node.addresses) for site in self._by_address.get(address, ())]
+        found = found or self._by_node.get(name, [])
+        return found[0] if len(found) == 1 else None
 
 
-def _stranded_volume(volumes: Mapping[str, set[str]], zone: str, machines: Sequence[Member]) -> str:
+def _stranded_volume(volumes: Mapping[str, set[str]], zone: str, sites: set[str]) -> str:
     """Return a volume that a Node may lose if it leaves this zone, or "". Without a zone, it may use any volume."""
-    sites = {each.site for each in machines}
     for name, zones in volumes.items():
         if zone in zones if zone else not zones <= sites:
             return name

@@ -467,3 +467,28 @@ async def test_an_http_route_gets_a_name_and_its_gateway_a_certificate(master):
     verify(await master.chain("web-tls"), "shop.kairos")
     assert (applications(master)[0].service, applications(master)[0].addresses) == ("default/shop:80", ("10.1.0.1",))
     assert not await master.names(KIND)
+
+
+async def test_a_change_of_one_ingress_reads_no_other_certificate(master, monkeypatch):
+    urls = [f"https://app-{number}.kairos" for number in range(3)]
+    for number in range(3):
+        await master.add(f"app-{number}", f"app-{number}.kairos", tls=[{"secretName": f"app-{number}"}])
+    await master.enable()
+    await master.until_listed(*urls)
+    paths = []
+    send = KubernetesClient._request
+
+    async def counting(client, method, path, *arguments, **options):
+        paths.append(path)
+        return await send(client, method, path, *arguments, **options)
+
+    # The writes are made in order, so those of the earlier plans are done once this one is.
+    await master.add("first", "first.kairos", tls=[{"secretName": "first"}])
+    await master.until_listed(*urls, "https://first.kairos")
+    monkeypatch.setattr(KubernetesClient, "_request", counting)
+    await master.api.patch(KIND, "default", "app-0", {"metadata": {"labels": {"team": "blue"}}})
+    await master.api.patch("Secret", "default", "app-1", {"metadata": {"annotations": {"note": "new"}}})
+    await master.add("last", "last.kairos", tls=[{"secretName": "last"}])
+    await master.until_listed(*urls, "https://first.kairos", "https://last.kairos")
+    read = [each for each in paths if "/secrets/app-" in each or "/secrets?" in each]
+    assert read == ["/api/v1/namespaces/default/secrets/app-1"]  # the patch above

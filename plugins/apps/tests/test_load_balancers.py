@@ -381,3 +381,26 @@ def test_the_ports_of_a_refused_service_count_for_its_namespace():
 def test_an_edited_service_does_not_pass_for_one_that_was_served_before_the_record():
     requests = {"a/edited": request_for([2], "2025"), "b/b": request_for([2])}
     assert decide(requests, {"a/edited": "TCP/1"}, lambda port: "").held == {"a/edited": "", "b/b": "TCP/2"}
+
+
+async def test_a_master_that_leaves_the_services_to_the_engine_waits_for_a_change(cluster, monkeypatch):
+    monkeypatch.setattr(controller, "RESYNC", 0)
+    proxy = await cluster.api.get("ConfigMap", "kube-system", "kube-proxy")
+    await cluster.api.remove(proxy)
+    await cluster.create(service())
+    async with cluster.master() as master:
+        await until(lambda: "left to the engine" in master.said)
+        await asyncio.sleep(0.1)
+        assert master.passes <= 3
+        await cluster.create(item("ConfigMap", "kube-system/kube-proxy", data={}))
+        await cluster.until_addresses("shop/web", BOTH)
+
+
+async def test_a_service_gets_its_port_when_a_program_releases_it(cluster, monkeypatch):
+    monkeypatch.setattr(controller, "RESYNC", 0.05)
+    with socket.create_server((ONE.address, 0)) as program:
+        await cluster.create(service(port=program.getsockname()[1]))
+        async with cluster.master() as master:
+            await until(lambda: "the nodes themselves use port" in master.said)
+            program.close()
+            await cluster.until_addresses("shop/web", BOTH)

@@ -1,6 +1,7 @@
 """The plan for a snapshot of a cluster: who has which host, what is listed, and what is written."""
 
 import random
+import sys
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
@@ -294,3 +295,26 @@ def test_a_namespace_with_an_unreadable_ingress_keeps_its_hosts_and_certificates
     plan = plan_for(secrets=secrets, recorded={"shop.kairos": "shop", "old.kairos": "old"}, unreadable={"shop"})
     assert [each.target.namespace for each in plan.changes if each.action is Action.DELETE] == ["old"]
     assert [each.body for each in plan.changes if each.action is Action.APPLY] == [{"data": {"old.kairos": None}}]
+
+
+def steps_of_plan(count):
+    """Count the calls that a plan makes, with each Ingress in its own namespace, and every other one a wildcard."""
+    ingresses = [ingress(f"app-{n}/web", f"*.app-{n}.kairos" if n % 2 else f"app-{n}.kairos") for n in range(count)]
+    steps = 0
+
+    def step(*_):
+        nonlocal steps
+        steps += 1
+
+    before = sys.getprofile()
+    sys.setprofile(step)
+    try:
+        plan = plan_for(*ingresses, reserved=[f"node-{number}" for number in range(count)])
+    finally:
+        sys.setprofile(before)
+    assert len(plan.holders) == count
+    return steps
+
+
+def test_the_work_of_a_plan_grows_in_proportion_to_the_hosts():
+    assert steps_of_plan(300) < 12 * steps_of_plan(30)

@@ -9,7 +9,7 @@ import pytest
 from kairos_apps import job
 from kairos_apps.job import PrivatePortsJob
 from kairos_apps.listing import SERVICE_PORTS
-from kairos_apps.service_ports import MAX_BALANCERS, ServicePorts, entry_for, read_service
+from kairos_apps.service_ports import MAX_BALANCERS, MAX_OPEN, ServicePorts, entry_for, limit_findings, read_service
 from kairos_apps.settings import AppSettings
 
 from kairos_core import EngineState, Inbound, SecretStr
@@ -159,3 +159,9 @@ async def test_a_service_that_is_unreadable_at_the_start_keeps_its_open_port(hos
             with suppress(asyncio.CancelledError):
                 await task
     assert host.published(SERVICE_PORTS)[host.me.peer]["open"] == open_ports
+
+
+@pytest.mark.parametrize(("count", "codes"), [(2768, []), (MAX_OPEN + 1, ["too-many-node-ports"])])
+def test_node_ports_that_do_not_fit_into_the_entry_are_reported(count, codes):
+    listed = entry_for({}, has_host_ports=False, earlier=range(20000, 20000 + count))
+    assert [each.code for each in limit_findings(listed)] == codes
