@@ -27,8 +27,14 @@ def _version_of_ours(item: Object) -> str | None:
     return item["metadata"]["resourceVersion"] if is_ours(item) else None
 
 
-_LABELLED: Query[Object] = Query("Service", lambda item: item, selector=LABEL)
-_OWNED = [Query(kind, _version_of_ours, selector=f"{MANAGED_BY}={OWNER}") for kind in KINDS]
+def _needed_parts(service: Object) -> Object:
+    """Operators keep rewriting the annotations or the status of a Service, which must cause no pass."""
+    metadata = {name: service["metadata"][name] for name in ("namespace", "name", "uid", "creationTimestamp")}
+    return {"kind": "Service", "metadata": metadata, "spec": service["spec"]}
+
+
+_LABELLED: Query[Any] = Query("Service", _needed_parts, selector=LABEL)
+_OWNED: list[Query[Any]] = [Query(kind, _version_of_ours, selector=f"{MANAGED_BY}={OWNER}") for kind in KINDS]
 
 
 class ShareSync:

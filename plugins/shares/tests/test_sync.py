@@ -234,6 +234,12 @@ async def test_a_master_that_watches_makes_no_request_until_something_changes(ho
         await home.service()
         await sync_until(home, home.made)
         await sync_until(home, is_quiet)
+        before = dict(home.sync._tables[sync._LABELLED].objects)
+        note = {"metadata": {"annotations": {"renewed": "now"}}}
+        patched = await KubernetesClient(home.kubeconfig.get_secret_value(), "user").patch(
+            "Service", "default", "db", note
+        )
+        assert before == {"default/db": sync._LABELLED.keep(patched)}
         (entrance,) = await home.made()
         assert await home.job.delete("Service", "default", entrance["metadata"]["name"])
         await sync_until(home, home.made)
