@@ -39,6 +39,7 @@ from kairos_core.host import netlink
 from kairos_core.host.fingerprint import FingerprintFile
 from kairos_core.host.lan_addresses import LanAddress, lan_addresses
 from kairos_core.host.memory import keep_small
+from kairos_core.host.netlink_events import cached_reads
 from kairos_core.interfaces import Discovery, NetworkHost, Stream
 from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.kubernetes.connections import keep_connections
@@ -272,7 +273,8 @@ class Node:
             self._pure.start()
             self.driver.flush()
             async with keep_connections():
-                await self._run_tasks(sessions, serve)
+                with cached_reads():
+                    await self._run_tasks(sessions, serve)
         finally:
             await sessions.close()
             await self.parts.transport.close()

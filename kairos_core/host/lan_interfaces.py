@@ -12,6 +12,7 @@ import time
 from contextlib import suppress
 
 from kairos_core.host import netlink
+from kairos_core.host.netlink_events import until_changed
 from kairos_core.system import IS_LINUX
 
 _PHYSICAL = frozenset(("", "bond", "team", "vlan", "macvlan", "ipvlan", "dsa", "ipoib"))
@@ -79,14 +80,19 @@ def _kind(name: str) -> str | None:
     if not IS_LINUX:
         return None
     try:
-        key = name, socket.if_nametoindex(name)
-        if key not in _kinds:
-            indexes = socket.if_nameindex()
-            links = netlink.link_kinds()
-            _kinds.clear()
-            _kinds.update({(each, index): links[each][0] for index, each in indexes if each in links})
+        return _read_kind(name)
     except OSError:
         return None
+
+
+@until_changed
+def _read_kind(name: str) -> str | None:
+    key = name, socket.if_nametoindex(name)
+    if key not in _kinds:
+        indexes = socket.if_nameindex()
+        links = netlink.link_kinds()
+        _kinds.clear()
+        _kinds.update({(each, index): links[each][0] for index, each in indexes if each in links})
     return _kinds.get(key)
 
 
@@ -95,11 +101,17 @@ def _uplinks() -> frozenset[str]:
     for read_at, names in _last_uplinks:
         if time.monotonic() < read_at + _REUSE:
             return names
-    found: set[str] = set()
+    found: frozenset[str] = frozenset()
     with suppress(OSError):
-        found |= {master for kind, master in netlink.link_kinds().values() if kind in _PHYSICAL}
-        gateways = {each.interface for each in netlink.routes() if each.gateway and not each.destination.prefixlen}
-        if gateways := {name for name in gateways - found if _kind(name) not in _PHYSICAL}:
-            found |= {each.name for each in netlink.interfaces() if each.name in gateways and each.is_multicast}
-    _last_uplinks[:] = [(time.monotonic(), frozenset(found))]
+        found = _read_uplinks()
+    _last_uplinks[:] = [(time.monotonic(), found)]
+    return found
+
+
+@until_changed
+def _read_uplinks() -> frozenset[str]:
+    found = {master for kind, master in netlink.link_kinds().values() if kind in _PHYSICAL}
+    gateways = {each.interface for each in netlink.routes() if each.gateway and not each.destination.prefixlen}
+    if gateways := {name for name in gateways - found if _kind(name) not in _PHYSICAL}:
+        found |= {each.name for each in netlink.interfaces() if each.name in gateways and each.is_multicast}
     return frozenset(found)

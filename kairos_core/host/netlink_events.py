@@ -3,15 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import socket
-from collections.abc import Callable
-from contextlib import suppress
-from typing import Generic, TypeVar
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from contextvars import ContextVar
+from copy import copy
+from functools import wraps
+from typing import Any, Generic, ParamSpec, TypeVar
 
 from kairos_core.system import IS_LINUX
 from kairos_core.system.addresses import netlink_socket
 
 _T = TypeVar("_T")
+_P = ParamSpec("_P")
 
 DEBOUNCE = 0.1
 """Seconds that `Monitor.wait` collects further changes: a new DHCP lease removes one address and adds another."""
@@ -19,10 +27,22 @@ DEBOUNCE = 0.1
 POLL_INTERVAL = 5.0
 """Seconds between two reads of the addresses on macOS and Windows. A lower value notices a new network sooner."""
 
+SETTLE = 1.0
+"""Seconds for which `Cache` keeps the first result after a change. The kernel reports that an interface is down before
+it deletes the interface's IPv4 routes, and never reports that deletion."""
+
+MAX_AGE = 300.0
+"""Seconds for which `Cache` keeps any other result. Some changes are never reported, such as the new alias of an
+interface that is down."""
+
+_MAX_DRAINED = 10_000
+"""Notifications that are discarded at once: more than a socket holds, but finite during a flood."""
+
 # RTMGRP_* in linux/rtnetlink.h. Addresses and routes have one group for IPv4, and one for IPv6.
 _LINK_GROUP = 0x1
 _ADDRESS_GROUPS = 0x10 | 0x100
 _ROUTE_GROUPS = 0x40 | 0x400
+_NEXTHOP_GROUP = 1 << 31  # the routes through a deleted next hop vanish without a notification of their own
 
 
 class Monitor:
@@ -55,19 +75,82 @@ class Cache(Generic[_T]):
 
     def __init__(self, read: Callable[[], _T]) -> None:
         self._read = read
-        self._socket = _subscribe(_LINK_GROUP | _ADDRESS_GROUPS | _ROUTE_GROUPS)
+        self._socket = _subscribe(_LINK_GROUP | _ADDRESS_GROUPS | _ROUTE_GROUPS | _NEXTHOP_GROUP)
         self._result: list[_T] = []
+        self._expires_at = 0.0
 
     def get(self) -> _T:
         """Return the cached result, or call `read` again if the network has changed since the last call."""
-        if self._socket is None or _drain(self._socket) or not self._result:
+        has_changed = self._socket is None or _drain(self._socket) or not self._result
+        now = time.monotonic()
+        if has_changed or now >= self._expires_at:
             self._result.clear()  # if `read` raises, the next call tries again
             self._result.append(self._read())
+            self._expires_at = now + (SETTLE if has_changed else MAX_AGE)
         return self._result[0]
+
+    def expire(self) -> None:
+        """Make the next call of `get` read again. Any thread may call this."""
+        self._expires_at = 0.0
 
     def close(self) -> None:
         if self._socket:
             self._socket.close()
+
+
+_Results = Cache[dict[object, Any]]
+_CACHED: ContextVar[tuple[tuple[int, int], _Results] | None] = ContextVar("netlink reads", default=None)
+"""The thread that called `cached_reads`, and its results by function and arguments."""
+
+
+@contextmanager
+def cached_reads() -> Iterator[None]:
+    """Cache the functions that are marked `until_changed`, for this task and for those that it starts.
+
+    Other threads and forked processes always ask the kernel, because they may be in another network namespace.
+    """
+    try:
+        results: _Results = Cache(dict)
+    except OSError:  # netlink is forbidden, which each read reports by itself
+        yield
+        return
+    token = _CACHED.set((_this_thread(), results))
+    try:
+        with closing(results):
+            yield
+    finally:
+        _CACHED.reset(token)
+
+
+def until_changed(read: Callable[_P, _T]) -> Callable[_P, _T]:
+    """Mark a function whose result depends only on its arguments, and on the interfaces, addresses and routes.
+
+    It must raise if it cannot read them, or its substitute would be cached. Each caller gets a shallow copy.
+    """
+
+    @wraps(read)
+    def cached(*arguments: _P.args, **options: _P.kwargs) -> _T:
+        scope = _CACHED.get()
+        if scope is None or scope[0] != _this_thread():
+            return read(*arguments, **options)
+        results = scope[1].get()
+        key = (read, arguments, *options.items())
+        if key not in results:
+            results[key] = read(*arguments, **options)
+        result: _T = results[key]
+        return copy(result)
+
+    return cached
+
+
+def forget_reads() -> None:
+    """Discard the results that `cached_reads` keeps."""
+    if scope := _CACHED.get():
+        scope[1].expire()
+
+
+def _this_thread() -> tuple[int, int]:
+    return os.getpid(), threading.get_ident()
 
 
 def _subscribe(groups: int) -> socket.socket | None:
@@ -81,12 +164,13 @@ def _subscribe(groups: int) -> socket.socket | None:
 
 def _drain(notifications: socket.socket) -> bool:
     """Discard the pending netlink notifications, and return True if there were any."""
-    found = False
-    try:
-        while notifications.recv(1):  # discards the rest of the notification
-            found = True
-    except BlockingIOError:
-        return found
-    except OSError:  # ENOBUFS: the notifications overflowed the socket buffer
-        return True
-    return found
+    for count in range(_MAX_DRAINED):
+        try:
+            notifications.recv(1)  # discards the rest of the notification
+        except BlockingIOError:
+            return count > 0
+        except OSError as error:
+            # After an overflow, the kernel drops all further notifications until the queue has been emptied.
+            if error.errno != errno.ENOBUFS:
+                break
+    return True

@@ -6,18 +6,55 @@ is, so the phone's first packet must pass the firewall.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from kairos_core.host.lan_addresses import LanAddress, lan_addresses
 from kairos_core.model import Finding, Severity
-from kairos_sdk.firewall.iptables import read_all_rules
+from kairos_sdk.firewall.iptables import has_legacy_rules, read_all_rules
 from kairos_sdk.firewall.required_ports import RequiredPorts, examine_firewall
 from kairos_sdk.firewall.rules import is_of_kairos
 from kairos_sdk.host.nftables import Ruleset
 from kairos_sdk.host.ufw import read_ufw
+from kairos_sdk.kernel.events import NFTABLES, Subscription
 
-__all__ = ["check_guest_port"]
+__all__ = ["FirewallChanges", "check_guest_port"]
+
+UNWATCHED_INTERVAL = 180.0
+"""Seconds after which rules count as changed if the kernel does not report their changes, as with iptables-legacy.
+A lower value notices an opened port sooner, but each check starts up to seven programs."""
+
+
+class FirewallChanges:
+    """Tells, without starting a program, whether `check_guest_port` may now give another answer. Close after use.
+
+    Create it in the event loop, before the check.
+    """
+
+    def __init__(self) -> None:
+        self._began = time.monotonic()
+        self._is_notified = False
+        self._subscription: Subscription | None = None
+        with suppress(OSError):
+            self._subscription = Subscription(NFTABLES, self._note)
+        self._ufw = read_ufw()
+        self._lan = lan_addresses()
+
+    def has_changed(self) -> bool:
+        """Return True if the rules or the LAN addresses may have changed since this object was created."""
+        if self._is_notified or read_ufw() != self._ufw or lan_addresses() != self._lan:
+            return True
+        is_watched = self._subscription is not None and not has_legacy_rules()
+        return not is_watched and time.monotonic() >= self._began + UNWATCHED_INTERVAL
+
+    def close(self) -> None:
+        if self._subscription is not None:
+            self._subscription.close()
+
+    def _note(self, datagram: bytes | None) -> None:
+        self._is_notified = True
 
 
 def check_guest_port(port: int) -> Finding:

@@ -42,6 +42,11 @@ def read_all_rules() -> list[Entry] | None:
     return ruleset if is_read else None
 
 
+def has_legacy_rules() -> bool:
+    """Return True if iptables-legacy filters packets. The kernel does not report changes of its rules."""
+    return any(map(_has_legacy_tables, _FAMILIES))
+
+
 def convert(saved: str, family: str, program: str, *, is_legacy: bool = False) -> Iterator[Entry]:
     """Convert iptables-save output to nft's JSON. A chain's `command` key names the program that edits it. No I/O."""
     table = ""

@@ -82,7 +82,7 @@ class LocalPods:
 
     def _problems(self, pods: PodPrefixes, networks: Iterable[ConnectedNetwork]) -> Iterator[str]:
         for network in networks:
-            if is_lan_interface(network.interface) and any(map(network.overlaps, pods.ranges)):
+            if any(map(network.overlaps, pods.ranges)) and is_lan_interface(network.interface):
                 yield f"the pod range overlaps {network}"
         if pods.has_fallback and (strict := self._loosen(self._interface)):  # with one path, strict is harmless
             yield f"net.ipv4.conf.{strict}.rp_filter is 1 and cannot be set here. Set it to 2"

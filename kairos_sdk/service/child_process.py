@@ -28,6 +28,7 @@ from kairos_sdk.service.definition import LOG_LIMIT, File, Home, Service, log_fi
 from kairos_sdk.service.environment import parse_environment
 from kairos_sdk.service.installed_files import under_root
 from kairos_sdk.service.log_parser import START_MARK
+from kairos_sdk.service.state_cache import parse_identity, process_identity
 from kairos_sdk.service.supervisor import Supervisor, read_tail, tail_command
 
 BACK_OFF = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0)
@@ -169,9 +170,9 @@ class ChildProcess(Supervisor):
         """Return the pid of the service if it runs."""
         child = self._children.get(service)
         if child is not None:  # not reaped yet, so the pid cannot have been reused
-            return child if _identity(read_or_empty(Path(f"/proc/{child}/stat"))) else None
-        saved = _identity(read_or_empty(self._pid_file(service)))
-        current = _identity(read_or_empty(Path(f"/proc/{saved[0]}/stat"))) if saved else None
+            return child if process_identity(child) else None
+        saved = parse_identity(read_or_empty(self._pid_file(service)))
+        current = process_identity(saved[0]) if saved else None
         return saved[0] if saved and current == saved else None
 
     def _pid_file(self, service: str) -> Path:
@@ -179,16 +180,6 @@ class ChildProcess(Supervisor):
 
     def _log_file(self, service: str) -> Path:
         return under_root(self._root, log_file(service))
-
-
-def _identity(stat: str) -> tuple[int, int] | None:
-    """Return (pid, start time) from a line of /proc/PID/stat, or None if the process has exited."""
-    head, _, tail = stat.rpartition(")")  # the process name may contain spaces and parentheses
-    fields = tail.split()
-    pid = head.partition(" ")[0]
-    if len(fields) < 20 or not pid.isdecimal() or not fields[19].isdecimal() or fields[0] in "ZX":
-        return None
-    return int(pid), int(fields[19])
 
 
 async def _wait_for_exit(pid: int, timeout: float) -> bool:

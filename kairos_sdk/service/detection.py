@@ -56,7 +56,7 @@ def _running_supervisor(home: Home, root: Path) -> Supervisor:
         case InitSystem.SYSTEMD:
             from kairos_sdk.service.systemd import Systemd  # noqa: PLC0415
 
-            return Systemd()
+            return Systemd(root)
         case InitSystem.OPENRC:
             from kairos_sdk.service.openrc import OpenRc  # noqa: PLC0415
 

@@ -12,8 +12,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_sdk.host.commands import START_STOP_TIMEOUT, Command
+from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.definition import LOG_LIMIT, MARK, File, Home, Service, log_file
 from kairos_sdk.service.installed_files import under_root
+from kairos_sdk.service.state_cache import StateCache, file_version, process_identity
 from kairos_sdk.service.supervisor import Supervisor, read_tail, run_program, tail_command
 
 _DAEMON = '''supervisor=supervise-daemon
@@ -62,6 +64,10 @@ MISSING = 1
 STOPPED = 3
 UNSUPERVISED = 4
 CRASHED = 32
+
+_STATE = "/run/openrc"
+_STATES = ("started", "starting", "stopping", "inactive", "failed")
+"""The directories below `_STATE` with a link for each service in that state. Source: OpenRC's src/librc/librc.c."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +122,7 @@ class OpenRc(Supervisor):
     def __init__(self, home: Home, root: Path = Path("/")) -> None:
         self._home = home
         self._root = root
+        self._states: StateCache[int] = StateCache()
 
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         environment = f"{self._home.settings}/{service.name}.env"
@@ -138,18 +145,48 @@ class OpenRc(Supervisor):
         await run_program("rc-update", "delete", service, "default", accept=(0, 1))
 
     async def is_running(self, service: str) -> bool:
-        code, _ = await Script(service).status().run()
-        return code == STARTED
+        return await self._status(service) == STARTED
 
     async def is_stopped(self, service: str) -> bool:
-        code, _ = await Script(service).status().run()
-        return code == STOPPED
+        return await self._status(service) == STOPPED
 
     async def log(self, service: str) -> str:
         return await asyncio.to_thread(read_tail, under_root(self._root, log_file(service)))
 
     def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
         return tail_command(under_root(self._root, log_file(service)), lines, follow=follow)
+
+    async def _status(self, service: str) -> int:
+        """Return the exit code of `rc-service NAME status`, which runs only if the code may have changed."""
+        if (known := self._states.get(service)) is not None:
+            return known
+        before = _read_traces(self._root, service)  # before the question, so that a change during it is noticed
+        code, _ = await Script(service).status().run()
+        is_started = code == STARTED and before.supervisor is not None
+        is_stopped = code == STOPPED and under_root(self._root, f"{_STATE}/started").is_dir()
+        if is_started or is_stopped:
+            self._states.keep(service, code, lambda: _read_traces(self._root, service) == before)
+        return code
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Traces:
+    """The links and the processes from which OpenRC derives the status of a service."""
+
+    links: tuple[object, ...]
+    supervisor: tuple[int, int] | None
+    child: tuple[int, int] | None
+
+
+def _read_traces(root: Path, service: str) -> _Traces:
+    def process_in(file: str) -> tuple[int, int] | None:
+        return process_identity(read_or_empty(under_root(root, file)).strip())
+
+    return _Traces(
+        links=tuple(file_version(under_root(root, f"{_STATE}/{state}/{service}")) for state in _STATES),
+        supervisor=process_in(f"/run/{service}.pid"),
+        child=process_in(f"{_STATE}/options/{service}/child_pid"),
+    )
 
 
 def format_script(service: Service, program: str, environment: str) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -15,6 +15,8 @@ from kairos_core.model import Finding, Severity
 from kairos_sdk.host.commands import START_STOP_TIMEOUT, Command
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.definition import MARK, File, Service
+from kairos_sdk.service.installed_files import under_root
+from kairos_sdk.service.state_cache import StateCache, file_version, process_identity
 from kairos_sdk.service.supervisor import Supervisor
 
 _UNIT = """{mark} Arguments: see the {block} block of its configuration.
@@ -62,6 +64,12 @@ RestartSec=5s
 _UNITS = ("etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/system", "usr/lib/systemd/system")
 """The directories of units and their drop-ins. Source: systemd.unit(5), table 1."""
 
+_RUNNING = ("running", "start", "start-pre", "start-post", "reload", "stop", "stop-sigterm")
+"""Values of SubState. A unit that is being stopped has not crashed: this is also the first half of a restart."""
+
+_INVOCATIONS = "/run/systemd/units"
+"""systemd adds a link here whenever it starts a unit. Source: unit_export_state_files in its src/core/unit.c."""
+
 _COMMAND = re.compile(r"^\s*ExecStart\s*=", re.MULTILINE)
 
 RELOAD = Command(("systemctl", "daemon-reload"))
@@ -105,6 +113,10 @@ class Unit:
 class Systemd(Supervisor):
     """Supervises services with units in /etc/systemd/system. A start does not wait until the service is ready."""
 
+    def __init__(self, root: Path = Path("/")) -> None:
+        self._root = root
+        self._states: StateCache[Mapping[str, str]] = StateCache()
+
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         unit = Unit(service.name).file
         # An image of the Kairos OS has the first two files too, and replaces ours at boot if its own are newer.
@@ -132,14 +144,12 @@ class Systemd(Supervisor):
         await Unit(service).command("disable", accept=(0, 1)).run()
 
     async def is_running(self, service: str) -> bool:
-        _, output = await Unit(service).show("SubState").run()
-        # A unit that is being stopped has not crashed: this is also the first half of a restart.
-        return output.strip() in ("running", "start", "start-pre", "start-post", "reload", "stop", "stop-sigterm")
+        return (await self._properties(service)).get("SubState") in _RUNNING
 
     async def is_stopped(self, service: str) -> bool:
         # A crashed unit is "activating" until Restart= starts it again, or "failed".
-        _, output = await Unit(service).command("show", "-p", "ActiveState,UnitFileState").run()
-        return not {"ActiveState=inactive", "UnitFileState=disabled"}.isdisjoint(output.splitlines())
+        found = await self._properties(service)
+        return found.get("ActiveState") == "inactive" or found.get("UnitFileState") == "disabled"
 
     async def log(self, service: str) -> str:
         _, output = await Command(self.log_command(service, 200, follow=False)).run()
@@ -152,6 +162,32 @@ class Systemd(Supervisor):
     async def _enable(self, service: str) -> None:
         await RELOAD.run()
         await Unit(service).command("enable").run()
+
+    async def _properties(self, service: str) -> Mapping[str, str]:
+        """Return the state of a unit. systemctl runs only if the state may have changed."""
+        if (known := self._states.get(service)) is not None:
+            return known
+        unit = Unit(service)
+        boot_link = under_root(self._root, unit.boot_link)
+        invocations = under_root(self._root, _INVOCATIONS)
+        # Before the question, so that a change during it is noticed.
+        enabled = file_version(boot_link)
+        started = file_version(invocations)
+        _, output = await unit.command("show", "-p", "ActiveState,SubState,UnitFileState,MainPID").run()
+        found = dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
+        process = process_identity(found.get("MainPID", ""))
+
+        def has_same_process() -> bool:
+            return file_version(boot_link) == enabled and process_identity(found["MainPID"]) == process
+
+        def is_nothing_started() -> bool:
+            return file_version(boot_link) == enabled and file_version(invocations) == started
+
+        if process and found.get("SubState") in ("running", "start"):
+            self._states.keep(service, found, has_same_process)
+        elif started and found.get("ActiveState") in ("inactive", "failed"):
+            self._states.keep(service, found, is_nothing_started)
+        return found
 
 
 def examine_drop_ins(services: Iterable[str], root: Path = Path("/")) -> Finding | None:

@@ -8,12 +8,20 @@ import socket
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from contextvars import copy_context
 from ipaddress import ip_address, ip_interface, ip_network
+from types import SimpleNamespace
 
 import pytest
 
-from kairos_core import InterfaceAddress, interface_addresses, netlink
+from kairos_core import InterfaceAddress, interface_addresses, is_lan_interface, netlink
+from kairos_core.host import netlink_events, netlink_requests
+from kairos_core.host.lan_addresses import lan_addresses
+from kairos_core.host.netlink_events import cached_reads
+from kairos_sdk.firewall.guest_port import FirewallChanges, check_guest_port
+from kairos_sdk.kernel.nft import run_nft
 
 CLONE_NEWNET = 0x40000000
 
@@ -58,6 +66,20 @@ def test_no_addresses_are_listed_if_netlink_is_forbidden(monkeypatch):
 
 def test_importing_the_netlink_module_does_not_import_pyroute2():
     code = "import sys; from kairos_core import netlink; assert 'pyroute2' not in sys.modules"
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_a_read_loads_only_the_messages_of_pyroute2_and_a_plugin_still_gets_all_of_it():
+    code = """if True:
+        import sys
+        from kairos_core import netlink
+        before = netlink.all_routes()
+        assert not {"pyroute2", "sqlite3", "unittest"} & set(sys.modules)
+        from pyroute2.netlink.generic.wireguard import WireGuard
+        import pyroute2
+        assert pyroute2.WireGuard is WireGuard and pyroute2.netlink.rtnl.rtmsg
+        assert netlink.find_interface("lo").is_up
+    """
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
@@ -158,3 +180,72 @@ class TestInNamespace:
             assert [cache.get(), cache.get()] == [0, 0]
             ip(change)
             assert [cache.get(), cache.get()] == [1, 1]
+
+    async def test_a_firewall_counts_as_changed_only_after_a_change_of_its_rules(self):
+        with closing(FirewallChanges()) as changes:
+            await asyncio.to_thread(check_guest_port, 51820)
+            assert not changes.has_changed()
+            await run_nft("add table inet example")
+            assert changes.has_changed()
+
+    def test_neighbors_are_filtered_by_interface(self):
+        ip("link add vx0 up type vxlan id 1 dstport 8472", "neighbor add 192.0.2.8 lladdr 02:00:00:00:00:08 dev eth0")
+        ip("neighbor add 10.42.1.0 lladdr 02:00:00:00:00:09 dev vx0")
+        subprocess.run(["bridge", "fdb", "add", "02:00:00:00:00:09", "dev", "vx0", "dst", "192.0.2.9"], check=True)
+        for family, address in ((socket.AF_INET, "10.42.1.0"), (socket.AF_BRIDGE, "192.0.2.9")):
+            assert netlink.neighbors(family, "vx0") == [
+                netlink.Neighbor("vx0", ip_address(address), "02:00:00:00:00:09")
+            ]
+
+
+@pytest.mark.system
+class TestCachedReads:
+    @pytest.fixture(autouse=True)
+    def requests(self, namespace, monkeypatch):
+        """Cache the reads at the time `self.now`, and return a list with an item for each request to the kernel."""
+        ip("link set eth0 down", "link set eth1 down")  # otherwise IPv6 autoconfiguration causes notifications
+        opened = []
+        open_socket = netlink_requests.netlink_socket
+        self.now = 1000.0
+        monkeypatch.setattr(netlink_requests, "netlink_socket", lambda kind: opened.append(kind) or open_socket(kind))
+        monkeypatch.setattr(netlink_events, "time", SimpleNamespace(monotonic=lambda: self.now))
+        with cached_reads():
+            yield opened
+
+    def test_an_unchanged_network_is_not_read_again(self, requests):
+        def read():
+            return lan_addresses(), netlink.interfaces(), netlink.routes(), is_lan_interface("eth0")
+
+        before = read()
+        requests.clear()
+        netlink.interfaces().clear()
+        assert read() == before
+        assert not requests
+
+    def test_a_change_is_seen_at_once_also_after_an_overflow(self):
+        assert netlink.routes() == []
+        ip(*(f"route add blackhole 10.{number // 256}.{number % 256}.0/24" for number in range(1000)))
+        assert len(netlink.routes()) == 1000
+        ip("route del blackhole 10.0.0.0/24")
+        assert len(netlink.routes()) == 999
+
+    def test_a_change_without_a_notification_is_seen_later(self):
+        for alias, pause in (("first", netlink_events.SETTLE), ("second", netlink_events.MAX_AGE)):
+            assert netlink.find_interface("eth0").alias != alias
+            ip(f"link set eth0 alias {alias}")
+            self.now += pause
+            assert netlink.find_interface("eth0").alias == alias
+
+    def test_an_own_change_is_seen_at_once_without_a_notification(self):
+        assert netlink.find_interface("eth0").alias == ""
+        netlink.configure_interface("eth0", alias="ours")
+        assert netlink.find_interface("eth0").alias == "ours"
+
+    def test_a_thread_in_another_namespace_does_not_get_the_cached_result(self):
+        def read_elsewhere():
+            assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0
+            return netlink.find_interface("eth0")
+
+        assert netlink.find_interface("eth0")
+        with ThreadPoolExecutor(1) as pool:
+            assert pool.submit(copy_context().run, read_elsewhere).result() is None

@@ -10,8 +10,9 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
+from ipaddress import ip_interface
 
-from kairos_core import Address, EngineError
+from kairos_core import Address, EngineError, InterfaceAddress, interface_addresses
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import API_ADDRESS
 from kairos_engine_kubeadm.https import TlsFiles, request
@@ -29,6 +30,7 @@ PROBE_TIMEOUT = 2.0
 """Timeout of an API server's readiness probe, in seconds. A lower value fails over sooner, even from a busy server."""
 
 _CURRENT = "/run/kairos/kubeadm-api-server"
+_LOCAL_ADDRESS = InterfaceAddress("lo", ip_interface(f"{API_ADDRESS.host}/32"))
 _log = logging.getLogger(__name__)
 
 
@@ -64,7 +66,8 @@ class ApiEndpoint:
 
     async def point_at(self, server: Address | None) -> None:
         """Redirect the control plane endpoint to a master, and close the connections to the previous master."""
-        await self._ip("replace")
+        if _LOCAL_ADDRESS not in interface_addresses():
+            await self._ip("replace")
         self._kernel.want("endpoint", DesiredState(tables={TABLE: rules(server)}))
         await self._kernel.load_tables()
         if reason := self._kernel.table_failures.get(TABLE):
@@ -99,7 +102,7 @@ class ApiEndpoint:
         self._disk.remove(_CURRENT)
 
     async def _ip(self, verb: str, accept: tuple[int, ...] = (0,)) -> None:
-        address = f"{API_ADDRESS.host}/32"
+        address = str(_LOCAL_ADDRESS.own)
         await run_program(require("ip"), "address", verb, address, "dev", "lo", "scope", "host", accept=accept)
 
     async def _is_ready(self, server: Address) -> bool:

@@ -9,12 +9,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
-from kairos_core import Address, ClusterObjects, Finding, JobHost, KairosError, Member, Severity, interface_addresses
+from kairos_core import (
+    Address,
+    ClusterObjects,
+    Finding,
+    JobHost,
+    KairosError,
+    Member,
+    Severity,
+    interface_addresses,
+    netlink,
+)
 from kairos_core.model import Command, Remedy
 from kairos_names.applications import application_records
 from kairos_names.coredns import OWNER, configure, server_block
@@ -178,7 +187,7 @@ class Publisher:
         me = self._host.me
         port = self._settings.port
         interface = next((each.interface for each in interface_addresses() if str(each.own.ip) == me.address), "")
-        index = next((index for index, name in socket.if_nameindex() if name == interface), 0)
+        index = next((each.index for each in netlink.interfaces() if each.name == interface), 0)
         wanted = (Address(str(me.address), port), index) if port and index and me.is_in_vpn else None
         try:
             if wanted != self._bound:

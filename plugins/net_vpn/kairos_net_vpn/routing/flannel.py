@@ -25,16 +25,20 @@ def read_pod_nodes(tunnel: str) -> Mapping[Ip, Ip]:
         for route in netlink.routes()
         if route.interface == tunnel and route.destination.version == 4 and route.gateway
     }
-    if any(name.startswith(FLANNEL) for _, name in socket.if_nameindex()):
-        forwarded = {(each.interface, each.mac): each.ip for each in _neighbors(socket.AF_BRIDGE)}
-        for each in (*_neighbors(socket.AF_INET), *_neighbors(socket.AF_INET6)):
-            if (each.interface, each.mac) in forwarded:
-                nodes[each.ip] = forwarded[each.interface, each.mac]
+    for name in _flannel_interfaces():
+        forwarded = {each.mac: each.ip for each in _neighbors(socket.AF_BRIDGE, name)}
+        for each in (*_neighbors(socket.AF_INET, name), *_neighbors(socket.AF_INET6, name)):
+            if each.mac in forwarded:
+                nodes[each.ip] = forwarded[each.mac]
     return nodes
 
 
-def _neighbors(family: int) -> list[netlink.Neighbor]:
+def _flannel_interfaces() -> list[str]:
+    return [each.name for each in netlink.interfaces() if each.name.startswith(FLANNEL)]
+
+
+def _neighbors(family: int, interface: str) -> list[netlink.Neighbor]:
     try:
-        return [each for each in netlink.neighbors(family) if each.interface.startswith(FLANNEL)]
-    except OSError:  # a kernel without this address family
+        return netlink.neighbors(family, interface)
+    except OSError:  # a kernel without this address family, or the interface has just been deleted
         return []
