@@ -14,11 +14,14 @@ from pathlib import Path
 from statistics import median
 
 import click
-from idle import SETTLE, resident_mb
+from arena.usage import rollup_bytes
 from tunnels.tunnel import descendants
 
 from kairos_testing.agents import Agent, Network, until
 from kairos_testing.lab import Lab
+
+SETTLE = 20.0
+"""Seconds until the memory is read. An agent releases its startup memory after 15 s."""
 
 
 async def connect(lab: Lab, name: str, archive: str, directory: Path) -> tuple[list[Agent], str]:
@@ -36,7 +39,7 @@ async def connect(lab: Lab, name: str, archive: str, directory: Path) -> tuple[l
 
 async def memory(agent: Agent) -> float:
     pid = await agent.process.pid()
-    return sum(resident_mb(Path(f"/proc/{each}")) for each in (pid, *descendants(pid)))
+    return rollup_bytes([Path(f"/proc/{each}") for each in (pid, *descendants(pid))], "Rss") / 1e6
 
 
 async def compare(archives: dict[str, str], rounds: int, seconds: int, work: Path) -> dict[str, object]:

@@ -1,0 +1,45 @@
+"""How the benchmark of idle nodes counts events, and compares results with their aims."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+BENCH = Path(__file__).parents[2] / "bench"
+
+TRACE = """\
+family=AF_INET protocol=IPPROTO_TCP sport=0 dport=6443 saddr=10.1.0.2 oldstate=TCP_CLOSE newstate=TCP_SYN_SENT
+filename=/usr/bin/sh pid=26623 old_pid=26623
+filename=/usr/sbin/ip pid=26623 old_pid=26623
+filename=/usr/bin/systemctl pid=26663 old_pid=26663
+"""
+
+
+@pytest.fixture(autouse=True)
+def _benchmarks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(str(BENCH))
+
+
+def figures(value: float) -> dict[str, float]:
+    return dict.fromkeys(("traffic", "programs", "connections", "cpu", "memory", "written", "log lines"), value)
+
+
+def test_a_program_and_its_wrapper_count_once() -> None:
+    events = import_module("idling.meter").count_events(TRACE)
+    assert dict(events) == {"connections": 1, "programs": 2, "programs: ip": 1, "programs: systemctl": 1}
+
+
+def test_a_metered_worker_is_compared_with_a_usual_one_and_a_missed_aim_is_bold() -> None:
+    table = import_module("idling.table")
+    ours = {table.WORKER: figures(25), table.METERED: figures(25)}
+    lines = table.comparison(ours, {table.WORKER: figures(100)}, "old").splitlines()
+    assert "| worker | traffic, MB a day | 25 | 100 | 0.25 | ratio ≤ 0.3 |" in lines
+    assert "| metered worker | traffic, MB a day | 25 | 100 | **0.25** | ratio ≤ 0.2 |" in lines
+    assert "| worker | disk writes, MB a day | **25** | 100 | 0.25 | ≤ 0 |" in lines
+
+
+def test_without_another_commit_there_is_no_ratio() -> None:
+    table = import_module("idling.table")
+    assert "| worker | traffic, MB a day | 25 |  |  |  |" in table.comparison({table.WORKER: figures(25)}, {}, "")
