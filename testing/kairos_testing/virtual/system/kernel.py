@@ -14,6 +14,7 @@ import re
 import signal
 import sys
 import traceback
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
@@ -173,6 +174,8 @@ class Process:
         self.threads: dict[Thread, None] = {}  # the first is the main thread
         self.resources: dict[Resource, None] = {}
         self.loops: list[Any] = []  # the event loops that are open
+        self.started: Counter[str] = Counter()  # its children so far, by their command lines
+        self.connections: Counter[int] = Counter()  # those that it has begun with TCP so far, by the server's port
 
     def monotonic(self) -> float:
         """Return the time of this process's monotonic clock."""

@@ -56,6 +56,7 @@ def spawn(
     program = _find(computer, words)
     process = Process(computer, next(kernel.numbers), words, environment, stdout, stderr)
     process.parent = kernel.process.pid
+    kernel.process.started[" ".join(words)] += 1
     kernel.processes[process.pid] = process
     directory = f"{computer.root}/proc/{process.pid}"
     started = int((kernel.now - computer.booted) * _TICKS)

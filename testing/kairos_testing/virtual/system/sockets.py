@@ -92,6 +92,7 @@ class Socket(internals.SocketFiles, Descriptor):
             self._peer_name = (host, address[1])
             if self.type == socket.SOCK_STREAM:
                 self._is_connecting = True
+                kernel.process.connections[address[1]] += 1
                 kernel.soon(2 * _latency(self._computer, computer), self._knock, computer, kernel.now)
         self._wait(WRITE)
 
