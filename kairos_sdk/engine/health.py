@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from kairos_core.kubernetes.api_requests import NAMES, exchange, read_response, request_server, silence
-from kairos_core.kubernetes.connections import Server
+from kairos_core.kubernetes.connections import Server, reconnect
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig, with_server
 from kairos_core.model import Address
 
-__all__ = ["ElasticIp", "ask_kubelet", "server_health"]
+__all__ = ["ElasticIp", "ask_kubelet", "ask_server", "server_health"]
 
 TRUSTED = 10.0
 """Seconds between a successful check of the elastic IP and the next check."""
@@ -32,18 +33,30 @@ class ServerHealth:
 
 async def server_health(kubeconfig: str) -> ServerHealth:
     """Check the API server named in an admin kubeconfig. Connection and file errors are returned, not raised."""
+    if trouble := await server_trouble(kubeconfig):
+        return ServerHealth(trouble)
     try:
-        credentials = parse_kubeconfig(kubeconfig)
-        answer = await readiness(credentials)
-        nodes = await node_names(credentials) if answer == "ok" else ()
-    except (OSError, ValueError) as error:
+        return ServerHealth(nodes=await node_names(parse_kubeconfig(kubeconfig)))
+    except OSError as error:
         return ServerHealth(silence(error))
-    return ServerHealth("" if answer == "ok" else f"the API server is not ready: {answer}", nodes)
+
+
+async def server_trouble(kubeconfig: str) -> str:
+    """Return why the API server named in an admin kubeconfig is not ready, or "" if it is."""
+    try:
+        answer = await readiness(parse_kubeconfig(kubeconfig))
+    except (OSError, ValueError) as error:
+        return silence(error)
+    return "" if answer == "ok" else f"the API server is not ready: {answer}"
 
 
 async def ask_server(credentials: Credentials, path: str, accept: str = NAMES) -> tuple[int, str]:
     """Return the status code and text of the API server's answer. Raises OSError or TimeoutError."""
-    return await request_server(credentials, f"GET {path}", {"Accept": accept})
+    try:
+        return await request_server(credentials, f"GET {path}", {"Accept": accept})
+    except OSError:
+        reconnect(credentials.address)  # the watches of a paused server would look current
+        raise
 
 
 async def readiness(credentials: Credentials) -> str:
@@ -74,13 +87,21 @@ async def ask_local(port: int, path: str) -> tuple[int, str]:
 
 async def node_names(credentials: Credentials) -> tuple[str, ...]:
     """Return the names of the cluster's nodes; empty if the server rejects the request. Raises OSError."""
+    from kairos_sdk.kubernetes.mirrors import Scope, mirrored  # noqa: PLC0415 - only nodes with Kubernetes need it
+
+    if (watched := mirrored(credentials, Scope("Node"), _name_of)) is not None:
+        return tuple(sorted(watched))
     status, text = await ask_server(credentials, "/api/v1/nodes")
     if status != 200:
         return ()
     try:
-        return tuple(sorted(str(item["metadata"]["name"]) for item in json.loads(text)["items"]))
+        return tuple(sorted(_name_of(item) for item in json.loads(text)["items"]))
     except (ValueError, KeyError, TypeError):
         return ()
+
+
+def _name_of(node: Mapping[str, Any]) -> str:
+    return str(node["metadata"]["name"])
 
 
 class ElasticIp:
@@ -94,9 +115,9 @@ class ElasticIp:
         """Return why nodes cannot join through the elastic IP, or "" if they can. `kubeconfig` is this master's."""
         if self._clock() < self._answered_at + TRUSTED:
             return ""
-        health = await server_health(with_server(kubeconfig, address))
-        if not health.trouble:
+        trouble = await server_trouble(with_server(kubeconfig, address))
+        if not trouble:
             self._answered_at = self._clock()
         elif self._clock() >= self._answered_at + GRACE:
-            return f"no node can join through the elastic IP {address}: {health.trouble}"
+            return f"no node can join through the elastic IP {address}: {trouble}"
         return ""

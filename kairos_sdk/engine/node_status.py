@@ -1,6 +1,7 @@
 """Asks the API server whether this node is ready, with the certificate of the node's own kubelet.
 
-Every node has that certificate, workers too, and it may read the node's own object.
+Every node has that certificate, workers too, and it may read the node's own object. While the node is Ready, a
+watch replaces the requests for it, and the check of kube-proxy shows that the API server still answers.
 Source: kubernetes.io, reference/access-authn-authz/node.
 """
 
@@ -10,7 +11,7 @@ import asyncio
 import json
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
@@ -26,8 +27,8 @@ from kairos_sdk.engine.services import ServiceCheck
 __all__ = ["NodeHealth", "OwnNode"]
 
 TRUSTED = 10.0
-"""Seconds for which a "ready" result is cached. A higher value reduces the load on the masters of a large cluster; a
-lower one detects a deleted node sooner."""
+"""Seconds for which a "ready" result is cached, unless the watch sees a change. Without a watch, a higher value reduces
+the load on the masters of a large cluster, and a lower one detects a deleted node sooner."""
 
 POLL_INTERVAL = 1.0
 """Seconds between requests about a node that is not ready."""
@@ -88,6 +89,9 @@ class OwnNode:
         self._health = NodeHealth()
         self._until = float("-inf")
         self._ready_at = float("-inf")
+        self._answered_at = float("-inf")
+        self._watched: tuple[Credentials, str] | None = None  # with the node's name, if the watch gave the last answer
+        self._is_watchable = False  # the last answer was that the node is ready
         self._is_known = False
         self._services = ServiceCheck(self._clock)
         self._missing_since: float | None = None
@@ -97,11 +101,13 @@ class OwnNode:
     async def health(self, kubeconfig: Path) -> NodeHealth:
         """Return the health of the node; `kubeconfig` is the file of its kubelet."""
         self._kubeconfig = kubeconfig
-        if self._clock() >= self._until:
+        if self._clock() >= self._until or (self._watched and _watched_node(*self._watched) is None):
             began = self._clock()
             self._health = await self._ask(kubeconfig)
             pause = max(POLL_INTERVAL if self._health.trouble else TRUSTED, BACKOFF * (self._clock() - began))
             self._until = self._clock() + min(pause, MAX_POLL_INTERVAL)
+            if not self._health.trouble:  # a report that is due must not wait for the pause
+                self._until = min(self._until, self._ready_at + GRACE)
         return self._health
 
     async def describe(self) -> dict[str, Any]:
@@ -127,13 +133,18 @@ class OwnNode:
     async def _ask(self, kubeconfig: Path) -> NodeHealth:
         missing_since = self._missing_since
         self._missing_since = None
+        is_watchable = self._is_watchable
+        self._is_watchable = False
+        self._watched = None
         try:
             credentials = await asyncio.to_thread(read_kubeconfig, kubeconfig)
             name = node_name(credentials)
-            status, text = await ask_server(credentials, f"/api/v1/nodes/{name}", accept="application/json")
+            status, text = await self._read_node(credentials, name, is_watchable)
         except FileNotFoundError:
             return NodeHealth("the node has not joined yet")
         except (OSError, ValueError) as error:
+            if isinstance(error, TimeoutError):  # the server may have been paused while the watch was trusted
+                self._ready_at = min(self._ready_at, self._answered_at)
             is_spared = self._clock() < self._ready_at + GRACE
             if is_spared and self._health.has_stale_proxy:
                 return self._health
@@ -146,11 +157,25 @@ class OwnNode:
             trouble = f"the restarted kubelet has not reported the status of the node {name} yet"
         self._is_known = self._is_known or status == 200
         self._ready_at = self._ready_at if trouble else self._clock()
+        self._is_watchable = not trouble
         pod_networks = _pod_networks(text) if status == 200 else self._health.pod_networks
         if not trouble and await self._services.is_stale(credentials):
             trouble = f"kube-proxy does not see new Services. Restart it: {self._restart_proxy.replace('{node}', name)}"
             return NodeHealth(trouble, pod_networks=pod_networks, has_stale_proxy=True)
         return NodeHealth(trouble, pod_networks=pod_networks)
+
+    async def _read_node(self, credentials: Credentials, name: str, is_watchable: bool) -> tuple[int, str]:
+        """Return a status code and the Node, from the watch if that can be trusted. Raises OSError."""
+        if is_watchable:
+            await self._services.is_stale(credentials)
+            if (answered_at := self._services.answered_at) is not None:
+                self._answered_at = max(self._answered_at, answered_at)
+                if (text := _watched_node(credentials, name)) is not None:
+                    self._watched = (credentials, name)
+                    return 200, text
+        answer = await ask_server(credentials, f"/api/v1/nodes/{name}", accept="application/json")
+        self._answered_at = self._clock()
+        return answer
 
     def _is_from_old_kubelet(self, text: str) -> bool:
         """Return True if the Node's Ready condition was reported before the kubelet restarted.
@@ -184,6 +209,20 @@ def node_name(credentials: Credentials) -> str:
     if start < 1:
         raise ValueError("the client certificate is not a Kubernetes node certificate")
     return certificate[start + len(_NODE) : start + certificate[start - 1]].decode()
+
+
+def _watched_node(credentials: Credentials, name: str) -> str | None:
+    """Return the Node as JSON if a watch knows that it is Ready, otherwise None."""
+    from kairos_sdk.kubernetes.mirrors import Scope, mirrored  # noqa: PLC0415 - only nodes with Kubernetes need it
+
+    return (mirrored(credentials, Scope("Node", fields=f"metadata.name={name}"), _outline_if_ready) or {}).get(name)
+
+
+def _outline_if_ready(node: Mapping[str, Any]) -> str | None:
+    conditions = [each for each in node.get("status", {}).get("conditions", ()) if each["type"] == "Ready"]
+    if not conditions or conditions[0]["status"] != "True":
+        return None
+    return json.dumps({"spec": node.get("spec", {}), "status": {"conditions": conditions}})
 
 
 def _pod_networks(text: str) -> tuple[str, ...]:

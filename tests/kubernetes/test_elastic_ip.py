@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kairos_sdk.engine import health as elastic
-from kairos_sdk.engine.health import GRACE, TRUSTED, ElasticIp, ServerHealth
+from kairos_sdk.engine.health import GRACE, TRUSTED, ElasticIp
 
 KUBECONFIG = "clusters: [{cluster: {server: 'https://127.0.0.1:7443'}}]"
 
@@ -15,11 +15,11 @@ async def test_an_unreachable_elastic_ip_is_reported_after_the_grace_period(
 ) -> None:
     now, answer, asked = 0.0, "the API server is unreachable (no route)", []
 
-    async def health(kubeconfig: str) -> ServerHealth:
+    async def health(kubeconfig: str) -> str:
         asked.append(kubeconfig)
-        return ServerHealth(answer)
+        return answer
 
-    monkeypatch.setattr(elastic, "server_health", health)
+    monkeypatch.setattr(elastic, "server_trouble", health)
     address = ElasticIp(lambda: now)
     trouble = "no node can join through the elastic IP 10.0.0.9: the API server is unreachable (no route)"
     assert await address.trouble(KUBECONFIG, "10.0.0.9") == trouble

@@ -10,6 +10,7 @@ import pytest
 from kairos_core.kubernetes.credentials import Credentials
 from kairos_sdk.engine import services
 from kairos_sdk.engine.services import INTERVAL, RECHECK, ServiceCheck
+from kairos_sdk.kubernetes import mirrors
 
 METRIC = "kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds"
 
@@ -26,6 +27,8 @@ class Cluster:
         self._check = ServiceCheck(lambda: self.now, lambda: self.epoch + self.now)
         monkeypatch.setattr(services, "ask_server", self._api)
         monkeypatch.setattr(services, "ask_local", self._metrics)
+        self.watched: dict[str, str] | None = None
+        monkeypatch.setattr(mirrors, "mirrored", lambda *_, **__: self.watched)
 
     def change(self, kind: str = "ADDED", address: str = "10.43.0.9") -> None:
         spec = {"clusterIP": address, "ports": [{"port": 80}]}
@@ -81,6 +84,17 @@ async def test_a_service_that_kube_proxy_missed_is_reported_after_a_grace_period
     assert await cluster.checks(1) == [True]
     cluster.answer, cluster.queued = None, cluster.epoch + cluster.now
     assert await cluster.checks(1, RECHECK) == [False]
+
+
+async def test_a_change_that_the_watch_sees_late_is_reported_as_if_it_was_on_time(cluster: Cluster) -> None:
+    cluster.watched = {}
+    cluster.hears = False
+    await cluster.checks(1)
+    cluster.change()
+    assert await cluster.checks(1) == [False]
+    assert "watch" not in cluster.requests
+    cluster.watched = {"default/web": "web"}
+    assert await cluster.checks(1) == [True]
 
 
 async def test_a_deleted_service_is_no_longer_reported_as_missed_by_kube_proxy(cluster: Cluster) -> None:

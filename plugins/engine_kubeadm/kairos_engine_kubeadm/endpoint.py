@@ -15,11 +15,12 @@ from ipaddress import ip_interface
 from kairos_core import Address, EngineError, InterfaceAddress, interface_addresses
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import API_ADDRESS
-from kairos_engine_kubeadm.https import TlsFiles, request
 from kairos_engine_kubeadm.programs import require
+from kairos_sdk.engine.health import ask_server
 from kairos_sdk.host.connections import close_connections
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
+from kairos_sdk.kubernetes.client import Credentials, reconnect
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
@@ -75,6 +76,7 @@ class ApiEndpoint:
         if server != self.current:
             _log.info("this node uses the API server at %s", server or "localhost")
             self._disk.write(File(_CURRENT, str(server or "")))
+            reconnect(API_ADDRESS)  # not every kernel can close connections
             await asyncio.to_thread(close_connections, API_ADDRESS)
 
     async def choose(self, servers: Sequence[Address]) -> Address | None:
@@ -107,7 +109,8 @@ class ApiEndpoint:
 
     async def _is_ready(self, server: Address) -> bool:
         with suppress(OSError):
-            probe = request(server, TlsFiles(self._disk.path(paths.CA_CERTIFICATE)), "GET /readyz")
-            async with asyncio.timeout(PROBE_TIMEOUT), probe as (status, _):
+            anonymous = Credentials(server.host, server.port, self._disk.path(paths.CA_CERTIFICATE).read_text(), "")
+            async with asyncio.timeout(PROBE_TIMEOUT):
+                status, _ = await ask_server(anonymous, "/readyz", "*/*")
                 return status < 500  # 401 where anonymous requests are turned off
         return False

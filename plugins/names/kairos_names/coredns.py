@@ -14,6 +14,7 @@ from typing import Any
 from kairos_core import Address, ClusterObjects, EngineError
 from kairos_names.block import with_block
 from kairos_names.zone import DOMAIN, TTL, Zone
+from kairos_sdk.kubernetes.mirrors import Scope, mirrored
 
 OWNER = "kairos-names"
 _NAMESPACE = "kube-system"
@@ -35,6 +36,28 @@ def server_block(zone: Zone, servers: Sequence[Address]) -> list[str]:
     if forward and zone.applications:  # the last servers are workers, which are asked only if no master answers
         forward = [f"{forward[0]} {{", "        policy sequential", "    }"]
     return [f"{DOMAIN}:53 {{", "    hosts /dev/null {", *(f"        {line}" for line in hosts), "    }", *forward, "}"]
+
+
+class CoreDns:
+    """Keeps a server block in CoreDNS' configuration, and sends no requests while watches see no change."""
+
+    def __init__(self) -> None:
+        self._checked: object = None
+
+    async def update(self, kubeconfig: str, block: Sequence[str]) -> None:
+        """Call `configure`, unless the block and the ConfigMaps are as at its last success. Raises EngineError."""
+        cluster = ClusterObjects(kubeconfig, OWNER)
+        scopes = (Scope("ConfigMap", _NAMESPACE, fields=f"metadata.name={name}") for name in ("coredns", _CUSTOM))
+        versions = [mirrored(kubeconfig, scope, _version) for scope in scopes]
+        state = (kubeconfig, block, versions)
+        if None in versions or state != self._checked:
+            self._checked = None
+            await configure(cluster, block)
+            self._checked = state
+
+
+def _version(config_map: Mapping[str, Any]) -> object:
+    return config_map["metadata"]["resourceVersion"], _files(config_map)  # a restore can repeat a version
 
 
 async def configure(cluster: ClusterObjects, block: Sequence[str]) -> None:

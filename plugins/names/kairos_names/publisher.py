@@ -26,7 +26,7 @@ from kairos_core import (
 )
 from kairos_core.model import Command, Remedy
 from kairos_names.applications import application_records
-from kairos_names.coredns import OWNER, configure, server_block
+from kairos_names.coredns import OWNER, CoreDns, configure, server_block
 from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError
 from kairos_names.patterns import PATTERNS, Patterns
 from kairos_names.redirect import PortRedirect, remove_tables
@@ -45,7 +45,7 @@ also answers on port 53, and for all domains."""
 
 REPAIR_INTERVAL = 10.0
 """Seconds between checks of each target: cloud-init rewrites the hosts file, and k3s the Corefile. A lower value
-repairs them sooner; each check costs two Kubernetes API requests."""
+repairs them sooner."""
 
 MAX_FAULTS = 3
 """Maximum number of ignored names that `kairos doctor` lists."""
@@ -60,6 +60,7 @@ class Publisher:
         self._root = root
         self._findings = findings
         self._hosts = HostsFile(root)
+        self._coredns = CoreDns()
         self._zone = Zone()
         self._patterns = Patterns()
         self._servers: list[Address] = []
@@ -228,8 +229,8 @@ class Publisher:
         return answer
 
     async def _configure_pods(self) -> None:
-        if cluster := self._cluster():
-            await configure(cluster, server_block(self._zone, self._servers))
+        if kubeconfig := self._host.kubeconfig:
+            await self._coredns.update(kubeconfig.get_secret_value(), server_block(self._zone, self._servers))
 
     def _cluster(self) -> ClusterObjects | None:
         kubeconfig = self._host.kubeconfig

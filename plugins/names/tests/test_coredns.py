@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from kairos_names.coredns import OWNER, configure, server_block
+from kairos_names.coredns import OWNER, CoreDns, configure, server_block
 from kairos_names.zone import make_zone
 
 from kairos_core import Address, ClusterObjects, EngineError
+from kairos_core.kubernetes.connections import keep_connections
+from kairos_testing.k3s import listener
 from kairos_testing.k3s.in_process import api_server
 
 PLAIN = ".:53 {\n    reload\n}\n"
@@ -51,6 +54,34 @@ async def test_the_coredns_server_block_can_be_added_and_completely_removed(
         assert [name for name, data in (await files(ours)).items() if f"{address} db.kairos" in str(data)] == places
     await configure(ours, ())
     assert await files(ours) == before
+
+
+async def test_coredns_is_read_only_after_a_change_and_then_repaired(
+    kubeconfig: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs = ClusterObjects(kubeconfig, "them")
+    metadata = {"namespace": "kube-system", "name": "coredns"}
+    original = {"kind": "ConfigMap", "metadata": metadata, "data": {"Corefile": PLAIN}}
+    paths: list[str] = []
+    route = listener._ApiHandler._route
+    monkeypatch.setattr(
+        listener._ApiHandler, "_route", lambda handler, path: paths.append(path) or route(handler, path)
+    )
+    coredns = CoreDns()
+
+    async def has_read(address: str) -> bool:
+        await asyncio.sleep(0.01)
+        paths.clear()
+        await coredns.update(kubeconfig, block(address))
+        return any(path.endswith("/coredns") for path in paths)
+
+    async with keep_connections(), asyncio.timeout(100):
+        for address in ("10.1.0.5", "10.1.0.5", "10.1.0.6"):
+            await theirs.apply(original)
+            while address not in (await files(theirs))["coredns"]["Corefile"]:
+                await has_read(address)
+            while await has_read(address):
+                pass
 
 
 async def test_configuring_coredns_fails_if_the_cluster_has_no_coredns(kubeconfig: str) -> None:

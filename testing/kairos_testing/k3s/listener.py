@@ -13,6 +13,7 @@ from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, ClassVar
+from urllib.parse import parse_qsl
 
 from kairos_testing.k3s import leader, objects, running_version
 from kairos_testing.k3s.api import Api, ErrorAnswer
@@ -90,15 +91,21 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             return self._supervisor(path.removeprefix("/v1-k3s/"), body)
         subject = self._subject()
         if ("organizationName", "system:nodes") in subject:
-            return self._own_node(path, dict(subject)["commonName"].removeprefix("system:node:"))
+            return self._for_kubelet(path, dict(subject)["commonName"].removeprefix("system:node:"))
         if ("organizationName", "system:masters") not in subject:
             raise ErrorAnswer(HTTPStatus.UNAUTHORIZED)
         return self._administration(path, body)
 
-    def _own_node(self, path: str, name: str) -> str:
-        if self.command != "GET" or path != f"/api/v1/nodes/{name}":
+    def _for_kubelet(self, path: str, name: str) -> str:
+        """Let a kubelet read, list and watch its own Node and the Services, as the Node authorizer does."""
+        fields = dict(parse_qsl(self.path.partition("?")[2])).get("fieldSelector")
+        is_own_node = path == f"/api/v1/nodes/{name}" or (path, fields) == ("/api/v1/nodes", f"metadata.name={name}")
+        is_services = re.fullmatch("/api/v1(/namespaces/[^/]+)?/services", path)
+        if self.command != "GET" or not (is_own_node or is_services):
             raise ErrorAnswer(HTTPStatus.FORBIDDEN)
-        return self._one_node(name, {})
+        if is_services:
+            self.api.health("/readyz")  # a list needs a quorum
+        return self._administration(path, {})
 
     def _administration(self, path: str, body: Mapping[str, Any]) -> str:  # noqa: PLR0911 - one for each route
         if path in ("/readyz", "/livez", "/healthz"):
