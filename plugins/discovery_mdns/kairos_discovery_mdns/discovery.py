@@ -8,10 +8,11 @@ import logging
 import secrets
 from contextlib import closing
 from itertools import chain, repeat
+from math import ceil
 
 from kairos_core import Discovery, DiscoveryHost, NetworkError, RendezvousNames, Settings, netlink, setting
 from kairos_discovery_mdns.lan import Lan, lan_of
-from kairos_discovery_mdns.responder import Responder
+from kairos_discovery_mdns.responder import TTL, Responder
 
 log = logging.getLogger("kairos.discovery.mdns")
 
@@ -29,6 +30,13 @@ STEADY = 60.0
 
 Each node sends two packets (IPv4, IPv6) of 260 bytes per round. Keep it at most half of `TTL`, so no record expires.
 """
+
+ANNOUNCERS = 8
+"""Nodes of one LAN that announce themselves in a later round. Every node must read every announcement, so on a larger
+LAN each node skips rounds. Any one announcement joins the halves of a partitioned LAN."""
+
+MAX_ROUNDS_APART = 10
+"""Maximum rounds between two announcements of a node. Browsers ask for a record again after 14 minutes."""
 
 WAITING = 2.0
 """Seconds between announcements while the node waits for peers, since no event signals the end of a LAN partition. A
@@ -145,16 +153,21 @@ class MdnsDiscovery(Discovery):
         while True:
             self._restart.clear()
             known = len(beacon.peers)
+            rounds_left = 0
             for delay in chain(EARLY, repeat(STEADY)):
                 if await self._is_restarted(delay):
                     break
-                if delay != STEADY and len(beacon.peers) > known + FOUND_ENOUGH:
+                if delay != STEADY:
+                    if len(beacon.peers) <= known + FOUND_ENOUGH:
+                        responder.repeat()
+                        await responder.ask()
                     continue
-                responder.repeat()
-                if delay == STEADY:
-                    responder.report_known()
-                else:
-                    await responder.ask()
+                if not rounds_left:
+                    rounds_left = rounds_apart(responder.count_known() + 1)
+                    responder.set_ttl(TTL * rounds_left)
+                    responder.repeat()
+                rounds_left -= 1
+                responder.report_known()
 
     async def _announce_while_waiting(self, beacon: DiscoveryHost, responder: Responder) -> None:
         """While this node waits for peers, repeat the mDNS announcement and report the cached peer addresses again."""
@@ -170,6 +183,11 @@ class MdnsDiscovery(Discovery):
                 return await self._restart.wait()
         except TimeoutError:
             return False
+
+
+def rounds_apart(nodes: int) -> int:
+    """Return the rounds between two announcements of a node, on a LAN with this many nodes of its network."""
+    return min(MAX_ROUNDS_APART, ceil(nodes / ANNOUNCERS))
 
 
 def _random_name() -> str:

@@ -52,6 +52,7 @@ class Responder:
         self._host = host
         self._ours: dict[str, AsyncServiceInfo] = {}
         self._lan = Lan()
+        self._ttl = TTL
         self._zeroconf: AsyncZeroconf | None = None
         self._browser: AsyncServiceBrowser | None = None
         self._resolving: dict[str, asyncio.Task[None]] = {}
@@ -115,10 +116,18 @@ class Responder:
             port=self._port,
             properties={"v": "1"},
             server=f"{self._host}.local.",
-            host_ttl=TTL,
-            other_ttl=TTL,
+            host_ttl=self._ttl,
+            other_ttl=self._ttl,
             addresses=_packed(self._lan),
         )
+
+    def set_ttl(self, seconds: int) -> None:
+        """Set how long peers cache our records, from the next announcement or response on."""
+        self._ttl = seconds
+        for info in self._ours.values():
+            info.host_ttl = seconds
+            info.other_ttl = seconds
+            self._engine.registry.async_update(info)
 
     def repeat(self) -> None:
         """Send all announcements once more."""
@@ -139,11 +148,18 @@ class Responder:
 
     def report_known(self) -> None:
         """Report all cached mDNS peers again, since the accepted names may have changed or addresses been lost."""
+        for name in self._known():
+            self._report(name)
+
+    def count_known(self) -> int:
+        """Return how many other nodes of this network are in the cache."""
+        return len(self._known())
+
+    def _known(self) -> list[str]:
         accept = self._accept()
         pointers = self._engine.cache.async_all_by_details(SERVICE_TYPE, _PTR, _IN)
         names = (str(getattr(pointer, "alias", "")) for pointer in pointers)
-        for name in islice((name for name in names if self._is_wanted(name, accept)), MAX_REPORTED):
-            self._report(name)
+        return list(islice((name for name in names if self._is_wanted(name, accept)), MAX_REPORTED))
 
     def _is_wanted(self, name: str, accept: frozenset[str]) -> bool:
         return rendezvous_of(name) in accept and name.lower() not in self._ours

@@ -10,11 +10,11 @@ from threading import Barrier
 from typing import Any
 
 import pytest
-from kairos_discovery_mdns import MdnsDiscovery, MdnsSettings
+from kairos_discovery_mdns import MdnsDiscovery, MdnsSettings, discovery
 from kairos_discovery_mdns.instance import SERVICE_TYPE
 from kairos_discovery_mdns.lan import lan_of
-from kairos_discovery_mdns.responder import Responder
-from zeroconf import ServiceStateChange
+from kairos_discovery_mdns.responder import TTL, Responder
+from zeroconf import DNSIncoming, DNSService, ServiceStateChange
 
 from kairos_core import Address, NetworkError, netlink
 from kairos_testing.discoveries import FakeDiscoveryHost, check_discovery
@@ -240,3 +240,33 @@ def test_a_waiting_node_finds_its_peer_soon_after_a_partition_heals(lan, waiting
     for result in found:
         after = result.result(30).values()  # one time for each address of the other node
         assert apart < min(after) <= max(after) < mended + 2.5
+
+
+def test_nodes_on_a_crowded_lan_take_turns_and_their_records_last_longer(lan, monkeypatch) -> None:
+    monkeypatch.setattr(discovery, "ANNOUNCERS", 1)
+    monkeypatch.setattr(discovery, "EARLY", (0.3,))
+    monkeypatch.setattr(discovery, "STEADY", 0.2)
+
+    async def crowd() -> None:
+        hosts = [FakeDiscoveryHost("ours", port) for port in (7001, 7002, 7003)]
+        tasks = [asyncio.create_task(MdnsDiscovery().run(host)) for host in hosts]
+        await asyncio.wait([asyncio.wrap_future(heard)])
+        await asyncio.gather(*map(finish, tasks))
+
+    async def listen() -> None:
+        """Return when each node has announced its port for three rounds' time."""
+        ports = set()
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as listener:
+            listener.setblocking(False)
+            listener.bind(("", 5353))
+            group = socket.inet_aton("224.0.0.251") + socket.inet_aton("10.77.0.2")
+            listener.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, group)
+            async with asyncio.timeout(60):
+                while len(ports) < 3:
+                    packet = DNSIncoming(await asyncio.get_running_loop().sock_recv(listener, 9000))
+                    services = (each for each in packet.answers() if isinstance(each, DNSService))
+                    ports.update(each.port for each in services if each.ttl == 3 * TTL)
+
+    heard = lan[1].start(listen)
+    lan[0].start(crowd).result(100)
+    heard.result()

@@ -1,5 +1,7 @@
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from kairos_discovery_mdns.discovery import rounds_apart
 from kairos_discovery_mdns.instance import MAX_ADDRESSES, addresses_of, instance_name, rendezvous_of
 
 from kairos_core import Address
@@ -81,3 +83,8 @@ def test_arbitrary_dns_records_give_only_usable_peer_addresses(port: int | None,
         assert Address.parse(str(address)) == address
         assert not address.is_loopback
         assert address.host.partition("%")[2] in ("", "eth0", "wlan0")
+
+
+@pytest.mark.parametrize(("nodes", "rounds"), [(1, 1), (8, 1), (9, 2), (80, 10), (1025, 10)])
+def test_a_node_announces_itself_less_often_on_a_larger_lan(nodes: int, rounds: int) -> None:
+    assert rounds_apart(nodes) == rounds
