@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 from kairos_fleet.backup.health import Health
-from kairos_fleet.backup.policy import DAY, WEEK, retained
+from kairos_fleet.backup.policy import DAY, WEEK, rank_holders, retained
 from kairos_fleet.backup.record import Record
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
 
-from kairos_core import Identity, PeerId, ProtocolError, Snapshot
+from kairos_core import Identity, Member, PeerId, ProtocolError, Snapshot
 from kairos_sdk.blobs.store import Blob
 
 MASTER = Identity(b"m" * 32)
@@ -120,3 +120,10 @@ def test_unsupported_version_skew_is_reported(masters: list[str], workers: list[
 def test_the_version_summary_names_machines_that_run_an_uncommon_version() -> None:
     machines = [Machine(f"n{n}", "0.2.0", "v1.33.4" if n else "v1.32.1") for n in range(6)]
     assert summarize(machines) == "Kairos 0.2.0; Kubernetes v1.33.4 (5 machines), v1.32.1 (n0)"
+
+
+def test_a_machine_on_a_metered_link_is_the_last_choice_as_a_holder() -> None:
+    metered = Member(Identity(b"a" * 32).peer_id, is_metered=True)
+    other = Member(Identity(b"b" * 32).peer_id)
+    ranked = rank_holders(Member(MASTER.peer_id), [metered, other], previous=[metered.peer], masters=[other.peer])
+    assert ranked == [other, metered]

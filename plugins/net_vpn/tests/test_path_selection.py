@@ -230,6 +230,33 @@ def test_relayed_nodes_probe_the_direct_path_less_often_when_idle(mesh: Any) -> 
     assert alice.way_to(bob) == bob.node.endpoint
 
 
+def test_only_large_data_keeps_the_frequent_probes_of_a_long_relayed_path(mesh: Any, packet: Any) -> None:
+    net = mesh()
+    alice, bob, _ = net.hosts
+    net.part(alice, bob)
+    net.meet()
+    net.wire.run(3)
+    for _ in range(70):
+        alice.say(bob, packet(alice.node.address, bob.node.address))
+        net.wire.run(10)
+    path = alice.node.knows(bob.node).peer.path
+    assert type(alice.way_to(bob)) is Via
+
+    def longest_pause(payload: bytes) -> float:
+        pauses = []
+        for _ in range(40):
+            alice.say(bob, packet(alice.node.address, bob.node.address, payload))
+            net.wire.run(1)
+            pauses.append(path.probe_at - net.wire.now)
+        return float(max(pauses[20:]))
+
+    assert longest_pause(b"small") > 10
+    assert longest_pause(bytes(1300)) <= 2
+    net.open()
+    net.wire.run(3)
+    assert alice.way_to(bob) == bob.node.endpoint
+
+
 def test_a_node_learns_its_external_endpoint_from_its_peers(mesh: Any) -> None:
     net = mesh()
     alice, bob, carol = net.hosts

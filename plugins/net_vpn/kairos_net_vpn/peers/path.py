@@ -40,6 +40,7 @@ class Path:
     __slots__ = (
         "answers",
         "check_at",
+        "chosen_at",
         "is_large_unanswered",
         "large_sent_at",
         "mtu",
@@ -59,6 +60,7 @@ class Path:
         self.ping_source: tuple[Any, ...] | None = None  # the source of the peer's last PING that came without a relay
         self.rounds = 0  # rounds of PINGs without a PONG
         self.rtt: float | None = None  # round trip of the endpoint in use, in seconds
+        self.chosen_at = -NEVER  # since when the endpoint is in use
         self.received_at = -NEVER  # when the last datagram came from the endpoint in use
         self.proven_at = -NEVER  # when the endpoint in use last answered a PING, or a handshake
         self.used_at = -NEVER  # when we last sent data

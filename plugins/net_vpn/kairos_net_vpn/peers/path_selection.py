@@ -49,6 +49,10 @@ IDLE_AFTER = 60.0
 IDLE_PROBE_INTERVAL = 15.0
 """Replaces PROBE_INTERVAL for an idle peer."""
 
+SETTLED_AFTER = 600.0
+"""Seconds with a relay after which only large data keeps the PINGs at PROBE_INTERVAL. A kubelet's leases would keep
+them there forever, at 6 MB a day for each endpoint."""
+
 PROOF_LIFETIME = 3.0
 """Seconds for which a PONG proves that a path works."""
 MAX_RTT_SHARE = 0.7
@@ -267,6 +271,7 @@ class PathSelection:
     def _use(self, peer: Peer, endpoint: Endpoint, now: float) -> None:
         path = peer.path
         peer.endpoint = endpoint
+        path.chosen_at = now
         path.rtt = None
         path.proven_at = -NEVER
         path.received_at = now
@@ -329,7 +334,8 @@ class PathSelection:
             self._ping(peer, endpoint, now)
         path.probe_at = NEVER
         if is_relayed:
-            path.probe_at = now + (PROBE_INTERVAL if now < path.used_at + IDLE_AFTER else IDLE_PROBE_INTERVAL)
+            busy_at = path.used_at if now < path.chosen_at + SETTLED_AFTER else path.large_sent_at
+            path.probe_at = now + (PROBE_INTERVAL if now < busy_at + IDLE_AFTER else IDLE_PROBE_INTERVAL)
 
     def _probe_sizes(self, peer: Peer, now: float) -> None:
         endpoint = peer.endpoint
