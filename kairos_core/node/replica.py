@@ -118,7 +118,8 @@ class Replica:
         if isinstance(event, SyncWanted):
             self.dialler.reconcile(event.address, SyncRequest(event.give, event.want))
             return
-        self.output.is_changed = True
+        if not (isinstance(event, Change) and self._is_renewal(event)):
+            self.output.is_changed = True
         if isinstance(event, Change):
             self._note(event.entry)
             if event.entry.author in self._unnamed:
@@ -126,6 +127,18 @@ class Replica:
         else:
             self._log_peer(event.peer, is_alive=isinstance(event, PeerAlive))
             self._query_clocks()
+
+    def _is_renewal(self, change: Change) -> bool:
+        """Return True if a peer has only signed an entry again, so that readers see nothing new.
+
+        With 1,000 nodes, some entry is renewed every two seconds.
+        """
+        entry = change.entry
+        previous = change.previous
+        if previous is None or entry.author == self.me:
+            return False
+        is_same = (entry.value, entry.author, entry.epoch) == (previous.value, previous.author, previous.epoch)
+        return is_same and is_visible(previous, self.unix_now) and is_visible(entry, self.unix_now)
 
     def _log_peer(self, peer: PeerId, *, is_alive: bool) -> None:
         if is_alive and peer not in self.names:

@@ -78,6 +78,8 @@ class NodeJobHost(JobHost):
         self._book = book
         self.is_in_maintenance = False
         self._known_removed: tuple[View, object, frozenset[PeerId]] | None = None
+        self._members: Sequence[Member] = ()
+        self._member_inputs: object = None
         self.introduce: Callable[[], None] = lambda: None  # publishes this node's `peers` entry again
         self.secrets: Callable[[], Collection[str]] = frozenset
         self.preview_ports: Callable[[Role | None], ClosedPorts] | None = None
@@ -219,11 +221,21 @@ class NodeJobHost(JobHost):
 
     def members(self) -> Sequence[Member]:
         held = self._leases.node_addresses()
-        leases = {peer: str(address) for address, peer in sorted(held.items(), reverse=True)}
-        peers = sorted({entry.author for entry in self._driver.entries(PEERS)} - self._removed())
+        introductions = list(self._driver.entries(PEERS))
+        reports = list(self._driver.entries(REPORTS))
+        removed = self._removed()
         me = self.me
         replacements = self._replacements()
-        return [me if peer == me.peer else self._member(peer, leases.get(peer), replacements) for peer in peers]
+        # Every job asks after every change of the ledger, and few changes concern the members.
+        inputs = (held, introductions, reports, removed, me, replacements, self._driver.gossip.membership.alive_peers)
+        if inputs != self._member_inputs:
+            leases = {peer: str(address) for address, peer in sorted(held.items(), reverse=True)}
+            peers = sorted({entry.author for entry in introductions} - removed)
+            self._members = [
+                me if peer == me.peer else self._member(peer, leases.get(peer), replacements) for peer in peers
+            ]
+            self._member_inputs = inputs
+        return list(self._members)
 
     def has_join_token(self, peer: PeerId) -> bool:
         cluster = self.cluster

@@ -9,6 +9,8 @@ from kairos_core.crypto.keyring import Keyring
 from kairos_core.gossip.state_machine import Gossip
 from kairos_core.ledger import quota
 from kairos_core.ledger.buckets import LEASES, VALUES, VPN_PEERS
+from kairos_core.ledger.entry import Entry, pack, sign_entry
+from kairos_core.ledger.hybrid_clock import stamp
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.node.network_time import NetworkTime
 from kairos_core.node.replica import CATCHING_UP, Replica
@@ -117,3 +119,21 @@ def test_a_refused_entry_is_written_when_the_ledger_has_room_but_a_failed_comman
     replica.republish()
     assert refused(replica) == []
     assert [entry.bucket for entry in replica.entries()] == ["inventory"]
+
+
+def test_a_renewal_by_a_peer_is_saved_but_wakes_no_reader_unless_the_entry_had_expired(replica):
+    peer = Identity(bytes([1]) * 32)
+
+    def wakes(value: int, at: float) -> bool:
+        replica.tick(at, START + at)
+        replica.ready()
+        entry = Entry("inventory", str(peer.peer_id), pack(value), peer.peer_id, stamp(START + at))
+        replica.take_entries([sign_entry(entry, peer, replica.ledger.network).raw], peer.peer_id)
+        ready = replica.ready()
+        assert list(ready.entries) == [(entry.bucket, entry.key)]
+        return ready.is_changed
+
+    assert wakes(1, at=1.0)
+    assert not wakes(1, at=DAY / 4)
+    assert wakes(2, at=DAY / 2)
+    assert wakes(2, at=2 * DAY)

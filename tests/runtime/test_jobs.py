@@ -67,6 +67,9 @@ async def test_invalid_addresses_and_roles_of_other_clusters_members_are_not_sho
     assert told("reports", str(peer), {"role": [], "address": "fe80::1%\nbank.test"})[2:] == (None, "fe80::1")
     assert told("leases", f"10.1.0.2/{peer}", {"renewals": 0, "guest": "phone"})[3] == "fe80::1"
     assert told("leases", f"10.1.0.3/{peer}", {"renewals": 0})[3] == "10.1.0.3"
+    assert host.members()[0] is host.members()[0], "the members are built again only after a change"
+    ours.driver.screen.hide("test", [peer])
+    assert host.members() == []
 
 
 async def test_a_broken_job_does_not_hide_the_status_and_metrics_of_other_jobs(tmp_path: Path) -> None:
