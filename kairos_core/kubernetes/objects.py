@@ -40,6 +40,12 @@ KINDS = {
 
 JSON = "application/json"
 
+PAGE_SIZE = 500
+"""Objects in one page of a list. In one answer, the Nodes of a large cluster could exceed its size limit."""
+
+MAX_PAGES = 400
+"""Pages of a list. Bounds the memory and the time if a server never ends it."""
+
 MAX_REFUSAL = 300
 """Maximum length of the API server's message in an error."""
 
@@ -56,11 +62,18 @@ class ClusterObjects:
 
     async def list(self, kind: str, selector: str = "", *, only_metadata: bool = False) -> Sequence[Object]:
         """Return the objects of a kind in all namespaces that match a label selector."""
-        path = f"{path_of(kind)}?{urlencode({'labelSelector': selector})}"
-        found = await self._request("GET", path, accept=NAMES if only_metadata else JSON)
-        if found is None:
-            raise EngineError(f"the cluster has no {kind} at {path_of(kind)}. Kubernetes 1.21 or later is needed")
-        return [{**item, "kind": kind} for item in found.get("items") or ()]
+        query = {"labelSelector": selector, "limit": str(PAGE_SIZE)}
+        objects = []
+        for _ in range(MAX_PAGES):
+            path = f"{path_of(kind)}?{urlencode(query)}"
+            page = await self._request("GET", path, accept=NAMES if only_metadata else JSON)
+            if page is None:
+                raise EngineError(f"the cluster has no {kind} at {path_of(kind)}. Kubernetes 1.21 or later is needed")
+            objects += [{**item, "kind": kind} for item in page.get("items") or ()]
+            if not (position := (page.get("metadata") or {}).get("continue")):
+                return objects
+            query["continue"] = position
+        raise EngineError(f"the cluster has too many objects of the kind {kind}: the list exceeds {MAX_PAGES} pages")
 
     async def owned(self, kind: str) -> Sequence[Object]:
         """Return the Kubernetes objects of a kind that have this owner's label."""

@@ -75,3 +75,14 @@ async def test_rejected_requests_and_connection_failures_raise_errors_that_give_
 
 def test_names_are_url_escaped_in_api_paths() -> None:
     assert path_of("Service", "a/b", "c d\r\n?") == "/api/v1/namespaces/a%2Fb/services/c%20d%0D%0A%3F"
+
+
+async def test_a_list_is_read_in_pages_and_never_returned_in_part(kubeconfig: str, monkeypatch) -> None:
+    ours = ClusterObjects(kubeconfig, "us")
+    for name in "abcde":
+        await ours.apply({"kind": "ConfigMap", "metadata": {"namespace": "default", "name": name}, "data": {}})
+    monkeypatch.setattr("kairos_core.kubernetes.objects.PAGE_SIZE", 2)
+    assert [each["metadata"]["name"] for each in await ours.owned("ConfigMap")] == list("abcde")
+    monkeypatch.setattr("kairos_core.kubernetes.objects.MAX_PAGES", 2)
+    with pytest.raises(EngineError, match="too many objects"):
+        await ours.owned("ConfigMap")
