@@ -65,6 +65,11 @@ class Order:
 def sign_order(order: Order, key: Identity, network: bytes) -> Order:
     """Sign an order and return the signed copy. Raises ValueError if the order exceeds a limit."""
     text = pack([FORMAT, order.kind, order.subject, order.serial, dict(order.body)])
+    if len(text) + SIGNATURE > MAX_ORDER:
+        raise ValueError(
+            f"cannot sign the order {order.kind} {order.subject}: it is oversized. It has {len(text) + SIGNATURE:,} "
+            f"bytes, and an order holds at most {MAX_ORDER:,}"
+        )
     try:
         return decode_order(text + key.sign(_CONTEXT + network + text))
     except ProtocolError as error:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from functools import cached_property
+from math import ceil
 from typing import Any, TypeVar
 
 import click
@@ -22,7 +23,7 @@ from kairos_fleet import older_agents
 from kairos_fleet.cli.rollout_waiting import waiting_options
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
-from kairos_fleet.rollout.order import Mode, Order, key_of, prefix, read_orders
+from kairos_fleet.rollout.order import KEY_LENGTH, MAX_SIZE, Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
 
@@ -157,6 +158,7 @@ class RolloutClient:
         replaced = self._values.get(proposal.kind)
         self._require_idle(only_warn=options.dry_run)
         batches = plan_batches(self._followers(proposal), canary=proposal.canary, size=options.batch_size)
+        order_for(proposal, batches)  # refuses too many machines before the question and the upload
         drained = [each for batch in batches for each in batch if each in proposal.drained]
         _print_plan(proposal, batches, self._drain_losses(drained) if drained else ())
         warn_of_activities(self.api, (each.peer for batch in batches for each in batch))
@@ -319,9 +321,12 @@ class RolloutClient:
 
 
 def order_for(proposal: Proposal, batches: Sequence[Sequence[Machine]], source: str = "") -> Order:
-    """Return a new order for a rollout, not yet signed. `source` is the peer ID of the member that has its files."""
+    """Return a new order for a rollout, not yet signed. `source` is the peer ID of the member that has its files.
+
+    Raises FleetError if the order is too large.
+    """
     flags = ("target", "previous", "is_lasting", "masters_first", "needs_backup", "canary", "skipped", "origin")
-    return Order(
+    order = Order(
         kind=proposal.kind,
         id=secrets.token_hex(6),
         title=proposal.title,
@@ -330,6 +335,16 @@ def order_for(proposal: Proposal, batches: Sequence[Sequence[Machine]], source: 
         source=source,
         **{name: getattr(proposal, name) for name in flags},
     )
+    # Without the source, so that the check before the upload has the same result as the one after it.
+    excess = order.size - len(source) - MAX_SIZE
+    if excess > 0:
+        count = sum(map(len, batches))
+        room = max(0, count - ceil(excess / (KEY_LENGTH + 1)))
+        raise FleetError(
+            f"this rollout has {count:,} machines, but its signed order has room for about {room:,}, so it was not "
+            "started. Select fewer machines if the command allows that, or divide them among several clusters"
+        )
+    return order
 
 
 def _excuse(machine: Machine, kind: str) -> str:

@@ -5,6 +5,7 @@ A cluster has at most one order of each kind. It is the signed value `rollout/CL
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
@@ -16,6 +17,9 @@ from kairos_core import PeerId
 
 KEY_LENGTH = 11
 """Characters of a peer ID that name a machine in an order: 64 bits, and over 1,000 machines fit into one order."""
+
+MAX_SIZE = 15_000
+"""Bytes of a new order. A signed order holds 16,000; the rest is for its signature, and for skipping 60 machines."""
 
 
 def prefix(cluster: str) -> str:
@@ -86,6 +90,12 @@ class Order:
     def belongs_to(self, origin: str) -> bool:
         """Return True if this order is part of the restore with the ID `origin`."""
         return bool(origin) and self.origin == origin
+
+    @property
+    def size(self) -> int:
+        """An estimate of the bytes that the order takes when it is signed, without the signature and the key."""
+        rest = json.dumps(self.to_json() | {"batches": []}, separators=(",", ":"))
+        return len(rest) + sum(len(batch) + 2 for batch in self.batches)
 
     def to_json(self) -> dict[str, Any]:
         """Return the order in JSON types."""
