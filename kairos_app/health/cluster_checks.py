@@ -105,7 +105,7 @@ def _quorum(it: ClusterFacts) -> Finding | None:
     """Before the election, check that enough voters are online."""
     if it.actions.decision is not None or not it.spec.automatic:
         return None
-    if largest_needed_to_start(it.view, it.spec.rules) == JOIN_ONLY:
+    if largest_needed_to_start(it.view, it.spec.rules) == JOIN_ONLY and it.spec.rules.quorum < JOIN_ONLY:
         message = f"this machine only joins (p2p.minimum_nodes is {JOIN_ONLY}), and has not found the cluster yet"
         return Finding(
             "quorum",

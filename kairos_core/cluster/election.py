@@ -184,7 +184,7 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
         phase = Phase.DISCOVERING if here <= 1 else Phase.DECIDING
         # Bridges of 0.3.0 read the number from the start of this sentence.
         message = f"{here} of {needed} nodes are here; waiting for the others"
-        if needed == JOIN_ONLY:
+        if needed == JOIN_ONLY and needed > rules.quorum:  # the token of 1,999 nodes has this quorum
             message = "waiting for the existing cluster to come online"
             needed = 0
         return replace(election, phase=phase, message=message, needed=needed)

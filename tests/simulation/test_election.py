@@ -398,3 +398,17 @@ def test_all_workers_join_despite_33_percent_packet_loss(seed: int) -> None:
     world.run(until=60.0)
     assert roles(world) == ["master", *["worker"] * 4]
     assert len({node.durable.runs for node in world.nodes}) == 1
+
+
+@pytest.mark.parametrize(
+    ("quorum", "message"),
+    [
+        (1000, "1 of 1000 nodes are here; waiting for the others"),
+        (501, "waiting for the existing cluster to come online"),
+    ],
+)
+def test_the_quorum_of_1999_nodes_is_not_taken_for_a_machine_that_only_joins(quorum: int, message: str) -> None:
+    world = World(seed=1)
+    node = world.add(Rules("kairos", quorum=quorum, nodes_to_start=1000))
+    world.run(until=10.0)
+    assert node.actions.message == message
