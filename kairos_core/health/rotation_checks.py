@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from kairos_core.model import Command, Finding, PeerId, Remedy, Severity
-from kairos_core.trust.enrollment import PendingMachine
+from kairos_core.trust.enrollment import MAX_BUNDLE, PendingMachine
 from kairos_core.trust.secret_rotation import SecretRotation
 from kairos_core.trust.secret_versions import orders_to_adopt
 
@@ -14,6 +14,9 @@ DOOR = "door"
 SECRET = "network secret"  # noqa: S105
 
 MAX_NAMED = 3
+
+WARN_AT = 0.8
+"""The fraction of MAX_BUNDLE at which the warning starts. The approvals of 1,999 machines stay below it."""
 
 
 def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
@@ -52,6 +55,7 @@ def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> 
             Remedy("with the new operator key, run against this agent: ", Command("kairos operator adopt")),
             code="orders-not-adopted",
         )
+    yield from _examine_bundle(len(holder.bundle()))
     if visitors:
         names = ", ".join(f"{each.name} ({each.peer.short})" for each in visitors[:MAX_NAMED])
         more = f" and {len(visitors) - MAX_NAMED} more" if len(visitors) > MAX_NAMED else ""
@@ -62,3 +66,18 @@ def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> 
             Remedy(Command("kairos admit NODE"), ", if the machine is yours"),
             code="machines-pending-approval",
         )
+
+
+def _examine_bundle(size: int) -> Iterator[Finding]:
+    """Warn if the signed orders that a joining machine must fetch are too large for it, or nearly so."""
+    if size <= WARN_AT * MAX_BUNDLE:
+        return
+    use = f"the approvals and revocations take {size // 1024} of {MAX_BUNDLE // 1024} KiB"
+    remedy = Remedy("replace the approvals with a shorter list: ", Command("kairos rotate"))
+    if size > MAX_BUNDLE:
+        severity = Severity.WRONG
+        message = f"{use}, so machines without the current network secret cannot join"
+    else:
+        severity = Severity.NOTE
+        message = f"{use}; beyond that, machines without the current network secret cannot join"
+    yield Finding(DOOR, severity, message, remedy, code="too-many-approvals")

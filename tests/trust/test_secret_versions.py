@@ -13,6 +13,7 @@ from kairos_core.crypto.identity import Identity, recipient_key_of
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, format_token, new_token, parse_token
 from kairos_core.errors import ConfigError, ProtocolError
+from kairos_core.health import rotation_checks
 from kairos_core.health.rotation_checks import examine_eras, waiting_finding
 from kairos_core.ledger.buckets import AWAY, PEERS
 from kairos_core.ledger.entry import LEASE, pack, unpack
@@ -247,3 +248,19 @@ def test_new_orders_signed_with_a_replaced_operator_key_are_rejected() -> None:
     order = sign_order(Order("role", "a", 1), NEW_KEY, FIRST.network)
     member.hear([order])
     assert list(member.book) == [order]
+
+
+def test_the_approvals_of_1999_machines_fit_and_many_more_are_reported_until_a_rotation(monkeypatch) -> None:
+    a = Machine("a")
+    a.hear(a.rotate())
+    peers = [Identity(RANDOM.randbytes(32)).peer_id for _ in range(50)]
+    before = len(a.rotation.bundle())
+    a.hear(a.signer.admit(peers))
+    size = len(a.rotation.bundle())
+    assert before + (size - before) / len(peers) * 1999 < rotation_checks.WARN_AT * rotation_checks.MAX_BUNDLE
+    for limit, severity in ((size, Severity.NOTE), (size - 1, Severity.WRONG)):
+        monkeypatch.setattr(rotation_checks, "MAX_BUNDLE", limit)
+        [finding] = examine_eras(a.rotation, ())
+        assert (finding.code, finding.verdict) == ("too-many-approvals", severity)
+    a.hear(a.signer.rotate([a.peer, *peers]))
+    assert not list(examine_eras(a.rotation, ()))
