@@ -1,18 +1,19 @@
-"""Options that several commands share."""
+"""Options that several commands share. The API client is imported on use, because the agent does not need it."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from kairos_app.api import agent_address, clusters
-from kairos_app.api.client import ApiClient
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.errors import ControlError, KairosError
+
+if TYPE_CHECKING:
+    from kairos_app.api.client import ApiClient
 
 __all__ = ["api_option", "cluster_option", "complete_nodes", "json_option", "watch_option"]
 
@@ -34,6 +35,8 @@ state_option = click.option(
 
 def _select_cluster(context: click.Context, _: click.Parameter, name: str | None) -> None:
     """Put the name into the environment, where the API client, the operator key and child processes find it."""
+    from kairos_app.api import agent_address, clusters
+
     if name is None:
         return
     if not name:
@@ -49,6 +52,12 @@ def _select_cluster(context: click.Context, _: click.Parameter, name: str | None
         os.environ.update(before)
 
 
+def _complete_clusters(_: click.Context, __: click.Parameter, start: str) -> list[str]:
+    from kairos_app.api.clusters import known_clusters
+
+    return [name for name in known_clusters() if name.startswith(start)]
+
+
 def cluster_option(f: _F) -> _F:
     """Add `--cluster NAME` to a click command. It selects the bridge, file and operator key, and sets no parameter."""
     return click.option(
@@ -56,7 +65,7 @@ def cluster_option(f: _F) -> _F:
         metavar="NAME",
         expose_value=False,
         callback=_select_cluster,
-        shell_complete=lambda _, __, start: [name for name in clusters.known_clusters() if name.startswith(start)],
+        shell_complete=_complete_clusters,
         help="The cluster to use; see kairos cluster list.  [default: $KAIROS_CLUSTER]",
     )(f)
 
@@ -120,6 +129,8 @@ def json_option(f: _F) -> _F:
 
 def complete_nodes(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
     """Complete a node name in the shell; pass this function as `shell_complete`. Without an agent, offer no names."""
+    from kairos_app.api.client import ApiClient
+
     try:
         machines = ApiClient(context.params.get("api"), os.environ).get("status")["machines"]
     except KairosError:

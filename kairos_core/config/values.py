@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from difflib import get_close_matches
 from hashlib import sha256
 from ipaddress import IPv4Network, ip_address
 from typing import Annotated, Any, Literal, TypeAlias
@@ -33,6 +32,8 @@ _LOG_LEVELS = {  # zap's names, which upstream Kairos accepts, and Python's
 
 
 def _nearest(word: str, known: list[str]) -> str:
+    from difflib import get_close_matches  # noqa: PLC0415 - only a mistake needs it
+
     close = get_close_matches(word.lower(), known, 1)
     return f"; did you mean {close[0]!r}?" if close else ""
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import inspect
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from difflib import get_close_matches
 from email.parser import HeaderParser
 from functools import lru_cache
 from importlib.metadata import Distribution, EntryPoint
@@ -146,6 +145,8 @@ def checked_hooks(plugin: object) -> list[Kind]:
 
 
 def _checked_hook(name: str, function: object) -> Kind:
+    from difflib import get_close_matches  # noqa: PLC0415 - only a mistake needs it
+
     if name not in _HOOKS:
         near = get_close_matches(name, _HOOKS, n=1)
         advice = f"did you mean {near[0]}?" if near else f"the hooks are {', '.join(_HOOKS)}"

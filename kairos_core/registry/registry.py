@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
-from difflib import get_close_matches
 from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING
 
@@ -176,6 +175,8 @@ def load_plugins(
 
 
 def _not_installed(name: str, records: Sequence[Record]) -> str:
+    from difflib import get_close_matches  # noqa: PLC0415 - only a mistake needs it
+
     known = sorted({each for record in records for each in (record.name, record.plugin, record.distribution)})
     near = get_close_matches(name, known, n=1, cutoff=0.7)
     advice = f"; did you mean {near[0]}?" if near else ". To see the names, run: kairos plugins list"

@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from kairos_core import (
     Certificates,
@@ -64,9 +65,7 @@ from kairos_engine_k3s.manifests import emptied_files
 from kairos_engine_k3s.ports import examine_launches, inbound_of
 from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
-from kairos_engine_k3s.teardown import tear_down
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
-from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.service.apply import WantedService, converge_service
 from kairos_sdk.service.arguments import argument_value, encode_arguments, with_arguments
 from kairos_sdk.service.certificates import RenewedAtStart
@@ -76,6 +75,9 @@ from kairos_sdk.service.engine_service import SupervisedService
 from kairos_sdk.service.environment import node_networks
 from kairos_sdk.service.installed_files import Disk, DiskState
 from kairos_sdk.service.supervisor import Supervisor
+
+if TYPE_CHECKING:
+    from kairos_sdk.engine.drain import Kubectl
 
 _log = logging.getLogger(__name__)
 
@@ -170,6 +172,8 @@ class K3sEngine(Engine):
             return EngineStatus(EngineState.FAILED, str(error))
 
     async def remove(self) -> None:
+        from kairos_engine_k3s.teardown import tear_down  # noqa: PLC0415 - rarely needed
+
         async with self._changing:
             state = await asyncio.to_thread(self._disk.state)
             if state.service:
@@ -204,6 +208,8 @@ class K3sEngine(Engine):
 
     async def drainer(self) -> Kubectl:
         """Return a kubectl client with administrator rights. Raises EngineError unless this node is a k3s server."""
+        from kairos_sdk.engine.drain import Kubectl  # noqa: PLC0415 - rarely needed
+
         state = await asyncio.to_thread(self._disk.state)
         program = await asyncio.to_thread(find_program, self._root)
         if program is None or not state.kubeconfig:

@@ -9,10 +9,11 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from kairos_core import EngineError
-from kairos_engine_k3s.airgap import copy_images, copy_verified, images_in, program_in
 from kairos_engine_k3s.binary import (
     MISSING,
     PROGRAM,
@@ -35,11 +36,13 @@ from kairos_engine_k3s.release import (
     parse_version,
 )
 from kairos_engine_k3s.settings import Install
-from kairos_engine_k3s.upgrade import K3sUpgrader
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.host.blocking import in_thread
 from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.service.installed_files import Disk
+
+if TYPE_CHECKING:
+    from kairos_engine_k3s.upgrade import K3sUpgrader
 
 AGAIN = 600.0
 """Seconds until a rejected file is tried again. The engine is applied every 10 s, and each attempt would cost 70 MB."""
@@ -57,14 +60,22 @@ class Installer:
     def __init__(self, install: Install, disk: Disk) -> None:
         self._install = install
         self._disk = disk
-        self.upgrader = K3sUpgrader(disk, HOME)
         self._machine = platform.machine()
         self._assets = assets_of(self._machine)
         self.progress: Progress | None = None  # set during a download
         self._refused: dict[str, tuple[float, str]] = {}  # rejected source -> (next attempt, reason)
 
+    @cached_property
+    def upgrader(self) -> K3sUpgrader:
+        """The upgrader of this machine's k3s."""
+        from kairos_engine_k3s.upgrade import K3sUpgrader  # noqa: PLC0415 - a node may never run Kubernetes
+
+        return K3sUpgrader(self._disk, HOME)
+
     async def provide_program(self) -> str:
         """Install or replace k3s if needed, and return its path. Raises EngineError."""
+        from kairos_engine_k3s.airgap import program_in  # noqa: PLC0415 - a node may never run Kubernetes
+
         install = self._install
         found = await asyncio.to_thread(find_program, self._disk.root)
         if ordered := self.upgrader.ordered:
@@ -96,6 +107,8 @@ class Installer:
 
     async def provide_images(self, data_directory: str) -> None:
         """Copy the container images from the air-gap directory to k3s' import directory. Raises EngineError."""
+        from kairos_engine_k3s.airgap import copy_images, images_in  # noqa: PLC0415 - a node may never run Kubernetes
+
         disk = self._disk
         assets = self._assets
         await asyncio.to_thread(self.upgrader.provide_images, f"{data_directory}/agent/images")
@@ -117,6 +130,8 @@ class Installer:
         return False
 
     async def _copied(self, source: Path) -> str:
+        from kairos_engine_k3s.airgap import copy_verified  # noqa: PLC0415 - a node may never run Kubernetes
+
         draft = self._disk.path(PROGRAM).with_name(".k3s.new")
         with self._with_backoff(await asyncio.to_thread(_signature, source)):
             await in_thread(lambda stopped: copy_verified(source, draft, self._assets, stopped))
@@ -142,7 +157,7 @@ class Installer:
         return ""
 
     def _channel_version(self, stopped: threading.Event) -> str:
-        from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - the HTTP client is rarely needed
+        from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - the HTTP client is a node may never run Kubernetes
 
         channel = self._install.channel or STABLE
         url = channel_url(self._install.channel_url or CHANNELS, channel)

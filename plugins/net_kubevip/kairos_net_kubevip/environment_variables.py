@@ -6,7 +6,6 @@ Source: kube-vip v1.2, pkg/kubevip/config_types.go, config_bgp.go, config_envvar
 
 from __future__ import annotations
 
-import difflib
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -204,6 +203,8 @@ def _leaves(config: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, 
 
 
 def _variable(path: str) -> str:
+    import difflib  # noqa: PLC0415 - only a mistake needs it
+
     wanted = path.lower()
     if wanted in _ELSEWHERE:
         raise ConfigError(

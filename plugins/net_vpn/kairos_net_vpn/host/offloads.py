@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
-from pathlib import Path
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,10 +34,11 @@ class Offloads:
         return "aes-256-gcm" if self.aes else "chacha20-poly1305"
 
 
-def has_aes(cpuinfo: Path = Path("/proc/cpuinfo")) -> bool:
+def has_aes(cpuinfo: str | os.PathLike[str] = "/proc/cpuinfo") -> bool:
     """Return True if the CPU has AES instructions (`flags` on x86, `Features` on ARM)."""
     try:
-        lines = cpuinfo.read_text().splitlines()
+        with open(cpuinfo) as file:  # pathlib would cost the data plane 0.4 MB
+            lines = file.readlines()
     except OSError:
         return False
     return any("aes" in line.split() for line in lines if line.startswith(("flags", "Features")))
