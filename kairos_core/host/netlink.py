@@ -46,7 +46,7 @@ from kairos_core.host.netlink_requests import (
     interface_names,
     parse,
     read_table,
-    request,
+    send_request,
     split,
 )
 from kairos_core.net.prefixes import Prefix
@@ -228,7 +228,7 @@ def route_to(address: Ip) -> Route | None:
         "flags": _LOOKUP_TABLE,
     }
     try:
-        message = parse(ROUTE, request(ROUTE, GET, **fields, RTA_DST=str(address))[0])
+        message = parse(ROUTE, send_request(ROUTE, GET, **fields, RTA_DST=str(address))[0])
     except OSError:  # also for a route of type unreachable, prohibit or blackhole
         return None
     message["flags"] &= ~_CLONED
@@ -241,7 +241,7 @@ def link_kinds() -> dict[str, tuple[str, str]]:
     """Return the kind of each interface ("bridge"; "" for hardware), and the name of its bridge or bond, if any."""
     names = interface_names()
     found = {}
-    for reply in request(LINK, DUMP):  # pyroute2 needs milliseconds to decode the details of one bridge
+    for reply in send_request(LINK, DUMP):  # pyroute2 needs milliseconds to decode the details of one bridge
         attributes = {number & _TYPE_MASK: data[4:] for number, data in split(reply[_LINK_ATTRIBUTES:], "=HH")}
         kind = dict(split(attributes.get(_IFLA_LINKINFO, b""), "=HH")).get(_IFLA_INFO_KIND, b"")[4:]
         (index,) = struct.unpack_from("=20xi", reply)
@@ -265,7 +265,7 @@ def neighbors(family: int, interface: str | None = None) -> list[Neighbor]:
 
 def create_interface(name: str, kind: str) -> None:
     """Create a virtual interface of a kind such as `wireguard`."""
-    request(LINK, ADD, IFLA_IFNAME=name, IFLA_LINKINFO={"attrs": [("IFLA_INFO_KIND", kind)]})
+    send_request(LINK, ADD, IFLA_IFNAME=name, IFLA_LINKINFO={"attrs": [("IFLA_INFO_KIND", kind)]})
 
 
 def configure_interface(
@@ -274,23 +274,23 @@ def configure_interface(
     """Change an interface; None leaves a setting unchanged. If `index` is given, rename that interface to `name`."""
     flags: dict[str, Any] = {} if up is None else {"flags": _IFF_UP * up, "change": _IFF_UP}
     new_name = None if dict(socket.if_nameindex()).get(index) == name else name  # older kernels rename only when down
-    request(LINK, CHANGE, **flags, index=index, IFLA_IFNAME=new_name, IFLA_MTU=mtu, IFLA_IFALIAS=alias)
+    send_request(LINK, CHANGE, **flags, index=index, IFLA_IFNAME=new_name, IFLA_MTU=mtu, IFLA_IFALIAS=alias)
 
 
 def delete_interface(name: str) -> None:
     """Delete an interface, and with it its addresses and routes."""
-    request(LINK, DELETE, IFLA_IFNAME=name)
+    send_request(LINK, DELETE, IFLA_IFNAME=name)
 
 
 def add_address(interface: str, address: IPv4Interface | IPv6Interface) -> None:
     """Add an address to an interface, unless it is already there. The kernel adds the route to its subnet."""
     with suppress(FileExistsError):
-        request(ADDRESS, ADD, **_address_fields(interface, address))
+        send_request(ADDRESS, ADD, **_address_fields(interface, address))
 
 
 def delete_address(interface: str, address: IPv4Interface | IPv6Interface) -> None:
     """Remove an address from an interface."""
-    request(ADDRESS, DELETE, **_address_fields(interface, address))
+    send_request(ADDRESS, DELETE, **_address_fields(interface, address))
 
 
 def add_route(route: Route, *, overwrite: bool = False) -> None:
@@ -300,13 +300,13 @@ def add_route(route: Route, *, overwrite: bool = False) -> None:
     source = route.source and str(route.source)
     scope = _SCOPE_HOST if route.kind == LOCAL else scope
     operation = REPLACE if overwrite else ADD
-    request(ROUTE, operation, **_route_fields(route), type=route.kind, scope=scope, RTA_PREFSRC=source)
+    send_request(ROUTE, operation, **_route_fields(route), type=route.kind, scope=scope, RTA_PREFSRC=source)
 
 
 def delete_route(route: Route) -> None:
     """Delete a route, if it exists. The protocol must match, so routes of other software are safe."""
     with suppress(ProcessLookupError):  # ESRCH
-        request(ROUTE, DELETE, **_route_fields(route), scope=_SCOPE_ANY)
+        send_request(ROUTE, DELETE, **_route_fields(route), scope=_SCOPE_ANY)
 
 
 def owned_routes(interface: str) -> dict[Prefix, Ip | None]:
@@ -328,7 +328,7 @@ def owned_rules() -> list[Rule]:
 def add_rule(rule: Rule) -> None:
     """Add a routing rule, unless it is already there."""
     with suppress(FileExistsError):
-        request(RULE, ADD, **_rule_fields(rule))
+        send_request(RULE, ADD, **_rule_fields(rule))
 
 
 def delete_rule(rule: Rule) -> None:
@@ -337,7 +337,7 @@ def delete_rule(rule: Rule) -> None:
     A field that is None matches any value, and so does a /0 source.
     """
     with suppress(FileNotFoundError):
-        request(RULE, DELETE, **_rule_fields(rule))
+        send_request(RULE, DELETE, **_rule_fields(rule))
 
 
 @until_changed

@@ -70,7 +70,7 @@ def read_table(
     `only` has the fields or attributes by which the kernel filters the table.
     """
     for _ in range(5):
-        replies = request(kind, DUMP, is_strict=bool(only), family=family, **(only or {}))
+        replies = send_request(kind, DUMP, is_strict=bool(only), family=family, **(only or {}))
         if not any(struct.unpack_from("=6xH", reply)[0] & _INTERRUPTED for reply in replies):
             break  # otherwise the table changed during the dump, and entries may be missing
     names = {0: "", **interface_names()}
@@ -117,7 +117,7 @@ def _message_classes() -> dict[int, Any]:
     return {kind: getattr(module, name) for (kind, name), module in zip(_MESSAGES.items(), modules, strict=True)}
 
 
-def request(kind: int, operation: tuple[int, int], *, is_strict: bool = False, **values: Any) -> list[bytes]:
+def send_request(kind: int, operation: tuple[int, int], *, is_strict: bool = False, **values: Any) -> list[bytes]:
     """Send a netlink request, and return the replies.
 
     Upper-case keyword arguments set netlink attributes, and are skipped if None. The others set message fields.
