@@ -24,7 +24,10 @@ log = logging.getLogger("kairos.discovery.dht")
 FILE = "dht-nodes"
 
 SAVE = 600.0
-"""Seconds between saves of the known DHT nodes. A higher value writes less, but loses more nodes in a crash."""
+"""Seconds until the known DHT nodes are first saved. They are also saved when the agent stops."""
+
+SAVE_AGAIN = 86400.0
+"""Seconds between later saves. A lower value writes more to an SD card, and leaves newer nodes after a crash."""
 
 RESOLVE = 300.0
 """Seconds between DNS lookups of the bootstrap hosts. After a failure, the delay grows from RETRY to this value."""
@@ -217,9 +220,10 @@ class DhtDriver:
         self._timer.set()
 
     async def _save(self) -> None:
+        await asyncio.sleep(SAVE)
         while True:
-            await asyncio.sleep(SAVE)
             self._save_contacts()
+            await asyncio.sleep(SAVE_AGAIN if self._contacts else SAVE)
 
     def _save_contacts(self) -> None:
         """Save the known DHT nodes. A failure is only logged: a restarted agent then uses only `p2p.bootstrap`."""

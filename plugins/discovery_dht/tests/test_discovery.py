@@ -107,6 +107,24 @@ async def test_responding_dht_nodes_are_saved_across_restarts(tmp_path):
     await ended(*servers)
 
 
+async def test_a_running_node_does_not_keep_writing_its_dht_nodes(tmp_path, monkeypatch):
+    class Saving(FakeDiscoveryHost):
+        state_directory = tmp_path
+
+    monkeypatch.setattr("kairos_discovery_dht.driver.SAVE", 0.01)
+    wire = Wire()
+    file = tmp_path / "dht-nodes"
+    server = await running(make(SERVER), FakeDiscoveryHost("dht", 6881, wire=wire))
+    task = await running(make(SERVER), Saving("ours", 7001, wire=wire))
+    async with asyncio.timeout(10):
+        while not file.exists():  # noqa: ASYNC110 - a file has no event
+            await asyncio.sleep(0.01)
+    file.unlink()
+    await asyncio.sleep(0.2)
+    assert not file.exists()
+    await ended(task, server)
+
+
 async def test_dht_discovery_raises_a_network_error_if_it_gets_no_socket():
     with pytest.raises(NetworkError):
         await make(SERVER).run(FakeDiscoveryHost("ours", 7001))
