@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -21,36 +20,14 @@ FIRST_TRIM = 15.0
 TRIM_INTERVAL = 600.0
 """Seconds between later trims. Each costs a few milliseconds; a higher value holds unused memory for longer."""
 
-_CODE = re.compile(rb"^(\w+)-(\w+) r-xp \w+ \S+ [1-9]\d* .*?^Anonymous: +(\d+)", re.MULTILINE | re.DOTALL)
-"""An executable mapping of a file in /proc/PID/smaps: its start, its end, and the kB that were modified."""
-
-_MADV_DONTNEED = 4
-
 
 async def keep_small() -> None:
     """Periodically return free memory to the operating system, until cancelled."""
-    await asyncio.sleep(FIRST_TRIM)
-    unmap_code()
+    pause = FIRST_TRIM
     while True:
+        await asyncio.sleep(pause)
         give_back()
-        await asyncio.sleep(TRIM_INTERVAL)
-
-
-def unmap_code() -> None:
-    """Unmap the machine code of Python and its libraries, much of which runs only at startup. Source: madvise(2).
-
-    Code that runs again is mapped again. The rest stays in the page cache, where the kernel reclaims it before mapped
-    pages. Mappings with modified pages, such as a debugger's breakpoints, are left alone.
-    """
-    try:
-        with open("/proc/self/smaps", "rb") as file:
-            mappings = _CODE.findall(file.read())
-    except OSError:  # not Linux
-        return
-    for first, end, modified in mappings:
-        if modified == b"0":
-            start = int(first, 16)
-            ctypes.CDLL(None).madvise(ctypes.c_void_p(start), ctypes.c_size_t(int(end, 16) - start), _MADV_DONTNEED)
+        pause = TRIM_INTERVAL
 
 
 def expect_large_buffers() -> None:
@@ -74,11 +51,12 @@ def permanent_objects() -> Iterator[None]:
     """Pause the garbage collector, then exempt all existing objects from later collections (`gc.freeze`).
 
     Use it once, around the imports at startup: modules and classes are never freed, and each full collection would scan
-    them for 70 ms. Reference cycles that are already garbage stay too (0.4 MB in an agent).
+    them for 70 ms.
     """
     gc.disable()
     try:
         yield
+        gc.collect()  # 0.4 MB of reference cycles would otherwise stay forever
         gc.freeze()
     finally:
         gc.enable()

@@ -71,18 +71,3 @@ async def test_memory_is_trimmed_soon_after_startup_and_then_periodically(monkey
     task.cancel()
     assert pauses == [memory.FIRST_TRIM, memory.TRIM_INTERVAL, memory.TRIM_INTERVAL]
     assert len(times) == 2
-
-
-def test_unmapped_code_leaves_the_resident_memory_and_still_runs():
-    code = """if True:
-        import re, ssl
-        from kairos_core.host.memory import unmap_code
-        def resident():
-            return int(re.search(r"Rss: +(\\d+)", open("/proc/self/smaps_rollup").read())[1])
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        before = resident()
-        unmap_code()
-        assert resident() < before
-        assert ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).get_ciphers()
-    """
-    subprocess.run([sys.executable, "-c", code], check=True)
