@@ -124,6 +124,16 @@ async def test_a_backup_is_due_when_the_clock_has_leapt_unless_it_is_wrong(site,
         await site.is_reading.wait()
 
 
+async def test_a_backup_that_is_reported_as_late_is_due_after_a_restart(site, node):
+    holder = site.add()
+    last = signed_record(node.number, uid="uid-db", time=site.now, recipient=identity(9).peer_id)
+    taken = int(site.now) - 86_400  # the clock was a day behind
+    History(work=node.parts.directory / "owner/uid-db", last=last, holders=[holder.peer], complete_time=taken).save()
+    async with running(node):
+        await site.is_reading.wait()
+    assert report_of(node).deadline < site.now
+
+
 async def test_a_volume_from_an_export_is_reported_and_backed_up_at_once(site, node):
     site.add()
     restore(site, node)

@@ -176,7 +176,11 @@ class Owner:
         history = self._histories[uid]
         interval = self._settings.interval
         if history.last is not None and not history.is_restored:
-            return min(history.last.time - time.time(), 0) + interval
+            # While the clock is behind, a record has the time of the one before it. The report has the clock's time.
+            taken = history.last.time
+            if history.complete_time and not history.last.missing:
+                taken = history.complete_time
+            return min(taken - time.time(), 0) + interval
         delay = DELAY_AFTER_RESTORE if self._volumes[uid].restore else FIRST_DELAY
         return min(history.since - time.time(), 0) + min(delay, interval)
 
