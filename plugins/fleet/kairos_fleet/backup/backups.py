@@ -102,7 +102,8 @@ class Backups:
                 return Record.from_json((await answer).get("record"))
             except KairosError as error:
                 problems.append(f"{self._names([peer])[0]}: {error}")
-        raise FleetError(f"cannot take a backup: {'; '.join(problems) or 'no master answers. See: kairos status'}")
+        reason = "; ".join(problems).rstrip(".") or "no master answers"
+        raise FleetError(f"cannot take a backup: {reason}. See: kairos status")
 
     async def listing(self) -> list[Listed]:
         """Ask the masters and the machines with copies for their backups. Return the valid ones, newest first."""
