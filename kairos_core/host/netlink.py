@@ -92,6 +92,7 @@ _IFLA_MASTER = 10
 _IFLA_LINKINFO = 18
 _IFLA_INFO_KIND = 1
 
+_AF_BRIDGE = 7  # the module socket has it only on Linux
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
@@ -258,7 +259,7 @@ def neighbors(family: int, interface: str | None = None) -> list[Neighbor]:
     """
     if interface is None:
         return read_table(NEIGHBOR, _neighbor, "NDA_DST NDA_LLADDR", family)
-    key = "ifindex" if family == socket.AF_BRIDGE else "NDA_IFINDEX"
+    key = "ifindex" if family == _AF_BRIDGE else "NDA_IFINDEX"
     found = read_table(NEIGHBOR, _neighbor, "NDA_DST NDA_LLADDR", family, {key: _index(interface)})
     return [each for each in found if each.interface == interface]  # Linux before 4.20 ignores the filter
 
