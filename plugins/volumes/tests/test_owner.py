@@ -134,6 +134,16 @@ async def test_a_backup_that_is_reported_as_late_is_due_after_a_restart(site, no
     assert report_of(node).deadline < site.now
 
 
+async def test_a_backup_looks_newer_than_the_restored_one_even_if_that_is_from_the_future(site, node):
+    restore(site, node)
+    async with running(node):
+        await until_saved(node)
+    restored = signed_record(uid="uid-db").time
+    history = History.load(node.parts.directory / "owner/uid-db")
+    assert history.next_time(restored - 3600) == restored + 1
+    assert history.next_time(restored + 3600) == restored + 3600
+
+
 async def test_a_volume_from_an_export_is_reported_and_backed_up_at_once(site, node):
     site.add()
     restore(site, node)

@@ -31,7 +31,9 @@ def note_restore(host: JobHost, volume: Volume, history: History) -> bool:
     if order is not None and restored is not None and restored.claim == volume.claim:
         history.contents = Contents(restored.id, volume.uid, "", restored.size)
         history.last_good = restored.id if restored.is_good else restored.last_good
+        history.restored_time = restored.time
         if order.is_move:  # it decides nothing about a break
+            history.restored_time += 1  # the order names the backup before the last one
             history.break_reason = restored.break_reason
             history.before_break = restored.before_break
     history.restore = volume.restore

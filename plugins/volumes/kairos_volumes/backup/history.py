@@ -13,7 +13,7 @@ from kairos_sdk.host.files import write_file
 from kairos_volumes.backup.breaks import Contents
 from kairos_volumes.record import Record, read_peers
 
-_VALUES = ("pruned", "contents", "complete_time", "forgotten", "since", "is_restored")
+_VALUES = ("pruned", "contents", "complete_time", "forgotten", "since", "is_restored", "restored_time")
 _TEXTS = ("order", "mount", "restore", "last_good", "break_reason", "before_break")
 
 
@@ -43,6 +43,8 @@ class History:
     """The Unix time of the volume's arrival or last restore, from which the wait for its next backup counts."""
     is_restored: bool = False
     """True while the volume has had no backup since its restore."""
+    restored_time: int = 0
+    """The time of the backup that was last restored here. It may be in the future, if a clock was ahead."""
     last_good: str = ""
     break_reason: str = ""
     before_break: str = ""
@@ -82,6 +84,7 @@ class History:
                 history.complete_time = history.last.time
             history.since = float(saved.get("since", 0))
             history.is_restored = saved.get("is_restored") is True
+            history.restored_time = int(saved.get("restored_time", 0))
             history.is_new = history.last is None and not history.restore
             return history
         return History(work=work)
@@ -91,6 +94,10 @@ class History:
         saved = {"last": self.last and self.last.to_json(), "holders": list(map(str, self.holders))}
         saved |= {name: getattr(self, name) for name in (*_VALUES, *_TEXTS)}
         write_file(self.work / "history.json", json.dumps(saved).encode())
+
+    def next_time(self, now: int) -> int:
+        """Return the time for a new record, which must look newer than the backups that its data comes from."""
+        return max(now, self.restored_time + 1, self.last.time + 1 if self.last else 0)
 
     def start_from(self, contents: Contents | None) -> None:
         """Take the volume's present data for the right one, because the operator has restored or accepted it."""
@@ -105,5 +112,6 @@ class History:
         self.last = None
         self.holders = []
         self.complete_time = 0
+        self.restored_time = 0
         self.last_good = ""
         self.needed = 0

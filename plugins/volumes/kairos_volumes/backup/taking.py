@@ -163,7 +163,7 @@ class _Backup:
             author=self._parts.me,
             machine=self._parts.name_of(self._parts.me)[:63],
             files=await self._save_list(),
-            time=max(int(time.time()), history.last.time + 1 if history.last else 0),
+            time=history.next_time(int(time.time())),
             size=reading.summary["total_bytes_processed"],
             recipient=operator,
             password=seal_for(operator, password, PASSWORD_CONTEXT, secrets.token_bytes(32)),
