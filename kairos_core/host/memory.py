@@ -51,12 +51,11 @@ def permanent_objects() -> Iterator[None]:
     """Pause the garbage collector, then exempt all existing objects from later collections (`gc.freeze`).
 
     Use it once, around the imports at startup: modules and classes are never freed, and each full collection would scan
-    them for 70 ms.
+    them for 70 ms. Reference cycles that are already garbage stay too (0.4 MB in an agent).
     """
     gc.disable()
     try:
         yield
-        gc.collect()  # 0.4 MB of reference cycles would otherwise stay forever
         gc.freeze()
     finally:
         gc.enable()
