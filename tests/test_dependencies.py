@@ -46,6 +46,7 @@ def modules(package: Path) -> Iterator[str]:
     """Yield the top-level name of each module that a package imports, including inside functions and for typing."""
     for path in package.rglob("*.py"):
         yield from re.findall(r'import_module\(f?"(\w+)\.', path.read_text())  # lazy imports of a submodule
+        yield from re.findall(r'import_parts\("(\w+)"', path.read_text())
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Import):
                 yield from (alias.name.partition(".")[0] for alias in node.names)

@@ -98,10 +98,11 @@ def test_modules_imported_by_the_child_are_not_loaded_in_the_parent(tmp_path: Pa
 
 
 def test_a_call_leaks_no_descriptor_or_child_process() -> None:
+    children = Path("/proc/thread-self/children")  # also lists zombies, and the servers that other tests share
+    earlier = set(children.read_text().split())
     before = os.listdir("/proc/self/fd")
     ForkCall(lambda: None).result()
     with pytest.raises(ConfigError):
         ForkCall(refuse).result()
     assert os.listdir("/proc/self/fd") == before
-    with pytest.raises(ChildProcessError):
-        os.waitpid(-1, os.WNOHANG)
+    assert set(children.read_text().split()) <= earlier

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kairos_core.gossip import failure_detector
 from kairos_core.gossip.anti_entropy import MAX_GIVEN_BYTES
 from kairos_core.gossip.wire import Life
 from kairos_testing.swarm import Swarm, SwarmNode
@@ -91,18 +92,23 @@ def test_a_node_detects_a_failed_peer_even_if_the_failure_reports_look_outdated(
         pytest.param(200, 5, 60.0, marks=pytest.mark.thorough),
     ],
 )
-def test_a_node_learns_of_missed_failures_from_the_membership_summary(nodes: int, gone: int, within: float) -> None:
+def test_a_node_learns_of_missed_failures_from_the_membership_summary(
+    nodes: int, gone: int, within: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
     swarm = settled(nodes, nodes)
     deaf, lost = swarm.nodes[0], swarm.nodes[1 : 1 + gone]
     for node in lost:
         node.is_up = False
     assert swarm.run(60.0, swarm.know_each_other)
     swarm.run(60.0)  # the updates are no longer gossiped
-    prober, table = deaf.gossip._detector, deaf.gossip.membership
+    table = deaf.gossip.membership
     for node in lost:
         table.become(table.members[node.peer], Life.ALIVE)
-    spared, next_living = {node.peer for node in lost}, prober._next_target  # its own probes must not find them
-    prober._next_target = lambda *times: member if (member := next_living(*times)).peer not in spared else None
+    spared = {node.peer for node in lost}  # its own probes must not find them
+    needs_probe = failure_detector._needs_probe
+    monkeypatch.setattr(
+        failure_detector, "_needs_probe", lambda member, now: member.peer not in spared and needs_probe(member, now)
+    )
     assert swarm.run(within, swarm.know_each_other)
 
 
