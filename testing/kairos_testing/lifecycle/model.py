@@ -97,6 +97,7 @@ class Model:
     backups: list[Backup] = field(default_factory=list)
     volumes: dict[str, Volume] = field(default_factory=dict)  # by claim; a restore of the cluster keeps their data
     images: dict[str, Image] = field(default_factory=dict)  # by tag; a restore of the cluster keeps them
+    revoked_colleagues: set[str] = field(default_factory=set)  # the ledger keeps them revoked after a restore
     undoable: dict[str, Contents] = field(default_factory=dict)  # by kind of rollout: the contents before the last one
     recent: set[Definition] = field(default_factory=set)  # those that were in force since the last check
     replaced: set[str] = field(default_factory=set)  # the machines that have taken over from a namesake
@@ -117,5 +118,5 @@ class Model:
     def restore(self, contents: Contents) -> None:
         """Record that a backup was restored."""
         self.recent.add(self.definition)
-        self.contents = contents
+        self.contents = replace(contents, colleagues=contents.colleagues - self.revoked_colleagues)
         self.undoable.clear()

@@ -72,6 +72,7 @@ async def restore_on_new_machines(world: World) -> None:
     world.model.sent.clear()
     if is_laptop_lost := world.random.random() < 0.5:
         world.terminal.note("  the laptop is lost too")
+        world.model.revoked_colleagues.clear()  # the last copy of the ledger is gone
         await membership.set_up_laptop(world)
     reused = lost[:2] if world.random.random() < 0.5 else []
     first, second = [*reused, *[await membership.new_host(world) for _ in range(2 - len(reused))]]

@@ -60,6 +60,7 @@ async def access(world: World) -> None:
         name = world.random.choice(sorted(colleagues))
         await world.terminal.run("access", "revoke", name)
         colleagues -= {name}
+        model.revoked_colleagues.add(name)
     model.contents = replace(model.contents, colleagues=colleagues)
 
 
