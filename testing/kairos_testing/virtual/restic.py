@@ -84,7 +84,9 @@ def in_sandbox() -> int:
     summary: dict[str, int] = {}
     if command == "backup":
         excluded = [each.removeprefix("--exclude=/data/") for each in arguments if each.startswith("--exclude=")]
-        summary = back_up(repository, Path(volume), excluded, may_skip="--skip-if-unchanged" in arguments)
+        times = [each.removeprefix("--time=") for each in arguments if each.startswith("--time=")]
+        time = datetime.fromisoformat(f"{times[0]}Z") if times else None
+        summary = back_up(repository, Path(volume), excluded, may_skip="--skip-if-unchanged" in arguments, time=time)
     elif command == "prune":
         repository.prune({chunk for _, node in _walk(repository, _top(repository)) for chunk in _chunks(node)})
     elif "--dry-run" in arguments:
@@ -104,13 +106,19 @@ def on_export() -> None:
 
 
 def back_up(
-    repository: Repository, volume: Path, excluded: Sequence[str] = (), *, may_skip: bool = False
+    repository: Repository,
+    volume: Path,
+    excluded: Sequence[str] = (),
+    *,
+    may_skip: bool = False,
+    time: datetime | None = None,
 ) -> dict[str, int]:
     """Take a snapshot in which the volume is /data, and return restic's summary. It `may_skip` an identical one."""
     before = _files(repository)
     paths = [each for each in sorted(volume.iterdir()) if not any(map(each.match, excluded))]
     root = _save_tree(repository, [_node(volume, "data", subtree=_save_directory(repository, paths))])
-    snapshot = {"time": datetime.now(UTC).isoformat(), "tree": root, "paths": ["/data"], "hostname": "kairos"}
+    taken = time or datetime.now(UTC)
+    snapshot = {"time": taken.isoformat(), "tree": root, "paths": ["/data"], "hostname": "kairos"}
     if not (may_skip and repository.latest and repository.latest["tree"] == root):
         repository.add_snapshot(snapshot)
         repository.latest = snapshot

@@ -321,6 +321,9 @@ class _Backup:
         options += more or [f"--parent={path[-64:]}" for path in earlier]
         if may_skip:
             options.append("--skip-if-unchanged")
+        now = int(time.time())
+        if (later := self._history.next_time(now)) > now:  # or `latest` in an export would be an older snapshot
+            options.append(time.strftime("--time=%Y-%m-%d %H:%M:%S", time.gmtime(later)))
         self._read_ms = int(time.time() * 1000)
         summary = await self._repository.restic(self._directory, "backup", "/data", *options, nice=nice)
         if self._snapshots() != earlier:

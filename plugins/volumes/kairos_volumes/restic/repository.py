@@ -124,6 +124,7 @@ class Repository:
             "RESTIC_PASSWORD": self.password,
             "RESTIC_CACHE_DIR": "/state/cache",
             "TMPDIR": "/state/tmp",
+            "TZ": "UTC",
         }
         places = map(str, (self._program, self._work, directory))
         command = (sys.executable, "-I", "-S", sandbox.__file__, *places, *arguments)
