@@ -1,17 +1,19 @@
 """How one machine gets the ordered Kubernetes version, with the real k3s upgrader and scripts as its binaries."""
 
+import platform
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from kairos_engine_k3s.engine import K3sEngine
-from kairos_fleet.definition.kubernetes_target import Target
+from kairos_fleet.definition.kubernetes_target import Target, architecture_of
 from kairos_fleet.errors import FleetError
 from kairos_fleet.kubernetes.action import KubernetesUpgrade
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
 
 from kairos_core import Identity, Member
+from kairos_sdk.blobs.store import Blob
 
 OLD = "v1.33.4+k3s1"
 ME = Identity(b"n" * 32).peer_id
@@ -26,6 +28,10 @@ def write_k3s(program, version):
     return program
 
 
+async def fetch_nothing(order, blob):
+    raise FleetError("no member has it")
+
+
 def new_machine(root, installed=None, order=UNDO):
     if installed:
         write_k3s(root / "usr/local/bin/k3s", installed)
@@ -34,7 +40,9 @@ def new_machine(root, installed=None, order=UNDO):
         host=SimpleNamespace(engine=engine, cluster=None, me=Member(ME)),
         directory=root,
         inventory=SimpleNamespace(machines=dict),
-        rollouts=SimpleNamespace(orders=lambda: orders, view=lambda: SimpleNamespace(orders=orders)),
+        rollouts=SimpleNamespace(
+            orders=lambda: orders, view=lambda: SimpleNamespace(orders=orders), fetch=fetch_nothing
+        ),
         definitions=SimpleNamespace(observer=SimpleNamespace()),
     )
     return engine, KubernetesUpgrade(fleet)
@@ -76,3 +84,39 @@ async def test_a_worker_can_skip_a_minor_version_after_missing_two_upgrades(tmp_
     engine.service = engine.installed
     await engine.upgrader().stage(OLD, {"k3s": write_k3s(tmp_path / "download/k3s", OLD)})
     assert await action.prepare(UNDO) is Need.DRAIN
+
+
+def order_with_lost_files(source=""):
+    files = {architecture_of(platform.machine()): {"k3s": Blob("0" * 64, 1)}}
+    return replace(UNDO, target=Target("k3s", OLD, files).to_json(), batches=(key_of(ME),), source=source)
+
+
+async def upgraded_machine(root, installed, order):
+    engine, action = new_machine(root, installed, order)
+    engine.service = engine.installed
+    newer = "v1.33.9+k3s1"
+    await engine.upgrader().stage(newer, {"k3s": write_k3s(root / "download/k3s", newer)})
+    await engine.upgrader().switch(newer)
+    return engine, action
+
+
+async def test_a_machine_returns_to_its_own_copy_if_no_member_has_the_files(tmp_path):
+    order = order_with_lost_files()
+    engine, action = await upgraded_machine(tmp_path, OLD, order)
+    assert await action.prepare(order) is Need.TURN
+    await engine.upgrader().switch(OLD)
+    assert await engine.upgrader().installed() == OLD
+
+
+async def test_a_machine_without_its_own_copy_reports_the_lost_files(tmp_path):
+    order = order_with_lost_files()
+    _, action = await upgraded_machine(tmp_path, "v1.33.1+k3s1", order)
+    with pytest.raises(FleetError, match=r"no member has it \(this machine has no copy of k3s v1\.33\.4"):
+        await action.prepare(order)
+
+
+async def test_an_own_copy_does_not_replace_the_files_that_the_operator_has_sent(tmp_path):
+    order = order_with_lost_files(source=str(ME))
+    _, action = await upgraded_machine(tmp_path, OLD, order)
+    with pytest.raises(FleetError, match=r"no member has it$"):
+        await action.prepare(order)

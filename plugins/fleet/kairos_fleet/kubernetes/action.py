@@ -190,7 +190,13 @@ class KubernetesUpgrade(Action):
             advice = f"Add them: kairos upgrade kubernetes {target.version}"
             raise FleetError(f"the upgrade has no files for {self._architecture}. {advice}")
         blobs = target.files.get(self._architecture, {})
-        files = {name: await self._fetch(order, blob) for name, blob in blobs.items()}
+        try:
+            files = {name: await self._fetch(order, blob) for name, blob in blobs.items()}
+        except FleetError as error:
+            if order is None or order.source:  # the operator has sent these very files
+                raise
+            await self._stage_own_copy(target, error)
+            return
         try:
             await self._upgrader(target).stage(target.version, files)
         except EngineError as error:
@@ -200,6 +206,13 @@ class KubernetesUpgrade(Action):
                 f"the cluster runs {target.version}, but no upgrade has sent the files of that version "
                 f"({str(error).rstrip('.')}). Send them: kairos upgrade kubernetes {target.version}"
             ) from None
+
+    async def _stage_own_copy(self, target: Target, fetch_error: FleetError) -> None:
+        """Use the copy that the last upgrade has kept here. A backup may name files that only lost machines had."""
+        try:
+            await self._upgrader(target).stage(target.version, {})
+        except EngineError as error:
+            raise FleetError(f"{fetch_error} ({str(error).rstrip('.')})") from None
 
     async def _fetch(self, order: Order | None, blob: Blob) -> Path:
         if order is not None and blob.digest in _digests(order.target):
