@@ -236,6 +236,11 @@ class NodeSync:
                     record = Record(uid=node.uid, machine=removal.peer, cluster=removal.cluster_id)
                 if record.machine != removal.peer and removal.peer not in view.alive:
                     return False
+                replacement = view.replacements.get(removal.peer)
+                it = Machines(view=view, decision=None)
+                if replacement and it.is_ready(replacement.successor) and not node.is_silent:
+                    # After a restore, the successor may use this Node already. A cordon is then meant for it.
+                    record = replace(record, machine=replacement.successor)
                 await api.store({name: node_sync.saved(node, record)})
         return True
 

@@ -267,6 +267,21 @@ async def test_only_a_successor_gets_the_labels_and_taints_of_a_removed_node(clu
     assert "kubernetes.io/arch" not in node.labels
 
 
+async def test_a_successor_keeps_the_cordon_of_a_restored_node_that_it_already_uses(cluster):
+    cluster.join(OLD, "two")
+    await cluster.check()
+    cluster.remove(OLD, "two", NEW)
+    cluster.silent.discard("two")
+    cluster.introduce(NEW, "two")
+    cluster.store.patch("two", is_cordoned=True, labels={})
+    assert await cluster.sync.prepare(NodeRemoval("c", OLD, "two"))
+    cluster.store.forget("two")
+    await cluster.check()
+    cluster.join(NEW, "two")
+    await cluster.check()
+    assert (await cluster.api.node("two")).is_cordoned
+
+
 @pytest.mark.parametrize("by_user", [False, True])
 async def test_an_unfinished_removal_leaves_only_the_users_own_cordon(cluster, by_user):
     cluster.join(OLD, "two")
