@@ -17,6 +17,11 @@ async def listed_volumes(world: World) -> list[Row]:
     return list(listing["volumes"]) if listing else []
 
 
+def are_volumes_idle(status: Row) -> bool:
+    """Return True if a status shows that no volume is moved or restored. Other work, such as a rollout, may remain."""
+    return "activities" in status and not any(each["kind"].startswith("volume-") for each in status["activities"])
+
+
 async def make_room(world: World, leaving: Host) -> None:
     """Uncordon a Node if no other one could take the volumes of a machine that leaves."""
     contents = world.model.contents

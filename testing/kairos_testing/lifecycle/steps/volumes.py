@@ -14,7 +14,7 @@ from kairos_testing.lifecycle.hosts import ENVIRONMENT, Host
 from kairos_testing.lifecycle.model import Violation, Volume, data_file
 from kairos_testing.lifecycle.steps.objects import REPLICATION
 from kairos_testing.lifecycle.terminal import Outcome
-from kairos_testing.lifecycle.volume_recovery import listed_volumes, make_room
+from kairos_testing.lifecycle.volume_recovery import are_volumes_idle, listed_volumes, make_room
 from kairos_testing.lifecycle.world import World
 from kairos_testing.volumes import claim_object, volume_object
 
@@ -87,7 +87,7 @@ async def cancel(world: World) -> None:
     async def has_ended() -> bool:
         status = json.loads(await world.terminal.read("status", "--json") or "{}")
         outcomes = {row["restore"] for row in await listed_volumes(world) if not row["is_switching"]}
-        return status.get("activities") == [] and bool(outcomes - earlier)
+        return are_volumes_idle(status) and bool(outcomes - earlier)
 
     await world.until("the move has ended", has_ended)
     await require_data(world, claim, written)
