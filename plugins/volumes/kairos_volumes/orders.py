@@ -111,11 +111,15 @@ class Restore:
     CHECK     the same, but stop if that would set aside or leave behind data that the backup lacks
     KEEP      use the directory that is there. If it has no files, restore the backup. `record` may be empty
     """
+    supersedes: str = ""
+    """The digest of the target's own newest backup of the claim when the order was given, if it had one."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the signed value. Version 0.3.0 ignores an order with more keys, so new ones go into `record`."""
         value = asdict(self)
         value["record"] = {**self.record, "group": list(value.pop("group")), "action": value.pop("action")}
+        if supersedes := value.pop("supersedes"):
+            value["record"]["supersedes"] = supersedes
         return value
 
     @staticmethod
@@ -124,9 +128,10 @@ class Restore:
         record = dict(value["record"])
         group = tuple(record.pop("group", ()))
         action = record.pop("action", REPLACE)
+        supersedes = record.pop("supersedes", "")
         if action not in (REPLACE, CHECK, KEEP):
             raise ValueError(action)
-        return Restore(**{**value, "record": record}, group=group, action=action)
+        return Restore(**{**value, "record": record}, group=group, action=action, supersedes=supersedes)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -134,6 +134,23 @@ def test_the_backup_that_a_rollback_has_given_up_is_not_the_default():
     assert choose_backup(rolled_back, [GOOD, ruined, later], None) is later
 
 
+def test_a_backup_that_was_restored_on_an_earlier_node_is_the_default_until_any_owner_signs_another():
+    stale = backup(1, 10)
+    restored = backup(2, 20, group="moment")
+    digests = {"digest": restored.record.digest, "supersedes": stale.record.digest}
+    order = {"id": "order", "time": 30, "backup": "moment", **digests}
+    returned = volume(1, 2, restore="order done /db.replaced", order=order)
+    assert choose_backup(returned, [stale, restored], None) is restored
+    forged = backup(2, 25, group="moment")
+    with_slow_clock = backup(1, 11)
+    for other in (forged, with_slow_clock):
+        with pytest.raises(ControlError, match="an earlier node has a newer backup"):
+            choose_backup(returned, [stale, restored, other], None)
+    for outcome in ("order done kept", "order failed", "other done", ""):
+        with pytest.raises(ControlError, match="an earlier node has a newer backup"):
+            choose_backup(returned | {"restore": outcome}, [stale, restored], None)
+
+
 def test_a_node_on_which_another_volume_has_the_directory_is_never_chosen():
     own = Volume(claim="default/db", uid="uid", name="db", path="/mnt/ssd/", node="node-1")
     paths = {"node-1": "/mnt/ssd/inner", "node-2": "/mnt/ssd", "node-3": "/mnt/ssd/inner", "node-4": "/mnt/ssd2"}

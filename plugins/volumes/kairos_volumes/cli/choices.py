@@ -85,8 +85,10 @@ def choose_backup(volume: Document, backups: Sequence[Backup], name: str | None)
         reason = f"the backups of {claim} are from an earlier claim of that name, or from another machine"
         raise Doubt(claim, reason, {"The newest": backups[0]})
     if (newest := max(trusted, key=lambda each: each.record.time)) is not trusted[0]:
-        reason = f"{claim} has moved, and an earlier node has a newer backup than its last one"
-        raise Doubt(claim, reason, {"From its last node": trusted[0], "From the earlier node": newest})
+        if not _has_superseded(volume, newest, trusted[0]):
+            reason = f"{claim} has moved, and an earlier node has a newer backup than its last one"
+            raise Doubt(claim, reason, {"From its last node": trusted[0], "From the earlier node": newest})
+        trusted.sort(key=lambda each: -each.record.time)
     if newest.holders:  # an export is expected to be older
         _require_current(volume, newest, backups)
     _require_no_break(claim, trusted, backups)
@@ -116,6 +118,18 @@ def _by_owners(volume: Document, backups: Sequence[Backup]) -> list[Backup]:
     """
     ours = sorted((each for each in backups if each.record.uid == volume["uid"]), key=lambda each: -each.record.time)
     return [each for owner in volume["machines"].split(",") for each in ours if str(each.record.author) == owner]
+
+
+def _has_superseded(volume: Document, restored: Backup, last: Backup) -> bool:
+    """Return True if the operator has restored a backup on the volume's node, which has taken none since `last`.
+
+    The signed order names both by their digests, because an ID can be copied, and a node's clock can be wrong.
+    """
+    order = volume.get("order") or {}
+    if order.get("digest") != restored.record.digest or order.get("supersedes") != last.record.digest:
+        return False
+    outcome = volume["restore"].split()
+    return bool(outcome[:2] == [order["id"], orders.DONE] and outcome[2:] != [orders.KEPT])
 
 
 def _require_current(volume: Document, newest: Backup, backups: Sequence[Backup]) -> None:

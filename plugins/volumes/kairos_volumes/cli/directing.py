@@ -128,6 +128,7 @@ def _order(client: VolumeClient, plan: Plan, item: Item, name: str, names: Seque
         generation=client.status["generation"],
         group=tuple(names) if len(names) > 1 else (),
         action=item.action,
+        supersedes=item.supersedes,
     )
 
 

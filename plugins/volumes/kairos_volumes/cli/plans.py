@@ -14,11 +14,12 @@ from kairos_volumes.cli.client import Application, Backup, Document
 
 
 class Item(NamedTuple):
-    """One claim of a plan. `action` is as in `orders.Restore`."""
+    """One claim of a plan. `action` and `supersedes` are as in `orders.Restore`."""
 
     volume: Document
     backup: Backup | None
     action: str
+    supersedes: str = ""
 
     @property
     def claim(self) -> str:
@@ -99,13 +100,21 @@ def complete_plan(
             missing = [each for each in application.frozen_with(volume) if each["claim"] not in chosen]
             chosen |= choose_backups(missing, backups, None)
         if claim in chosen:
-            items.append(Item(volume, chosen[claim], orders.CHECK))
+            supersedes = _newest_of(target, volume, backups.get(claim, ()))
+            items.append(Item(volume, chosen[claim], orders.CHECK, supersedes))
         elif volume["mode"] == "no":
             items.append(Item(volume, None, orders.KEEP))
         else:
             with suppress(ControlError):  # the backup is needed only if its directory has gone with the same disk
                 items.append(Item(volume, choose_backup(volume, backups[claim], None), orders.KEEP))
     return Plan(application=application, target=target, items=items)
+
+
+def _newest_of(node: Document, volume: Document, backups: Sequence[Backup]) -> str:
+    """Return the digest of the newest backup that a node has taken of a volume, or ""."""
+    records = [each.record for each in backups if each.record.uid == volume["uid"]]
+    own = [each for each in records if str(each.author) == node["peer"]]
+    return max(own, key=lambda each: each.time).digest if own else ""
 
 
 def describe_restore(plan: Plan) -> Iterator[str]:

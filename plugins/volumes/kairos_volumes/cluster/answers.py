@@ -114,11 +114,17 @@ class Answers:
         }
 
     def _last_order(self, claim: str) -> dict[str, Any] | None:
-        """Describe the last order to restore a claim. `backup` is empty for a move."""
+        """Describe the last order to restore a claim. `backup` and its `digest` are empty for a move."""
         with suppress(TypeError, ValueError, LookupError, KairosError):
             order = Restore.from_json(orders.read(self._host, "restore", claim))
-            backup = Record.from_json(order.record).id if order.record and not order.is_move else ""
-            return {"id": order.id, "time": order.time, "backup": backup}
+            record = Record.from_json(order.record) if order.record and not order.is_move else None
+            return {
+                "id": order.id,
+                "time": order.time,
+                "backup": record.id if record else "",
+                "digest": record.digest if record else "",
+                "supersedes": order.supersedes,
+            }
         return None
 
     def _taken_paths(self, group: Sequence[str]) -> dict[str, str]:
