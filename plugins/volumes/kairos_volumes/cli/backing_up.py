@@ -69,7 +69,7 @@ def take_backups(
         if found.record.missing:
             failures.append(f"the backup of {claim} is incomplete: {found.record.missing}")
     if failures:
-        raise ControlError("; ".join(failures))
+        raise ControlError(f"{'; '.join(failures).rstrip('.')}. Fix the cause, and try again. See: kairos status")
     return taken
 
 
