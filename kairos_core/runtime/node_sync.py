@@ -238,7 +238,8 @@ class NodeSync:
                     return False
                 replacement = view.replacements.get(removal.peer)
                 it = Machines(view=view, decision=None)
-                if replacement and it.is_ready(replacement.successor) and not node.is_silent:
+                is_cordoned_by_user = node.is_cordoned and not record.is_saved
+                if replacement and is_cordoned_by_user and it.is_ready(replacement.successor) and not node.is_silent:
                     # After a restore, the successor may use this Node already. A cordon is then meant for it.
                     record = replace(record, machine=replacement.successor)
                 await api.store({name: node_sync.saved(node, record)})
