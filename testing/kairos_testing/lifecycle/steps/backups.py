@@ -53,7 +53,10 @@ async def restore_elsewhere(world: World) -> None:
     [target] = masters[:1] if variant == "one is reinstalled" else await membership.ensure_workers(world, 1)
     await membership.switch_off(world, *masters, loses_disk=variant != "they return")
     if variant == "one is reinstalled":
-        await membership.install(world, target, is_first=world.random.random() < 0.5)
+        version = backup.contents.definition.version
+        can_fetch = version in (world.model.definition.version, *world.model.sent)  # the lab has no downloads
+        is_first = world.random.random() < 0.5
+        await membership.install(world, target, version="" if can_fetch else version, is_first=is_first)
     await restore(world, backup, target)
     if variant == "they return":
         world.terminal.note(f"  {', '.join(host.name for host in masters)}: switched on")
