@@ -27,7 +27,7 @@ _NOT_RETRIED = frozenset(
         buckets.VPN_PEERS,
     )
 )
-"""Buckets in which a late write could be wrong: the writer decides anew each time, or a command has failed."""
+"""Buckets in which a late write could be wrong: the writer decides again each time, or a command has failed."""
 
 
 @dataclass(frozen=True, slots=True)
