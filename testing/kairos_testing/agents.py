@@ -47,6 +47,7 @@ busy machine, but agents that are polled constantly do no other work."""
 _IMPORTED_LATE = (
     "kairos_apps.master",
     "kairos_engine_k3s.datastore",
+    "kairos_failover.master",
     "kairos_fleet.backup.master",
     "kairos_fleet.first_start",
     "kairos_fleet.routes",

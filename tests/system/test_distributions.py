@@ -24,6 +24,7 @@ BUNDLE = {
     "kairos-discovery-portmap",
     "kairos-discovery-relay",
     "kairos-engine-k3s",
+    "kairos-failover",
     "kairos-fleet",
     "kairos-images",
     "kairos-names",

@@ -1,0 +1,29 @@
+"""Runs the parts of the plugin on a master."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from kairos_core import Finding, JobHost
+from kairos_failover.enabling import Switch
+from kairos_failover.settings import FailoverSettings
+
+
+class Master:
+    """Starts when the master is first ready. Its parts keep running while its API server is down.
+
+    `started` is the monotonic time at which the agent started.
+    """
+
+    def __init__(self, host: JobHost, settings: FailoverSettings, started: float) -> None:
+        self._switch = Switch(host, settings, started)
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._switch.run())
+
+    def examine(self) -> Sequence[Finding]:
+        """Return the findings of all parts."""
+        return ()
