@@ -119,6 +119,16 @@ class KubernetesClient(ClusterObjects):
         options = {"preconditions": {"uid": metadata["uid"]}, "gracePeriodSeconds": 0 if at_once else None}
         await self._request("DELETE", path, options)
 
+    async def evict(self, namespace: str, name: str, uid: str) -> None:
+        """Delete a pod if its disruption budget allows that. It is an error if the pod is gone, or was replaced."""
+        eviction = {
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": {"namespace": namespace, "name": name},
+            "deleteOptions": {"preconditions": {"uid": uid}},
+        }
+        await self._request("POST", f"{path_of('Pod', namespace, name)}/eviction", eviction)
+
     async def _pages(self, scope: Scope, accept: str = JSON, size: int = PAGE) -> AsyncIterator[Page]:
         """Yield the pages of a list. A page that is too large or too slow is requested again with half the `size`."""
         identity = {"kind": scope.kind.rpartition("/")[2], "apiVersion": resource_of(scope.kind)[0]}  # items lack both

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from kairos_core import Finding, JobHost
 from kairos_failover.enabling import Switch
 from kairos_failover.settings import FailoverSettings
+from kairos_failover.spreader import Spreader
 
 
 class Master:
@@ -18,11 +19,13 @@ class Master:
 
     def __init__(self, host: JobHost, settings: FailoverSettings, started: float) -> None:
         self._switch = Switch(host, settings, started)
+        self._spreader = Spreader(host, self._switch)
 
     async def run(self) -> None:
         """Work until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._switch.run())
+            tasks.create_task(self._spreader.run())
 
     def examine(self) -> Sequence[Finding]:
         """Return the findings of all parts."""

@@ -1,4 +1,4 @@
-"""Serves the Kubernetes objects that plugins use: create, read, list, watch, merge patch, delete.
+"""Serves the Kubernetes objects that plugins use: create, read, list, watch, merge patch, delete, evict.
 
 As in Kubernetes, names are validated, namespaces must exist, a write that names an old version conflicts, and a Service
 gets its cluster IP and node ports. No controller acts on the objects, so a client may write their status directly.
@@ -25,14 +25,16 @@ from kairos_testing.k3s.lists import Collection
 from kairos_testing.k3s.store import Store
 
 _PATH = re.compile(
-    r"/(?:api|apis/(?:apps|batch|(?:admissionregistration|apiextensions|discovery|gateway\.networking|networking"
+    r"/(?:api|apis/(?:apps|autoscaling|batch|helm\.cattle\.io"
+    r"|(?:admissionregistration|apiextensions|discovery|gateway\.networking|networking"
     r"|coordination|rbac\.authorization|storage)\.k8s\.io))/v1"
     r"(?:/namespaces/([^/]+))?"
     r"/(clusterrolebindings|configmaps|cronjobs|customresourcedefinitions|daemonsets|deployments|endpointslices|events"
     r"|gateways|httproutes|ingressclasses|ingresses|jobs|namespaces|persistentvolumeclaims|persistentvolumes|pods"
     r"|replicasets|rolebindings|secrets|serviceaccounts|services|controllerrevisions|statefulsets|storageclasses"
+    r"|helmchartconfigs|helmcharts|horizontalpodautoscalers"
     r"|leases|validatingadmissionpolicies|validatingadmissionpolicybindings)"
-    r"(?:/([^/]+)(/token|/status)?)?"
+    r"(?:/([^/]+)(/eviction|/token|/status)?)?"
 )
 _NAMES = {"services": r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?", "namespaces": r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"}
 _SUBDOMAIN = r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?"
@@ -77,6 +79,9 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
         if subresource == "/token":
             objects.act("GET", f"serviceaccounts/{namespace}/{name}", {})
             return _token(body["spec"]["expirationSeconds"])
+        if subresource == "/eviction":  # there are no disruption budgets
+            objects.act("DELETE", f"pods/{namespace}/{name}", body.get("deleteOptions", {}))
+            return {"kind": "Status", "status": "Success"}
         if name:
             return objects.act(method, f"{resource}/{namespace}/{name}", body)
         return objects.create(resource, namespace, body)

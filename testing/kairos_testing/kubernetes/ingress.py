@@ -14,13 +14,14 @@ from typing import Any
 from kairos_testing.kubernetes.conda import fetch_package
 from kairos_testing.kubernetes.gateway_api import install_gateway_api
 from kairos_testing.kubernetes.images import BUSYBOX
-from kairos_testing.kubernetes.kubectl import Kubectl
+from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.kubernetes.service_lb import forwarding_pod, has_service_lb
 from kairos_testing.volumes import claim_object
 
 TRAEFIK = "3.7.1"
 
 _NAMESPACE = "kube-system"
+_HELM = "helm.cattle.io"
 _METADATA = {"name": "traefik", "namespace": _NAMESPACE}
 _LABELS = {"app.kubernetes.io/name": "traefik", "app.kubernetes.io/instance": f"traefik-{_NAMESPACE}"}
 _ON_MASTERS_TOO = [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"}]
@@ -64,10 +65,14 @@ async def install_traefik(kubectl: Kubectl, *, gateway_api: bool = False) -> Non
     if gateway_api:
         await install_gateway_api(kubectl, "traefik", "traefik.io/gateway-controller")
         arguments += _GATEWAY_ARGUMENTS
-    await kubectl.apply(*_account(), _ingress_class(), _deployment(prefix / "bin/traefik", arguments), _service())
+    deployment = _deployment(prefix / "bin/traefik", arguments)
+    kinds = map(_helm_definition, ("HelmChart", "HelmChartConfig"))
+    await kubectl.apply(*kinds, *_account(), _ingress_class(), deployment, _service())
     if not await has_service_lb(kubectl):
         service = await kubectl.get("service", "traefik", f"--namespace={_NAMESPACE}")
         await kubectl.apply(_host_ports(service))
+    chart = {"apiVersion": f"{_HELM}/v1", "kind": "HelmChart", "metadata": _METADATA, "spec": {"chart": "traefik"}}
+    await eventually(lambda: kubectl.apply(chart), 60)  # the API server needs a moment to serve a new kind
 
 
 async def until_traefik_runs(kubectl: Kubectl, timeout: float = 300.0) -> None:
@@ -101,6 +106,24 @@ def application_objects(name: str, image: str) -> list[dict[str, Any]]:
         {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": service},
         ingress_object(name, f"{name}.kairos"),
     ]
+
+
+def _helm_definition(kind: str) -> dict[str, Any]:
+    """Return a kind of k3s' Helm controller. Its objects show who has installed Traefik; nothing acts on them here."""
+    plural = f"{kind.lower()}s"
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+    return {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": f"{plural}.{_HELM}"},
+        "spec": {
+            "group": _HELM,
+            "names": {"kind": kind, "plural": plural},
+            "scope": "Namespaced",
+            "versions": versions,
+        },
+    }
 
 
 def _account() -> list[dict[str, Any]]:

@@ -1,0 +1,264 @@
+"""Keeps the pods of CoreDNS and of k3s' Traefik on two nodes. `spreading.py` has the decisions."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from kairos_core import EngineError, JobHost
+from kairos_failover import spreading
+from kairos_failover.enabling import NAMESPACE, OWNER, Switch, connect
+from kairos_failover.online_masters import online_masters
+from kairos_failover.spreading import DNS, INGRESS, RECORD, Attempts
+from kairos_sdk.kubernetes.cache import Query, cache_of
+from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.pods import Pod, read_pod
+from kairos_sdk.kubernetes.scheduling import may_run
+from kairos_sdk.text import clean
+
+DEPLOYMENT = "apps/v1/Deployment"
+
+SCALE_DELAY = 1.0
+"""Seconds before the count is changed. Helm and k3s finish their own changes meanwhile."""
+
+EVICTION_DELAY = 15.0
+"""Seconds for which another node must be able to take a pod before one is evicted. A new node's network needs some."""
+
+PAUSE = 0.5
+"""Seconds between two passes, so that many changes of Nodes cause few requests."""
+
+RETRY = 5.0
+"""Seconds until the next pass after an error."""
+
+logger = logging.getLogger(__name__)
+
+
+def outline_of(node: Object) -> Object:
+    """Return the parts of a Node that `may_run` needs. They do not change with a heartbeat."""
+    conditions = node.get("status", {}).get("conditions") or ()
+    ready = [{"type": "Ready", "status": each["status"]} for each in conditions if each["type"] == "Ready"]
+    return {
+        "metadata": {"name": node["metadata"]["name"], "labels": node["metadata"].get("labels")},
+        "spec": {name: node.get("spec", {}).get(name) for name in ("taints", "unschedulable")},
+        "status": {"conditions": ready or [{"type": "Ready", "status": "Unknown"}]},
+    }
+
+
+def _version_of(deployment: Object) -> str | None:
+    """A Deployment's status changes whenever a pod is replaced, so its pods need no watch."""
+    metadata = deployment["metadata"]
+    return f"{metadata['uid']} {metadata['resourceVersion']}" if metadata["name"] in (DNS, INGRESS) else None
+
+
+_NODES = Query("Node", outline_of)
+_DEPLOYMENTS = Query(DEPLOYMENT, _version_of, namespace=NAMESPACE)
+
+
+@dataclass
+class _Progress:
+    """This master's work on one Deployment. `places` are all nodes that could take a pod at one of the evictions."""
+
+    scalings: Attempts = field(default_factory=lambda: Attempts(SCALE_DELAY))
+    evictions: Attempts = field(default_factory=lambda: Attempts(EVICTION_DELAY))
+    places: set[str] = field(default_factory=set)
+    refusal: str = ""
+
+
+class Spreader:
+    """`obstacles` says for each Deployment's name why Kairos does not spread its pods, if it knows a reason."""
+
+    def __init__(self, host: JobHost, switch: Switch) -> None:
+        self.obstacles: dict[str, str] = {}
+        self._host = host
+        self._switch = switch
+        self._changed = asyncio.Event()
+        self._progress = {DNS: _Progress(), INGRESS: _Progress()}
+        self._pause: float | None = None
+        switch.listeners.append(self._changed.set)
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        cache = cache_of(self._host)
+        async with (
+            cache.follow(_NODES, lambda _: self._changed.set()) as nodes,
+            cache.follow(_DEPLOYMENTS, lambda _: self._changed.set()) as deployments,
+            asyncio.TaskGroup() as tasks,
+        ):
+            tasks.create_task(self._follow_members())
+            while True:
+                self._changed.clear()
+                self._pause = None
+                is_current = not (nodes.error or deployments.error) and self._switch.is_on is not None
+                may_act = is_current and self._is_responsible()
+                for name, progress in self._progress.items():
+                    if may_act and f"{NAMESPACE}/{name}" in deployments.objects:
+                        await self.reconcile(name, dict(nodes.objects))
+                    else:
+                        progress.evictions.postpone()
+                        self.obstacles.pop(name, None)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(self._pause):
+                        await self._changed.wait()
+                await asyncio.sleep(PAUSE)
+
+    async def reconcile(self, name: str, nodes: Mapping[str, Object]) -> None:
+        """Take the next step for one Deployment, if one is due."""
+        try:
+            api = connect(self._host)
+            if deployment := await api.get(DEPLOYMENT, NAMESPACE, name):
+                self.obstacles[name] = await self._step(api, deployment, nodes)
+        except (EngineError, ValueError) as error:
+            logger.debug("cannot spread the pods of %s: %s", name, error)
+            self.obstacles[name] = clean(str(error), 300)
+            self._again_in(RETRY)
+
+    async def _step(self, api: KubernetesClient, deployment: Object, nodes: Mapping[str, Object]) -> str:
+        """Return the obstacle, or ""."""
+        if await _disown(api, deployment):
+            return ""
+        progress = self._progress[deployment["metadata"]["name"]]
+        is_on = bool(self._switch.is_on)
+        places = self._places(deployment, nodes)
+        replicas = spreading.replicas_of(deployment)
+        wanted = spreading.wanted_replicas(deployment, is_on=is_on, nodes=len(nodes), places=len(places))
+        if wanted != replicas:
+            return await self._scale(api, deployment, wanted)
+        progress.scalings.reached(time.monotonic())
+        if not is_on:
+            obstacle = ""
+        elif spreading.has_state(deployment):
+            obstacle = "it has a volume, or gets certificates with ACME"
+        elif len(places) < 2:
+            obstacle = "no other node can run its pods"
+        elif replicas < 2:
+            obstacle = f"somebody has set its replicas to {replicas}"
+        else:
+            return await self._move_pod(api, deployment, places)
+        progress.evictions.postpone()
+        return obstacle
+
+    async def _scale(self, api: KubernetesClient, deployment: Object, wanted: int) -> str:
+        name = deployment["metadata"]["name"]
+        progress = self._progress[name]
+        if obstacle := await _customization(api, name) or await _autoscaler(api, name):
+            return obstacle
+        wait = progress.scalings.wait(time.monotonic())
+        if wait is None:
+            return "something keeps resetting its replicas"
+        if wait:
+            self._again_in(wait)
+            return ""
+        await api.amend(deployment, {"metadata": {"annotations": {RECORD: str(wanted)}}, "spec": {"replicas": wanted}})
+        progress.scalings.made()
+        logger.info("scaled the Deployment %s/%s to %d", NAMESPACE, name, wanted)
+        return ""
+
+    async def _move_pod(self, api: KubernetesClient, deployment: Object, places: set[str]) -> str:
+        name = deployment["metadata"]["name"]
+        progress = self._progress[name]
+        pods = await _pods_of(api, deployment) if spreading.is_settled(deployment) else []
+        if len({pod.node for pod in pods if pod.is_active and pod.node}) > 1:
+            progress.evictions.reached(time.monotonic())
+            return ""
+        # The status of the Deployment does not change when a terminating pod ends, so such a pod must not delay this.
+        pod = spreading.pod_to_evict([each for each in pods if each.is_active], places)
+        if pod is None:
+            progress.evictions.postpone()
+            return ""
+        if obstacle := await _customization(api, name):
+            return obstacle
+        if not places <= progress.places:
+            progress.places |= places
+            progress.evictions = Attempts(EVICTION_DELAY)
+        wait = progress.evictions.wait(time.monotonic())
+        if wait is None:
+            return progress.refusal or f"Kubernetes has put an evicted pod on {clean(pod.node)} again"
+        if wait:
+            self._again_in(wait)
+        else:
+            await self._evict(api, pod, progress)
+        return progress.refusal
+
+    async def _evict(self, api: KubernetesClient, pod: Pod, progress: _Progress) -> None:
+        progress.evictions.made()
+        progress.refusal = ""
+        self._again_in(RETRY)
+        try:
+            await api.evict(NAMESPACE, pod.name, pod.uid)
+        except EngineError as error:  # such as a disruption budget
+            progress.refusal = clean(str(error), 400)
+        else:
+            logger.info(
+                "evicted the pod %s/%s, so that it starts on another node than %s", NAMESPACE, pod.name, pod.node
+            )
+
+    def _places(self, deployment: Object, nodes: Mapping[str, Object]) -> set[str]:
+        """Return the nodes that can take a pod. Gossip notices a lost machine long before Kubernetes does."""
+        pod = deployment["spec"]["template"]["spec"]
+        offline = self._offline_nodes()
+        usable = (name for name, node in nodes.items() if may_run(pod, node) and not node["spec"]["unschedulable"])
+        return {name for name in usable if name not in offline}
+
+    def _offline_nodes(self) -> set[str]:
+        members = [each for each in self._host.members() if each.cluster == self._host.me.cluster]
+        online = {each.node.lower() for each in members if each.alive}
+        return {each.node.lower() for each in members} - online
+
+    def _is_responsible(self) -> bool:
+        return self._host.kubeconfig is not None and online_masters(self._host)[:1] in ([], [self._host.me.peer])
+
+    def _again_in(self, seconds: float) -> None:
+        self._pause = seconds if self._pause is None else min(self._pause, seconds)
+
+    async def _follow_members(self) -> None:
+        last = None
+        async for _ in self._host.changes():
+            if (current := (self._offline_nodes(), self._is_responsible())) != last:
+                last = current
+                self._changed.set()
+            await asyncio.sleep(PAUSE)
+
+
+async def _disown(api: KubernetesClient, deployment: Object) -> bool:
+    """Give up the fields that Kairos has written, and return True if there were any.
+
+    Helm 4 applies on the server. It would fail to upgrade Traefik if the count had another manager.
+    """
+    entries = deployment["metadata"].get("managedFields") or ()
+    others = [each for each in entries if each.get("manager") != OWNER]
+    if not others or len(others) == len(entries):
+        return False
+    await api.amend(deployment, {"metadata": {"managedFields": others}})
+    return True
+
+
+async def _customization(api: KubernetesClient, name: str) -> str:
+    """Return why Traefik is the user's, or "". Nothing watches the chart: Helm then changes the Deployment."""
+    if name != INGRESS:
+        return ""
+    chart = await api.get("helm.cattle.io/v1/HelmChart", NAMESPACE, name)
+    config = await api.get("helm.cattle.io/v1/HelmChartConfig", NAMESPACE, name)
+    if spreading.is_as_packaged(chart, config):
+        return ""
+    return "it has a HelmChartConfig" if config else "it is not the Traefik that k3s includes"
+
+
+async def _autoscaler(api: KubernetesClient, name: str) -> str:
+    """An autoscaler that agrees with the present count has never written it, so the managed fields do not show it."""
+    for each in await api.list("autoscaling/v1/HorizontalPodAutoscaler", namespace=NAMESPACE):
+        target = each["spec"]["scaleTargetRef"]
+        if (target["kind"], target["name"]) == ("Deployment", name):
+            return f"the HorizontalPodAutoscaler {clean(each['metadata']['name'])} sets its replicas"
+    return ""
+
+
+async def _pods_of(api: KubernetesClient, deployment: Object) -> list[Pod]:
+    """Raises EngineError, or ValueError if a pod is over a limit."""
+    labels = deployment["spec"]["selector"].get("matchLabels") or {}
+    selector = ",".join(f"{key}={value}" for key, value in labels.items())
+    pods = map(read_pod, await api.list("Pod", selector, namespace=NAMESPACE))
+    return [pod for pod in pods if pod.owner == ("Deployment", deployment["metadata"]["name"])]

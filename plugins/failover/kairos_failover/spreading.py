@@ -1,0 +1,149 @@
+"""Decides how CoreDNS and k3s' Traefik get pods on two nodes. No I/O.
+
+Source: kubernetes.io, reference/using-api/server-side-apply; k3s, manifests/coredns.yaml and manifests/traefik.yaml.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from kairos_failover.enabling import OWNER
+from kairos_sdk.kubernetes.client import Object
+from kairos_sdk.kubernetes.pods import Pod
+
+DNS = "coredns"
+INGRESS = "traefik"
+
+RECORD = "kairos.io/replicas"
+"""The annotation with the count that Kairos has set last. Any other count is somebody else's."""
+
+MAX_ATTEMPTS = 5
+"""Changes in a row that do not last. After that many, something else has the last word."""
+
+LASTING = 600.0
+"""Seconds after which a change has lasted, so that the attempts are counted from zero."""
+
+_WITHOUT_DATA = frozenset(("configMap", "downwardAPI", "emptyDir", "projected", "secret"))
+
+
+@dataclass
+class Attempts:
+    """Limits the attempts to reach a goal. The first waits for `delay` seconds, and each further one twice as long."""
+
+    delay: float
+    count: int = 0
+    _needed_since: float | None = None
+    _reached_since: float | None = None
+
+    @property
+    def is_exhausted(self) -> bool:
+        """True if no further attempt is allowed."""
+        return self.count >= MAX_ATTEMPTS
+
+    def wait(self, now: float) -> float | None:
+        """Note that an attempt is needed. Return the seconds until it is due, or None if none is allowed."""
+        if self._reached_since is not None and now - self._reached_since >= LASTING:
+            self.count = 0
+        self._reached_since = None
+        if self._needed_since is None:
+            self._needed_since = now
+        if self.is_exhausted:
+            return None
+        return max(0.0, self._needed_since + self.delay * (1 << self.count) - now)
+
+    def made(self) -> None:
+        """Count an attempt."""
+        self.count += 1
+        self.postpone()
+
+    def postpone(self) -> None:
+        """Note that no attempt is possible now. The delay starts again afterwards."""
+        self._needed_since = None
+
+    def reached(self, now: float) -> None:
+        """Note that the goal is reached."""
+        self.postpone()
+        if self._reached_since is None:
+            self._reached_since = now
+
+
+def replicas_of(deployment: Object) -> int:
+    """Return the number of pods that a Deployment should have."""
+    return int(deployment["spec"].get("replicas", 1))
+
+
+def is_count_ours(deployment: Object) -> bool:
+    """Return True if a Deployment has the count that Kairos has set, or the single replica of k3s."""
+    entries = deployment["metadata"].get("managedFields") or ()
+    managers = {each.get("manager", "") for each in entries if "f:replicas" in _spec_fields(each)}
+    if not all(each == OWNER or _is_of_k3s(each) for each in managers):
+        return False
+    replicas = replicas_of(deployment)
+    if (deployment["metadata"].get("annotations") or {}).get(RECORD) == str(replicas):
+        return True
+    # If the field has no manager, `kubectl scale` and autoscalers change it without becoming one.
+    return replicas == 1 and bool(managers)
+
+
+def _spec_fields(entry: Object) -> Object:
+    fields: Object = (entry.get("fieldsV1") or {}).get("f:spec") or {}
+    return fields
+
+
+def _is_of_k3s(manager: str) -> bool:
+    """k3s applies its manifests as deploy@NODE, and installs its charts with Helm."""
+    return manager == "helm" or manager.startswith("deploy@")
+
+
+def wanted_replicas(deployment: Object, *, is_on: bool, nodes: int, places: int) -> int:
+    """Return the count for a Deployment. Of the cluster's `nodes`, `places` can take one of its pods now."""
+    replicas = replicas_of(deployment)
+    if not is_count_ours(deployment):
+        return replicas
+    if not is_on or nodes == 1 or has_state(deployment):
+        return 1
+    # A drain or an outage ends, so it does not lower the count.
+    return 2 if places > 1 else replicas
+
+
+def has_state(deployment: Object) -> bool:
+    """Return True if a Deployment's pods keep data, or get certificates with Traefik's ACME client."""
+    pod = deployment["spec"]["template"]["spec"]
+    containers = pod.get("containers") or ()
+    written = {it["name"] for each in containers for it in each.get("volumeMounts") or () if not it.get("readOnly")}
+    for volume in pod.get("volumes") or ():
+        if "persistentVolumeClaim" in volume or (volume["name"] in written and _WITHOUT_DATA.isdisjoint(volume)):
+            return True
+    arguments = [it for each in containers for it in each.get("args") or ()]
+    variables = [it["name"] for each in containers for it in each.get("env") or ()]
+    return any(".acme." in each.lower().replace("_", ".") for each in (*arguments, *variables))
+
+
+def is_as_packaged(chart: Object | None, config: Object | None) -> bool:
+    """Return True if Traefik is that of k3s, given its HelmChart and its HelmChartConfig."""
+    return chart is not None and config is None and "replicas" not in json.dumps(chart.get("spec"))
+
+
+def is_settled(deployment: Object) -> bool:
+    """Return True if a Deployment has all its pods, and they are current and available."""
+    status = deployment.get("status") or {}
+    if status.get("observedGeneration", 0) < deployment["metadata"].get("generation", 0):
+        return False
+    counts = {status.get(name, 0) for name in ("replicas", "updatedReplicas", "availableReplicas")}
+    return counts == {replicas_of(deployment)}
+
+
+def pod_to_evict(pods: Sequence[Pod], places: Collection[str]) -> Pod | None:
+    """Return the pod to evict if several active `pods` share one node, all are ready, and another node can take one.
+
+    The node itself must be among the `places`: a drain or the loss of the node moves the pods anyway.
+    """
+    nodes = {pod.node for pod in pods}
+    if len(pods) < 2 or len(nodes) > 1 or any(pod.trouble for pod in pods):
+        return None
+    if len(places) < 2 or pods[0].node not in places:
+        return None
+    # If two masters act at once, both choose the same pod.
+    return max(pods, key=lambda pod: (pod.unix_created, pod.name))

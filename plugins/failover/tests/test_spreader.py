@@ -1,0 +1,272 @@
+"""Spreading, with the fake API server. tests/system/test_failover_spreading.py has the real managed fields."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from kairos_failover import spreader
+from kairos_failover.enabling import OWNER
+from kairos_failover.spreader import DEPLOYMENT, Spreader, outline_of
+from kairos_failover.spreading import LASTING, MAX_ATTEMPTS, RECORD, has_state, is_count_ours
+
+from kairos_core import EngineError, Member, PeerId, SecretStr
+from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_testing.jobs import FakeJobHost
+from kairos_testing.k3s.in_process import api_server
+
+SYSTEM = "kube-system"
+ONE, TWO = (Member(PeerId(bytes([n]) * 32), f"n{n}", "kairos", node=f"n{n}") for n in (1, 2))
+
+
+def item(version, kind, name, metadata=None, **fields):
+    metadata = {"namespace": SYSTEM, "name": name, **(metadata or {})}
+    return {"apiVersion": version, "kind": kind, "metadata": metadata, **fields}
+
+
+def managed_by(*managers):
+    status = {"manager": "k3s", "subresource": "status", "fieldsV1": {"f:status": {"f:replicas": {}}}}
+    return [status, *({"manager": each, "fieldsV1": {"f:spec": {"f:replicas": {}}}} for each in managers)]
+
+
+def deployment(name="coredns", replicas=1, managers=("deploy@n1",), record=None, **pod):
+    metadata = {"managedFields": managed_by(*managers), "annotations": {RECORD: record} if record else {}}
+    spec = {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": {"spec": pod}}
+    status = dict.fromkeys(("replicas", "updatedReplicas", "availableReplicas"), replicas)
+    return item("apps/v1", "Deployment", name, metadata, spec=spec, status=status)
+
+
+def pod(name, on="n1", ready="True", owner="coredns"):
+    reference = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": f"{owner}-abc", "controller": True}
+    metadata = {"labels": {"app": owner, "pod-template-hash": "abc"}, "ownerReferences": [reference]}
+    status = {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]}
+    return item("v1", "Pod", name, metadata, spec={"nodeName": on}, status=status)
+
+
+def node(name, ready="True", **spec):
+    status = {"conditions": [{"type": "Ready", "status": ready}]}
+    return outline_of({"metadata": {"name": name}, "spec": spec, "status": status})
+
+
+def chart(kind="HelmChart", values=""):
+    return item("helm.cattle.io/v1", kind, "traefik", spec={"valuesContent": values})
+
+
+class Cluster:
+    """A master's spreader on a clock that the test moves."""
+
+    def __init__(self, host, api):
+        self.host = host
+        self.api = api
+        self.now = 0.0
+        self.nodes = [node("n1"), node("n2")]
+        self.switch = SimpleNamespace(is_on=True, listeners=[])
+        self.spreader = Spreader(host, self.switch)
+
+    async def create(self, *items):
+        for each in items:
+            await self.api.create(each)
+
+    async def settle(self, name="coredns", seconds=500):
+        """Reconcile before and after some time, and return the Deployment's count."""
+        for step in (0, seconds):
+            self.now += step
+            await self.spreader.reconcile(name, {each["metadata"]["name"]: each for each in self.nodes})
+        return (await self.api.get(DEPLOYMENT, SYSTEM, name))["spec"]["replicas"]
+
+    async def set_count(self, replicas, *managers):
+        fields = {"metadata": {"managedFields": managed_by(*managers)}, "spec": {"replicas": replicas}}
+        await self.api.patch(DEPLOYMENT, SYSTEM, "coredns", fields)
+
+    async def pods(self):
+        return sorted(each["metadata"]["name"] for each in await self.api.list("Pod"))
+
+
+@pytest.fixture
+async def cluster(tmp_path, monkeypatch):
+    with api_server(tmp_path) as kubeconfig:
+        host = FakeJobHost(tmp_path)
+        host.me = ONE
+        host.others = [TWO]
+        host.kubeconfig = SecretStr(kubeconfig)
+        made = Cluster(host, KubernetesClient(kubeconfig, "test"))
+        monkeypatch.setattr(spreader, "time", SimpleNamespace(monotonic=lambda: made.now))
+        yield made
+
+
+@pytest.mark.parametrize(
+    ("replicas", "managers", "record", "is_ours"),
+    [
+        (1, ["deploy@n1"], None, True),
+        (1, ["helm"], "2", True),
+        (2, [], "2", True),
+        (2, [OWNER], "2", True),
+        (1, [], "1", True),
+        (1, [], "2", False),
+        (1, ["kubectl"], None, False),
+        (1, ["helm", "argocd-controller"], None, False),
+        (0, ["helm"], None, False),
+        (3, ["helm"], "2", False),
+        (2, ["kubeadm"], None, False),
+        (1, ["k0s"], None, False),
+    ],
+)
+def test_only_the_counts_of_k3s_and_of_kairos_may_change(replicas, managers, record, is_ours):
+    assert is_count_ours(deployment("coredns", replicas, managers, record)) == is_ours
+
+
+@pytest.mark.parametrize(
+    ("source", "container", "expected"),
+    [
+        ({"emptyDir": {}}, {}, False),
+        ({"configMap": {}}, {}, False),
+        ({"hostPath": {}}, {"volumeMounts": [{"name": "data", "readOnly": True}]}, False),
+        ({"hostPath": {}}, {}, True),
+        ({"nfs": {}}, {}, True),
+        ({"persistentVolumeClaim": {}}, {"volumeMounts": []}, True),
+        ({"emptyDir": {}}, {"args": ["--certificatesResolvers.le.acme.email=a@example.org"]}, True),
+        ({"emptyDir": {}}, {"env": [{"name": "TRAEFIK_CERTIFICATESRESOLVERS_LE_ACME_EMAIL"}]}, True),
+    ],
+)
+def test_a_written_volume_and_acme_are_state(source, container, expected):
+    containers = [{"volumeMounts": [{"name": "data"}], **container}]
+    assert has_state(deployment(containers=containers, volumes=[{"name": "data", **source}])) == expected
+
+
+async def test_the_count_follows_the_cluster_but_not_a_drain_or_an_outage(cluster):
+    await cluster.create(deployment())
+    for nodes, replicas in (
+        ([node("n1")], 1),
+        ([node("n1"), node("n2", ready="False")], 1),
+        ([node("n1"), node("n2")], 2),
+        ([node("n1"), node("n2", unschedulable=True)], 2),
+        ([node("n1"), node("n2", ready="Unknown")], 2),
+        ([node("n1")], 1),
+        ([node("n1"), node("n3")], 2),
+    ):
+        cluster.nodes = nodes
+        assert await cluster.settle() == replicas
+
+
+async def test_turning_failover_off_takes_back_only_its_own_count(cluster):
+    await cluster.create(deployment(), deployment("traefik", 2, ["helm"]), chart())
+    assert await cluster.settle() == 2
+    cluster.switch.is_on = False
+    assert await cluster.settle() == 1
+    assert await cluster.settle("traefik") == 2
+
+
+async def test_a_reset_count_is_raised_again_but_not_for_ever(cluster):
+    await cluster.create(deployment())
+    for _ in range(MAX_ATTEMPTS):
+        assert await cluster.settle(seconds=60) == 2
+        await cluster.set_count(1, "deploy@n2")
+    assert await cluster.settle(seconds=86400) == 1
+    assert cluster.spreader.obstacles["coredns"] == "something keeps resetting its replicas"
+
+
+async def test_resets_at_long_intervals_are_always_repaired(cluster):
+    await cluster.create(deployment())
+    for _ in range(MAX_ATTEMPTS + 1):
+        assert await cluster.settle() == 2
+        await cluster.settle(seconds=LASTING)
+        await cluster.set_count(1, "deploy@n2")
+
+
+async def test_kairos_does_not_stay_the_manager_of_the_count(cluster):
+    await cluster.create(deployment(replicas=2, managers=[OWNER], record="2"))
+    assert await cluster.settle() == 2
+    assert (await cluster.api.get(DEPLOYMENT, SYSTEM, "coredns"))["metadata"]["managedFields"] == managed_by()
+
+
+AUTOSCALER = item(
+    "autoscaling/v1",
+    "HorizontalPodAutoscaler",
+    "web",
+    spec={"scaleTargetRef": {"kind": "Deployment", "name": "traefik"}},
+)
+
+
+@pytest.mark.parametrize(
+    ("others", "replicas", "obstacle"),
+    [
+        ([chart()], 2, ""),
+        ([chart(), chart("HelmChartConfig")], 1, "it has a HelmChartConfig"),
+        ([chart(values="deployment: {replicas: 1}")], 1, "it is not the Traefik that k3s includes"),
+        ([], 1, "it is not the Traefik that k3s includes"),
+        ([chart(), AUTOSCALER], 1, "the HorizontalPodAutoscaler web sets its replicas"),
+    ],
+)
+async def test_only_the_unchanged_traefik_of_k3s_is_scaled(cluster, others, replicas, obstacle):
+    await cluster.create(deployment("traefik", managers=["helm"]), *others)
+    assert await cluster.settle("traefik") == replicas
+    assert cluster.spreader.obstacles["traefik"] == obstacle
+
+
+async def test_one_of_two_pods_on_a_node_is_evicted_after_a_delay(cluster):
+    await cluster.create(deployment(replicas=2, managers=["kubeadm"]), pod("a"), pod("b"))
+    await cluster.settle(seconds=1)
+    assert await cluster.pods() == ["a", "b"]
+    await cluster.settle()
+    await cluster.settle()
+    assert await cluster.pods() == ["a"]
+
+
+@pytest.mark.parametrize(
+    "nodes",
+    [
+        [node("n1")],
+        [node("n1"), node("n2", unschedulable=True)],
+        [node("n1"), node("n2", ready="Unknown")],
+        [node("n1"), node("n2", taints=[{"key": "gpu", "effect": "NoSchedule"}])],
+        [node("n1", unschedulable=True), node("n2"), node("n3")],
+    ],
+    ids=["alone", "other drained", "other not ready", "other tainted", "own drained"],
+)
+async def test_nothing_is_evicted_unless_both_nodes_take_pods(cluster, nodes):
+    cluster.nodes = nodes
+    await cluster.create(deployment(replicas=2), pod("a"), pod("b"))
+    await cluster.settle()
+    assert await cluster.pods() == ["a", "b"]
+
+
+@pytest.mark.parametrize("case", ["not ready", "rollout", "offline", "off", "spread"])
+async def test_nothing_is_evicted_at_a_bad_time(cluster, case):
+    present = deployment(replicas=2)
+    present["status"]["updatedReplicas"] -= case == "rollout"
+    cluster.host.others = [replace(TWO, alive=case != "offline")]
+    cluster.switch.is_on = case != "off"
+    first = pod("a", on="n2" if case == "spread" else "n1", ready=str(case != "not ready"))
+    await cluster.create(present, first, pod("b"))
+    await cluster.settle()
+    assert await cluster.pods() == ["a", "b"]
+
+
+async def test_evictions_end_if_the_pod_keeps_returning_and_resume_for_a_new_node(cluster):
+    await cluster.create(deployment(replicas=2), pod("a"))
+    for _ in range(MAX_ATTEMPTS):
+        await cluster.create(pod("b"))
+        await cluster.settle()
+    await cluster.create(pod("b"))
+    await cluster.settle(seconds=86400)
+    assert await cluster.pods() == ["a", "b"]
+    assert cluster.spreader.obstacles["coredns"] == "Kubernetes has put an evicted pod on n1 again"
+    cluster.nodes.append(node("n3"))
+    await cluster.settle()
+    assert await cluster.pods() == ["a"]
+
+
+async def test_a_refused_eviction_counts_as_an_attempt_and_is_the_obstacle(cluster, monkeypatch):
+    refused = []
+
+    async def refuse(_api, _namespace, name, _uid):
+        refused.append(name)
+        raise EngineError("it would violate the pod's disruption budget")
+
+    monkeypatch.setattr(KubernetesClient, "evict", refuse)
+    await cluster.create(deployment(replicas=2), pod("a"), pod("b"))
+    for _ in range(2 * MAX_ATTEMPTS):
+        await cluster.settle()
+    assert refused == ["b"] * MAX_ATTEMPTS
+    assert "disruption budget" in cluster.spreader.obstacles["coredns"]
