@@ -28,7 +28,7 @@ _CORDONED_BY = "kairos.io/cordoned-by-"
 _AUTOMATIC = (
     *("kubernetes.io/", "beta.kubernetes.io/", "node.kubernetes.io/", "node.cloudprovider.kubernetes.io/"),
     *(CONTROL_PLANE, "node-role.kubernetes.io/master", "node-role.kubernetes.io/etcd"),
-    *("node.k0sproject.io/", _CORDONED_BY),
+    *("node.k0sproject.io/", "kairos.io/lost", _CORDONED_BY),
 )
 """Prefixes of the labels and taints that describe a machine's hardware, role or state, and so are not passed on."""
 

@@ -47,6 +47,8 @@ class Member:
     """The self-reported name of its Kubernetes Node, or empty."""
     is_metered: bool = field(default=False, kw_only=True)
     """Its self-reported `p2p.metered`. Prefer other members for work that moves data."""
+    is_in_maintenance: bool = field(default=False, kw_only=True)
+    """True if it has announced that it may go offline, with `JobHost.announce_maintenance`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -100,6 +100,7 @@ class NodeJobHost(JobHost):
             name=actions.local.durable.name or spec.name,
             cluster=spec.rules.network_id,
             is_metered=spec.is_metered,
+            is_in_maintenance=self.is_in_maintenance,
             address=address,
             role=actions.role,
             is_in_vpn=is_leased,
@@ -309,6 +310,7 @@ class NodeJobHost(JobHost):
             site=self._text(PEERS, peer, "site"),
             node=self._text(PEERS, peer, "node"),
             is_metered=entry is not None and is_metered(entry),
+            is_in_maintenance=bool(self._text(PEERS, peer, "maintenance")),
             predecessors=succession.predecessors(replacements, peer),
         )
 

@@ -188,7 +188,15 @@ def test_a_bridge_without_root_runs_only_the_jobs_that_need_no_root(
 ) -> None:
     monkeypatch.setattr(module, "needs_root", lambda _: True)
     bridge(tmp_path, "--token", TOKEN)
-    assert run.config.p2p.plugins.jobs == ("apps", "failover", "fleet", "fleet-restore", "images", "monitoring", "volumes")
+    assert run.config.p2p.plugins.jobs == (
+        "apps",
+        "failover",
+        "fleet",
+        "fleet-restore",
+        "images",
+        "monitoring",
+        "volumes",
+    )
 
 
 def test_a_bridge_remembers_its_configuration_file_unless_a_flag_selects_the_cluster(run: Run, tmp_path: Path) -> None:

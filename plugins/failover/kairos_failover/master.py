@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from kairos_core import Finding, JobHost
 from kairos_failover.enabling import Switch
+from kairos_failover.node_monitor import NodeMonitor
 from kairos_failover.settings import FailoverSettings
 from kairos_failover.spreader import Spreader
 
@@ -20,13 +21,15 @@ class Master:
     def __init__(self, host: JobHost, settings: FailoverSettings, started: float) -> None:
         self._switch = Switch(host, settings, started)
         self._spreader = Spreader(host, self._switch)
+        self._monitor = NodeMonitor(host, self._switch, settings.after)
 
     async def run(self) -> None:
         """Work until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._switch.run())
             tasks.create_task(self._spreader.run())
+            tasks.create_task(self._monitor.run())
 
     def examine(self) -> Sequence[Finding]:
         """Return the findings of all parts."""
-        return ()
+        return self._monitor.examine()

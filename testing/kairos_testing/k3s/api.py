@@ -14,6 +14,7 @@ import hmac
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
+from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlsplit
@@ -114,6 +115,12 @@ class Api:
         items = [_node(name, node, ready) for name, node, ready in self.store.nodes(self._grace)]
         return {"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersion": "1"}, "items": items}
 
+    def node_leases(self) -> list[dict[str, Any]]:
+        """Return the Leases of the kubelets. Raises ErrorAnswer."""
+        if not self.has_quorum():
+            raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, "etcdserver: no leader")
+        return [_lease(name, node) for name, node, _ in self.store.nodes(self._grace) if "renewed" in node]
+
     def endpoints(self) -> dict[str, Any]:
         """Return the Endpoints of the Service `kubernetes`: the leases in this datastore, and the other servers."""
         recent = time.monotonic() - SILENT
@@ -171,6 +178,13 @@ class Api:
             "certificate": self.store.certificate(name),
             "kubelet": asdict(issue_identity(self.store.client_authority(), name)) if is_first else None,
         }
+
+
+def _lease(name: str, node: Mapping[str, Any]) -> dict[str, Any]:
+    renewed = f"{datetime.fromtimestamp(node['renewed'], UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+    metadata = {"namespace": "kube-node-lease", "name": name, "uid": f"lease-{name}-{node['life']}"}
+    spec = {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": renewed}
+    return {"kind": "Lease", "apiVersion": "coordination.k8s.io/v1", "metadata": metadata, "spec": spec}
 
 
 def _node(name: str, node: Mapping[str, Any], ready: bool) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.server
 import json
+import os
 import re
 import socket
 import ssl
@@ -26,6 +27,8 @@ MAX_REQUEST = 1 << 20
 
 IDLE_TIMEOUT = 90
 """Seconds after which a connection without a request is closed, as by the real API server."""
+
+_NODE_LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 
 
 class _ApiHandler(http.server.BaseHTTPRequestHandler):
@@ -123,11 +126,32 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         if path == "/stand-in/objects":
             return json.dumps(self.api.store.objects())
         if self.command != "GET":
-            return _encode(leader.write(self.api, self.command, self.path, body))
+            written = leader.write(self.api, self.command, self.path, body)
+            self._audit(path)
+            return _encode(written)
+        if path.startswith(_NODE_LEASES):
+            return _encode(self._node_leases(path.removeprefix(_NODE_LEASES).lstrip("/")))
         answer = objects.answer(self.api.store, self.command, self.path, body)
         if "items" in answer and "as=PartialObjectMetadataList" in self.headers.get("Accept", ""):
             answer = {**answer, "items": [{"metadata": each["metadata"]} for each in answer["items"]]}
         return _encode(answer)
+
+    def _audit(self, path: str) -> None:
+        """Append a deletion's path and client to the file that KAIROS_FAKE_DELETIONS names, if it is set."""
+        if self.command == "DELETE" and (file := os.environ.get("KAIROS_FAKE_DELETIONS")):
+            with Path(file).open("a") as deletions:
+                deletions.write(f"{path} {self.headers.get('User-Agent', '')}\n")
+
+    def _node_leases(self, name: str) -> Any:
+        """Return one kubelet's Lease, or a page of all. They cannot be watched."""
+        if not name:
+            return Collection(self.api.store, "node-leases", self.api.node_leases).page(self.path.partition("?")[2])
+        with suppress(ErrorAnswer):  # a test may have written its own
+            return objects.answer(self.api.store, "GET", self.path, {})
+        for lease in self.api.node_leases():
+            if lease["metadata"]["name"] == name:
+                return lease
+        raise ErrorAnswer(HTTPStatus.NOT_FOUND)
 
     def _one_node(self, name: str, body: Mapping[str, Any]) -> str:
         found = [item for item in self.api.nodes()["items"] if item["metadata"]["name"] == name]
@@ -140,8 +164,11 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         elif self.command == "PATCH":
             spec = {**found[0]["spec"], **body.get("spec", {})}
             labels = body.get("metadata", {}).get("labels", {})
-            self.api.store.patch(name, is_cordoned=spec.get("unschedulable") is True, labels=labels)
-            self.api.store.taint(name, spec.get("taints") or [])
+            # Each part is replicated by itself, so an unchanged one must not undo a write to another server.
+            if labels or "unschedulable" in body.get("spec", {}):
+                self.api.store.patch(name, is_cordoned=spec.get("unschedulable") is True, labels=labels)
+            if "taints" in body.get("spec", {}):
+                self.api.store.taint(name, spec["taints"] or [])
         return json.dumps({"kind": "Node", "apiVersion": "v1", **found[0]})  # only the items of a list lack these
 
     def _members(self, body: Mapping[str, Any]) -> str:

@@ -27,6 +27,9 @@ from kairos_testing.k3s.requirements import etcd_of
 LEASE = 15
 """Seconds that an API server stays an endpoint without renewing its lease."""
 
+RENEW_INTERVAL = 10.0
+"""Seconds between two renewals of a node's Lease, as by the kubelet."""
+
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
@@ -147,6 +150,9 @@ class Store:
             digest = _digest(heartbeat.password)
             if old.get("password", digest) != digest and not is_local:
                 raise PermissionError(heartbeat.name)
+            renewed = old.get("renewed", 0.0)
+            if is_first or abs(time.time() - renewed) >= RENEW_INTERVAL:
+                renewed = time.time()
             state["nodes"][heartbeat.name] = {
                 "ip": heartbeat.ip,
                 "roles": list(heartbeat.roles),
@@ -155,6 +161,7 @@ class Store:
                 "created": old.get("created") or time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
                 "life": old.get("life", 0),
                 "beats": old.get("beats", 0) + 1,
+                "renewed": renewed,
             }
             self._advanced[heartbeat.name] = self._clock()
 
@@ -179,7 +186,7 @@ class Store:
     def taint(self, name: str, taints: list[Any]) -> None:
         """Replace a node's taints."""
         with self._transaction() as state:
-            state.setdefault("taints", {})[name] = [time.time(), json.dumps(taints)]
+            _set_taints(state, name, taints)
 
     def forget(self, name: str) -> None:
         """Delete a node, with its password, labels and taints."""
@@ -188,7 +195,7 @@ class Store:
             if "ip" in node:
                 state["nodes"][name] = {"life": node["life"] + 1, "beats": 0}
                 state.setdefault("patches", {})[name] = [time.time(), False, []]
-                state.setdefault("taints", {})[name] = [time.time(), "[]"]
+                _set_taints(state, name, [])
 
     def add_member(self, name: str, url: str) -> None:
         with self._transaction() as state:
@@ -319,11 +326,11 @@ class Store:
     def _lasting(self) -> str:
         """Serialize the cluster state, so that the caller can detect whether it has changed.
 
-        Heartbeat counts are omitted unless other servers read them from a shared file.
+        Heartbeat counts and renewals are omitted unless other servers read them from a shared file.
         """
         nodes = self._state["nodes"]
         if not self.shared:
-            nodes = {name: {**node, "beats": 0} for name, node in nodes.items()}
+            nodes = {name: {**node, "beats": 0, "renewed": 0} for name, node in nodes.items()}
         return json.dumps({**self._state, "nodes": nodes})
 
     def _read(self) -> dict[str, Any]:
@@ -342,6 +349,12 @@ class Store:
         with self._path.with_suffix(".lock").open("w") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             yield
+
+
+def _set_taints(state: dict[str, Any], name: str, taints: list[Any]) -> None:
+    """The later write wins a merge, also if the earlier one came from a server whose clock was ahead."""
+    earlier = state.setdefault("taints", {}).get(name, [0.0])[0]
+    state["taints"][name] = [max(time.time(), earlier + 0.001), json.dumps(taints)]
 
 
 def _age(node: Mapping[str, Any]) -> tuple[int, int]:

@@ -1,0 +1,152 @@
+"""Deletes the replaceable pods of one lost node, so that their ReplicaSets start new ones.
+
+It deletes a pod as Kubernetes does on an unreachable node: with its grace period, and whatever its disruption budget
+says. The pod leaves its Services at once, and stays Terminating until its kubelet returns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection
+
+from kairos_core import EngineError, JobHost
+from kairos_failover.enabling import connect
+from kairos_failover.events import Event, record
+from kairos_failover.replaceable import controller_of, is_active, objection_of_owners, objection_of_pod
+from kairos_failover.taints import change_taint, read_renewals, taint_of
+from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.tables import key_of
+from kairos_sdk.text import clean
+
+PAUSES = (2.0, 4.0, 8.0, 15.0, 30.0, 60.0, 120.0, 120.0)
+"""Seconds between the passes. A pod may have been on its way to the node, or another node may have become ready for
+it. By the last pass, Kubernetes has evicted the pods itself."""
+
+RETRY_DELAYS = (1.0, 30.0)
+"""The first and the longest pause after a failed pass, in seconds."""
+
+LASTING_FAILURES = 4
+"""Failed passes in a row that are reported. A single one is normal, since all masters try at about the same time."""
+
+logger = logging.getLogger(__name__)
+
+
+class Evacuation:
+    """The work on a node whose Lease has stopped at `renewal`. `error` is not empty while the work keeps failing.
+
+    `live_nodes` returns the names of the Nodes that are alive.
+    """
+
+    def __init__(self, host: JobHost, node: str, renewal: str, live_nodes: Callable[[], Collection[str]]) -> None:
+        self.renewal = renewal
+        self.error = ""
+        self._host = host
+        self._node = node
+        self._live_nodes = live_nodes
+        self._explained: set[str] = set()  # the UIDs of the pods that stay
+
+    async def run(self) -> None:
+        """Work until Kubernetes has taken over. The caller cancels this when the node stops being lost."""
+        for pause in (0.0, *PAUSES):
+            await asyncio.sleep(pause)
+            await self._pass_until_done()
+
+    async def _pass_until_done(self) -> None:
+        delay = RETRY_DELAYS[0]
+        failures = 0
+        while True:
+            try:
+                await self._pass(connect(self._host))
+            except EngineError as error:
+                failures += 1
+                if failures == LASTING_FAILURES:
+                    logger.warning("cannot replace the pods of the lost node %s: %s", self._node, error)
+                if failures >= LASTING_FAILURES:
+                    self.error = clean(str(error), 400)
+                    delay = min(2 * delay, RETRY_DELAYS[1])
+                await asyncio.sleep(delay)
+            else:
+                self.error = ""
+                return
+
+    async def _pass(self, api: KubernetesClient) -> None:
+        node = await api.get("Node", "", self._node)
+        if node is None or not await self._is_still_silent(api):
+            return
+        taint = taint_of(node)
+        if taint != self.renewal and await change_taint(api, self._node, taint, self.renewal):
+            logger.warning("the node %s is lost: neither its agent nor its kubelet answers", self._node)
+            message = "Neither the agent nor the kubelet answers. Pods without volumes are replaced on other nodes"
+            await record(api, node, Event("NodeLost", message, self.renewal, "Warning"))
+        failure = None
+        for pod in await self._candidates(api):
+            try:
+                await self._replace(api, pod)
+            except EngineError as error:  # an admission webhook may refuse one pod, and allow the others
+                failure = error
+        if failure is not None:
+            raise failure
+
+    async def _replace(self, api: KubernetesClient, pod: Object) -> None:
+        if why := await _objection_of_owners(api, pod):
+            self._explain(pod, why)
+        elif await self._is_still_silent(api):  # this master may have been frozen since the last check
+            await api.remove(pod)
+            logger.info("deleted the pod %s, because its node %s is lost", key_of(pod), self._node)
+            message = f"Deleted, so that another node runs it: the node {self._node} is lost"
+            await record(api, pod, Event("ReplacedAfterNodeLoss", message))
+
+    async def _candidates(self, api: KubernetesClient) -> list[Object]:
+        """Return the outlines of the pods that are replaceable unless their owners object, by falling priority."""
+        live = self._live_nodes()
+        others: list[Object] | None = None
+        found = []
+        async for pod in api.scan("Pod", fields=f"spec.nodeName={self._node}"):
+            if not is_active(pod) or controller_of(pod, "DaemonSet"):
+                continue
+            if others is None:
+                others = [_node_outline(each) async for each in api.scan("Node") if each["metadata"]["name"] in live]
+            if why := objection_of_pod(pod, others):
+                self._explain(pod, why)
+            else:
+                found.append(_pod_outline(pod))
+        return sorted(found, key=lambda pod: -pod["spec"]["priority"])
+
+    async def _is_still_silent(self, api: KubernetesClient) -> bool:
+        renewals = await read_renewals(api, [self._node])
+        return renewals[self._node] == self.renewal and self._node not in self._live_nodes()
+
+    def _explain(self, pod: Object, why: str) -> None:
+        if pod["metadata"]["uid"] not in self._explained:
+            self._explained.add(pod["metadata"]["uid"])
+            logger.info("the pod %s stays on the lost node %s, because %s", key_of(pod), self._node, why)
+
+
+async def _objection_of_owners(api: KubernetesClient, pod: Object) -> str:
+    replica_set = await _read_controller(api, pod, "ReplicaSet")
+    if replica_set is None:
+        return "its ReplicaSet is gone"
+    deployment = await _read_controller(api, replica_set, "Deployment")
+    return objection_of_owners(replica_set, deployment)
+
+
+async def _read_controller(api: KubernetesClient, item: Object, kind: str) -> Object | None:
+    reference = controller_of(item, kind)
+    if reference is None:
+        return None
+    found = await api.get(f"apps/v1/{kind}", item["metadata"]["namespace"], reference["name"])
+    return found if found and found["metadata"]["uid"] == reference["uid"] else None
+
+
+def _pod_outline(pod: Object) -> Object:
+    """Keep little of a pod, since each may have megabytes."""
+    metadata = {key: pod["metadata"][key] for key in ("namespace", "name", "uid")}
+    metadata["ownerReferences"] = [controller_of(pod, "ReplicaSet")]
+    return {"kind": "Pod", "metadata": metadata, "spec": {"priority": pod["spec"].get("priority", 0)}}
+
+
+def _node_outline(node: Object) -> Object:
+    metadata = {key: node["metadata"].get(key) for key in ("name", "labels")}
+    conditions = node.get("status", {}).get("conditions")
+    return {"metadata": metadata, "spec": node.get("spec", {}), "status": {"conditions": conditions}}

@@ -1,0 +1,77 @@
+"""Decides whether a node is lost. No I/O.
+
+Gossip notices a silent agent within seconds, but cannot tell a stopped agent from a dead machine. The kubelet's Lease
+can: it is renewed every 10 s while the machine runs. Its date comes from the kubelet's clock, so only a change counts.
+
+Source: kubernetes.io, reference/node/node-status; k8s.io/component-helpers, apimachinery/lease.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from kairos_core import Member
+
+LONGEST_STEP = 3.0
+"""Seconds that may count between two readings of a Lease. In a longer pause, the API server may not have answered."""
+
+OUTAGE = 10.0
+"""Seconds without a reading in which a kubelet may have tried in vain to renew its Lease."""
+
+RECOVERY = 15.0
+"""Seconds that a kubelet gets after such an outage. It repeats a failed request within 7 s, or in its next turn."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeView:
+    """A Node, and its machine. It has none if it was joined by hand, or has been offline for a day."""
+
+    name: str
+    is_ready: bool
+    machine: Member | None
+
+    @property
+    def is_alive(self) -> bool:
+        """True if gossip reaches its machine. Without a machine, Kubernetes' opinion counts."""
+        return self.machine.alive if self.machine else self.is_ready
+
+
+def suspects(nodes: Collection[NodeView]) -> set[str]:
+    """Return the Nodes that are lost unless their Leases change.
+
+    If half of the nodes or a whole site are silent, a link has probably failed, and the pods still run behind it.
+    """
+    alive = [each for each in nodes if each.is_alive]
+    if 2 * len(alive) <= len(nodes):
+        return set()
+    sites = {each.machine.site for each in alive if each.machine}
+    return {
+        each.name
+        for each in nodes
+        if each.machine and not each.machine.alive and not each.machine.is_in_maintenance and each.machine.site in sites
+    }
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Silence:
+    """A suspect's Lease has shown this `renewal` for `seconds` in which the API server answered."""
+
+    renewal: str
+    seconds: float
+    read_at: float
+
+
+def observe(before: Silence | None, renewal: str, now: float, after: float) -> Silence:
+    """Add a reading of a suspect's Lease. The node is lost once the result has `after` seconds.
+
+    An empty `renewal` stands for a missing Lease, which proves nothing.
+    """
+    if before is None or not renewal or renewal != before.renewal:
+        return Silence(renewal=renewal, seconds=0.0, read_at=now)
+    step = now - before.read_at
+    if step > OUTAGE:
+        seconds = min(before.seconds, max(after - RECOVERY, 0.0))
+    else:
+        seconds = before.seconds + min(step, LONGEST_STEP)
+    return Silence(renewal=renewal, seconds=seconds, read_at=now)
