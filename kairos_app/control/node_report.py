@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from kairos_app.control.interface import NodeStatus
 from kairos_app.control.machine_table import MachineTable
@@ -31,6 +31,9 @@ from kairos_core.model import Finding, Severity
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
 
+if TYPE_CHECKING:
+    from kairos_sdk.blobs.disk_space import DiskCheck
+
 logger = logging.getLogger(__name__)
 
 _T = TypeVar("_T")
@@ -47,6 +50,7 @@ class NodeReport:
         self._failover = failover
         self._driver = node.driver
         self._reconciler = node.reconciler
+        self._disk_check: DiskCheck | None = None
 
     def status(self) -> NodeStatus:
         view = self._reconciler.look()
@@ -147,7 +151,7 @@ class NodeReport:
         return [*found, *of_machines, *left_out(situation, _findings_of(self._node.parts.jobs)), *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
-        """Check for cloned machines, distant masters, network conflicts, a full ledger and a full VPN address pool."""
+        """Check for cloned machines, distant masters, network conflicts, and a full disk, ledger or address pool."""
         view = self._reconciler.look()
         node = self._node
         quota = self._quota_warning()
@@ -163,7 +167,18 @@ class NodeReport:
         among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
         among += tuple(examine_cordons(reported))
         rotation = node.enrollment.examine() if node.enrollment else ()
-        return (*rotation, *among, *around, *([quota] if quota else ()), *node.leases.examine())
+        disks = self._of_disks(situation.name_of(view.me)) if node.kind == "node" else ()
+        return (*rotation, *among, *around, *disks, *([quota] if quota else ()), *node.leases.examine())
+
+    def _of_disks(self, name: str) -> Sequence[Finding]:
+        """Measure on request only. The agent works in these directories anyway, so a hung disk stops it in any case."""
+        from kairos_sdk.blobs import disk_space  # noqa: PLC0415 - an idle agent never needs it
+
+        engine = self._node.parts.engine
+        if self._disk_check is None:
+            self._disk_check = disk_space.DiskCheck(engine)
+        directories = disk_space.node_directories(self._node.state_directory, engine)
+        return self._disk_check.examine(name, disk_space.measure_disks(directories))
 
     def _quota_warning(self) -> Finding | None:
         nodes = self._reconciler.look().nodes
@@ -207,7 +222,10 @@ class NodeReport:
         networks = self.networks if self._is_attached else {}
         restarts = self._reconciler.engine and self._reconciler.engine.restarts
         of_jobs = _findings_of(self._node.parts.jobs)
-        found = (*examine(facts), *of_machines, *(restarts.examine() if restarts else ()), *of_jobs)
+        # Other machines report rejected arguments under this machine's name.
+        name = facts.name_of(facts.view.me)
+        rejected = [replace(each, subject=name) for each in restarts.examine()] if restarts else []
+        found = (*examine(facts), *of_machines, *rejected, *of_jobs)
         of_others = examine_reach(facts.situation, read_reaches(self._driver, facts.view))
         return (*found, *_findings_of(networks), *of_others)
 

@@ -467,6 +467,11 @@ class Node:
         return engine is not None and engine.outlives_agent and not self.has_left
 
     @property
+    def state_directory(self) -> Path:
+        """The directory with this node's state."""
+        return self._state.path
+
+    @property
     def has_left(self) -> bool:
         """Whether this machine has left the network permanently, so that its state must be deleted."""
         return self.reconciler.left.is_set()

@@ -442,6 +442,13 @@ class Engine(ABC):
         """
         return None
 
+    def data_directories(self) -> Sequence[Path]:
+        """Return the directories that Kubernetes fills on this machine. The node warns if their disks are nearly full.
+
+        They need not exist. Must be cheap.
+        """
+        return ()
+
     async def describe_node(self) -> Mapping[str, Any]:
         """Return this Node's `conditions` and its number of `pods`; see `OwnNode.describe`. Raises EngineError."""
         return {}

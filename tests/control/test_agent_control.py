@@ -1,5 +1,6 @@
 import asyncio
 import json
+import os
 
 import pytest
 
@@ -283,3 +284,15 @@ async def test_an_entry_that_does_not_fit_is_a_finding_even_if_the_job_ignores_t
     assert any("at most 16,384" in warning for warning in control.status().warnings)
     node.job_host.publish("inventory", {"rows": "few"})
     assert not subjects()
+
+
+async def test_the_agent_reports_a_full_disk_under_its_own_name(control, monkeypatch) -> None:
+    def problems():
+        return [each for each in control.doctor()[1:] if each.code == "disk-nearly-full"]
+
+    monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((4096, 4096, 1000, 1, 1, 0, 0, 0, 0, 255)))
+    [finding] = problems()
+    assert finding.verdict is Severity.WRONG
+    assert finding.subject.startswith("edge-1 /")
+    monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((4096, 4096, 1000, 900, 900, 0, 0, 0, 0, 255)))
+    assert problems() == []

@@ -267,6 +267,12 @@ class K0sEngine(Engine):
         given = (argument_value(launch.arguments, "kubelet-extra-args") or "").split()
         return {}, (*(f"--config={self._disk.path(name)}" for name in files), *given)
 
+    def data_directories(self) -> Sequence[Path]:
+        if self._applied is None:
+            return ()
+        top = self._applied[1].data_directory
+        return [self._disk.path(name) for name in (top, f"{top}/containerd", f"{top}/kubelet")]
+
     def cluster_settings(self) -> ClusterSettings:
         return self._cluster
 

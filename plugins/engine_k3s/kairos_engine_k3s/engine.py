@@ -292,6 +292,12 @@ class K3sEngine(Engine):
         defaults: dict[str, object] = {"evictionHard": {"nodefs.available": "5%", "imagefs.available": "5%"}}
         return defaults, (f"--config-dir={drop_ins}", *(f"--{each.lstrip('-')}" for each in given))
 
+    def data_directories(self) -> Sequence[Path]:
+        if (launch := self._launch) is None:
+            return ()
+        names = (launch.data_directory, f"{launch.data_directory}/agent/containerd", "/var/lib/kubelet")
+        return [self._disk.path(name) for name in names]
+
     def cluster_settings(self) -> ClusterSettings:
         return self._cluster
 

@@ -198,6 +198,10 @@ class KubeadmEngine(Engine):
         ours = (f"--config={self._disk.path(KUBELET_CONFIG)}", f"--config-dir={self._disk.path(KUBELET_DROP_INS)}")
         return {}, (*ours, *self._settings.kubelet_args)
 
+    def data_directories(self) -> Sequence[Path]:
+        names = ("/var/lib/kubelet", "/var/lib/containerd", "/var/lib/containers", self._settings.etcd_directory)
+        return [self._disk.path(name) for name in names]
+
     def cluster_settings(self) -> ClusterSettings:
         return self._cluster
 

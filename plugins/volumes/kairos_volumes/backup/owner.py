@@ -24,6 +24,7 @@ from kairos_volumes.backup.freeze import thaw_leftovers
 from kairos_volumes.backup.history import History
 from kairos_volumes.backup.queues import Queues, time_limits
 from kairos_volumes.backup.runs import Runs
+from kairos_volumes.backup.space import watch_space
 from kairos_volumes.backup.timer import timeout_by_either_clock
 from kairos_volumes.cluster.listing import ask_master
 from kairos_volumes.orders import BackupOrder
@@ -84,6 +85,7 @@ class Owner:
         running: dict[_Assignment, asyncio.Task[None]] = {}
         seen = None
         async with asyncio.TaskGroup() as tasks, self._steps:
+            tasks.create_task(watch_space(self._parts, self._volumes))
             async for _ in self._host.changes():
                 self._follow_masters()
                 while (version := version_of(self._host, self._parts.me)) not in (seen, None):
