@@ -332,9 +332,9 @@ def _engine(it: ClusterFacts) -> Finding | None:
         )
     if it.actions.phase != Phase.FAILED:
         return None
-    return Finding(
-        "Kubernetes", Severity.WRONG, it.actions.message, Command("kairos engine logs"), code="kubernetes-failed"
-    )
+    remedy = Command("kairos engine logs")
+    name = it.name_of(it.view.me)
+    return Finding("Kubernetes", Severity.WRONG, it.actions.message, remedy, code="kubernetes-failed", subject=name)
 
 
 def _forced(it: ClusterFacts) -> Finding | None:

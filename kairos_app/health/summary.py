@@ -24,6 +24,9 @@ CABLE = "cable"
 REVOCATION = "revocation"
 """The `check` name for a revoked node that is not removed yet. It is shown even if machines are unresponsive."""
 
+OUTAGES = "outages"
+"""The `check` name for the problems of users' applications. The cluster works, so they do not change the summary."""
+
 _NO_MASTER = ", so the cluster has no master: running pods continue, but no new ones can start"
 
 _OF_MASTERS = frozenset(("first master", "further masters"))
@@ -73,7 +76,7 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
         return _cut_off(it)
     if it.silent:
         return _silence(it, findings)
-    wrong = [each for each in findings if each.verdict is Severity.WRONG]
+    wrong = _problems_of_cluster(findings)
     if not wrong:
         return _progress(it)
     first = min(wrong, key=lambda each: each.check in _CONSEQUENCES)
@@ -81,6 +84,10 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
     if len(wrong) > 1:
         message += f" (and {len(wrong) - 1} more: kairos doctor)"
     return replace(first, check=NETWORK, message=message)
+
+
+def _problems_of_cluster(findings: Iterable[Finding]) -> list[Finding]:
+    return [each for each in findings if each.verdict is Severity.WRONG and each.check != OUTAGES]
 
 
 def _cut_off(it: Situation) -> Finding:
@@ -96,7 +103,7 @@ def _cut_off(it: Situation) -> Finding:
 def left_out(it: Situation, findings: Iterable[Finding]) -> list[Finding]:
     """Return the problems that the summary omits because a worker is offline, which may last for months."""
     is_about_workers = it.silent and not it.is_cut_off and not it.lacks_master
-    return [each for each in findings if each.verdict is Severity.WRONG] if is_about_workers else []
+    return _problems_of_cluster(findings) if is_about_workers else []
 
 
 def as_warning(finding: Finding) -> str:

@@ -199,3 +199,9 @@ def test_the_advice_about_an_offline_worker_is_not_that_for_a_missing_master() -
     missing = Finding("further masters", Severity.NOTE, "1 of 2 additional masters are assigned", "start more nodes")
     situation = replace(HEALTHY, view=replace(VIEW, alive=VIEW.alive - {E}))
     assert judge(situation, (missing,)).remedy.startswith("check that it is running")
+
+
+def test_an_application_that_is_down_changes_neither_the_summary_nor_the_warnings() -> None:
+    outage = Finding("outages", Severity.WRONG, "shop.kairos is down", code="application-outage", subject="shop.kairos")
+    assert judge(HEALTHY, (outage,)).verdict is Severity.OK
+    assert left_out(replace(HEALTHY, view=replace(VIEW, alive=frozenset((A, B, C, D)))), (outage,)) == []

@@ -277,8 +277,9 @@ class Certificates:
             return None
         message = f"the certificate of {host}, in the Secret {secret}, expired on {certificate.end:%F}"
         if not certificate.is_own:
-            return Problem(message, "renew it, or delete the Secret to get a certificate from Kairos")
-        return self.signer.problem or self._failure(host, Target.of("Secret", secret)) or Problem(message)
+            return Problem(message, "renew it, or delete the Secret to get a certificate from Kairos", is_wrong=True)
+        problem = self.signer.problem or self._failure(host, Target.of("Secret", secret)) or Problem(message)
+        return problem._replace(is_wrong=True)
 
     def _problem_of_rival(self, host: str) -> Problem | None:
         if host not in self._rivals:

@@ -87,7 +87,8 @@ def with_problems(entry: dict[str, Any], problems: Sequence[Problem]) -> dict[st
 
 def _details_of(problem: Problem) -> dict[str, Any]:
     commands = [each for each in Remedy(problem.remedy).commands if each in problem.remedy[:MAX_TEXT]]
-    return {"code": problem.code, "subject": problem.subject[:MAX_TEXT], "commands": commands}
+    details = {"code": problem.code, "subject": problem.subject[:MAX_TEXT], "commands": commands}
+    return {**details, "is_wrong": True} if problem.is_wrong else details
 
 
 def _size_of(value: object) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from kairos_apps import authority
 from kairos_apps.authority import Authority
@@ -14,6 +14,9 @@ from kairos_apps.states import ENABLE, NO_AUTHORITY, Problem
 from kairos_core import SecretStr
 from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import KubernetesClient
+
+URGENT_RENEWAL = timedelta(days=90)
+"""How long before the end of the cluster's CA the note about it becomes an error, as for the CAs of Kubernetes."""
 
 
 class Issuer:
@@ -37,11 +40,10 @@ class Issuer:
         self.public_key = authority.public_key_of(key)
         if problem := _problem_of(certificate, self.public_key, now):
             self.problems.append(problem)
-            return
-        self._authority = Authority(certificate, key)
-        if not authority.is_valid(certificate, now, authority.INTERMEDIATE_RENEWAL):
-            end = authority.parse(certificate).not_valid_after_utc
-            self.problems.append(Problem(f"the cluster's CA expires on {end:%F}", ENABLE, code="https-ca-expiring"))
+        else:
+            self._authority = Authority(certificate, key)
+        if _is_signed(certificate, self.public_key) and (problem := _problem_of_end(certificate, now)):
+            self.problems.append(problem)
 
     @property
     def signer(self) -> Signer:
@@ -71,8 +73,22 @@ async def create_key(api: KubernetesClient, secret: Target) -> None:
         await api.create({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data})
 
 
+def _is_signed(certificate: str, public_key: str) -> bool:
+    return bool(certificate) and authority.public_key_of(authority.parse(certificate)) == public_key
+
+
+def _problem_of_end(certificate: str, now: datetime) -> Problem | None:
+    """The problem outlasts the certificate. Otherwise, it would seem to be solved on the day when HTTPS fails."""
+    end = authority.parse(certificate).not_valid_after_utc
+    if end - now > authority.INTERMEDIATE_RENEWAL:
+        return None
+    verb = "expires" if end > now else "expired"
+    message = f"the cluster's CA for HTTPS {verb} on {end:%F}"
+    return Problem(message, ENABLE, code="https-ca-expiring", is_wrong=end - now < URGENT_RENEWAL)
+
+
 def _problem_of(certificate: str, public_key: str, now: datetime) -> Problem | None:
-    if not certificate or authority.public_key_of(authority.parse(certificate)) != public_key:
+    if not _is_signed(certificate, public_key):
         return Problem(
             "no certificates are issued: the operator key has not signed the cluster's CA", ENABLE, NO_AUTHORITY
         )

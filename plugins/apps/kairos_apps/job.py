@@ -31,6 +31,9 @@ if TYPE_CHECKING:
     from kairos_apps.master import IngressPublisher
     from kairos_apps.monitor import Monitor
 
+_OUTAGES = "outages"
+"""The check for a problem of one application. The health summary ignores it, even if it is wrong."""
+
 
 class AppsJob(Job):
     """On a master, publishes the Ingresses, renews their certificates and watches their pods.
@@ -91,7 +94,8 @@ class AppsJob(Job):
         findings = list(map(_outage_finding, outages))
         if (more := _count(entry, "down") + _count(entry, "degraded") - len(outages)) > 0:
             message = f"{more} more applications are down or degraded"
-            findings.append(Finding("outages", Severity.NOTE, message, Command("kairos open"), code="more-outages"))
+            verdict = Severity.WRONG if _count(entry, "down") > len(outages) else Severity.NOTE
+            findings.append(Finding(_OUTAGES, verdict, message, Command("kairos open"), code="more-outages"))
         broken = {(NOT_SERVED, each.host) for each in outages}  # the outage gives this problem as its reason
         problems = _problems_in(responsible_master(self._host)[1])
         return [*findings, *(each for each in problems if (each.code, each.subject) not in broken)]
@@ -110,9 +114,8 @@ def _outage_finding(outage: Outage) -> Finding:
     from kairos_sdk.findings import read_details
 
     details = read_details(outage.details, outage.remedy, code="application-outage", subject=outage.host)
-    return Finding(
-        "outages", Severity.NOTE, f"{outage.host} is {outage.state}: {outage.reason}", outage.remedy, **details
-    )
+    verdict = Severity.WRONG if outage.state == "down" else Severity.NOTE
+    return Finding(_OUTAGES, verdict, f"{outage.host} is {outage.state}: {outage.reason}", outage.remedy, **details)
 
 
 def _problems_in(entry: Mapping[str, Any]) -> Iterator[Finding]:
@@ -125,7 +128,10 @@ def _problems_in(entry: Mapping[str, Any]) -> Iterator[Finding]:
         for (message, text), reported in with_details(entry["problems"], entry.get("details")):
             remedy = clean(text, 400)
             details = read_details(reported, remedy)
-            yield Finding("applications", Severity.NOTE, clean(message, 400), remedy, **details)
+            is_wrong = isinstance(reported, dict) and reported.get("is_wrong") is True
+            verdict = Severity.WRONG if is_wrong else Severity.NOTE
+            check = _OUTAGES if is_wrong and details["subject"] else "applications"
+            yield Finding(check, verdict, clean(message, 400), remedy, **details)
 
 
 def _count(entry: Mapping[str, Any], state: str) -> int:

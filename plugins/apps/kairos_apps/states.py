@@ -19,13 +19,15 @@ NOT_ISSUED = "certificate-not-issued"
 class Problem(NamedTuple):
     """What is wrong, and a command or a step that fixes it. `message` names the host or the object.
 
-    `code` and `subject` are those of its finding. The problem of a host gets them when the master lists it.
+    `code` and `subject` are those of its finding. The problem of a host gets them when the master lists it. The
+    finding is a note, unless the problem `is_wrong`.
     """
 
     message: str
     remedy: str = ""
     code: str = ""
     subject: str = ""
+    is_wrong: bool = False
 
 
 def not_issued(host: str) -> Problem:

@@ -320,6 +320,7 @@ async def test_a_certificate_that_the_user_puts_into_a_secret_of_kairos_stays(ma
     expired, key = ROOT.issue(["shop.kairos"], datetime.now(UTC) - timedelta(100))
     await master.put_secret(secret, expired, key)
     await master.until_reported(f"in the Secret default/{secret}, expired on")
+    assert [each.verdict for each in master.apps.examine() if ", expired on" in each.message] == ["wrong"]
     await master.api.remove(await master.api.get(KIND, "default", "shop"))
     await master.until_found(lambda: master.names(KIND), [])
     assert await master.chain(secret) == expired

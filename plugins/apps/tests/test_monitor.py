@@ -318,7 +318,7 @@ async def test_every_member_names_what_is_down_until_it_works_again(cluster, mon
     await job.run(laptop)
     await cluster.add(*working("blog"), *broken("shop", PULL_ERROR))
     report = await until_state(laptop, "shop", "down", "ErrImagePull")
-    expected = [(Severity.NOTE, f"shop.kairos is down: {report.reason}", report.remedy)]
+    expected = [(Severity.WRONG, f"shop.kairos is down: {report.reason}", report.remedy)]
     await until(lambda: [(each.verdict, each.message, each.remedy) for each in job.examine()] == expected)
     assert job.facts() == {"down": "shop.kairos"}
 

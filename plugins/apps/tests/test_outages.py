@@ -93,3 +93,12 @@ async def job_with(directory, entry, *, is_master=True):
     job = AppsJob()
     await job.run(host)
     return job
+
+
+async def test_an_application_that_is_down_is_wrong_and_a_degraded_one_is_a_note(tmp_path):
+    rows = [["shop.kairos", "down", "", ""], ["blog.kairos", "degraded", "", ""]]
+    job = await job_with(tmp_path, {"hosts": rows, "down": 1, "degraded": 1})
+    assert [(each.subject, each.verdict) for each in job.examine()] == [
+        ("shop.kairos", "wrong"),
+        ("blog.kairos", "note"),
+    ]

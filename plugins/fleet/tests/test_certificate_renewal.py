@@ -282,3 +282,10 @@ async def test_every_member_lists_the_restart_of_a_master_until_it_has_ended(net
     async with first.jobs["fleet"].restart_turn():
         await network.until(lambda: listed() == [("restart", (first.peer,), "running")])
     await network.until(lambda: listed() == [])
+
+
+def test_each_machine_with_late_certificates_has_its_own_finding():
+    machines = {f"node-{number}": Expiry(ends=(70 + number) * DAY) for number in range(7)}
+    findings = list(examine(machines, 60 * DAY))
+    assert [each.subject for each in findings] == list(machines)[:5]
+    assert "node-4 (and 2 more)" in findings[-1].message

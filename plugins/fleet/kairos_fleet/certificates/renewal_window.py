@@ -20,6 +20,9 @@ AUTHORITY_NOTE = 365 * DAY
 AUTHORITY_WRONG = 90 * DAY
 """Seconds before that end at which the note becomes a warning."""
 
+MAX_MACHINES = 5
+"""Machines whose expiring certificates get a finding each. With more, the cause is probably shared."""
+
 
 def expiry_of(certificates: Sequence[Certificate], *, is_automatic: bool) -> Expiry:
     """Return when a machine's certificates expire, and when they must be renewed.
@@ -39,18 +42,13 @@ def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
         name for name, each in machines.items() if each.is_late(now) or (not each.is_automatic and 0 < each.due <= now)
     )
     found = {name: _severity(machines[name], now) for name in due}
-    if names := [name for name in found if found[name] is Severity.WRONG] or list(found):
-        name = min(names, key=lambda name: (machines[name].ends, name))
-        others = f" (and {len(names) - 1} more)" if len(names) > 1 else ""
+    names = sorted(found, key=lambda name: (found[name] is not Severity.WRONG, machines[name].ends, name))
+    for name in names[:MAX_MACHINES]:
+        is_last = len(names) > MAX_MACHINES and name == names[MAX_MACHINES - 1]
+        others = f" (and {len(names) - MAX_MACHINES} more)" if is_last else ""
         message = f"the Kubernetes certificates of {name}{others} {_expire(machines[name].ends, now)}"
-        yield Finding(
-            "certificates",
-            found[name],
-            message,
-            _remedy(name, machines[name], now),
-            code="certificates-expiring",
-            subject=name,
-        )
+        remedy = _remedy(name, machines[name], now)
+        yield Finding("certificates", found[name], message, remedy, code="certificates-expiring", subject=name)
     authority = min((each.authority for each in machines.values() if each.authority), default=LATEST)
     if authority - now < AUTHORITY_NOTE:
         name = min(name for name, each in machines.items() if each.authority == authority)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from itertools import groupby
@@ -81,7 +82,8 @@ def findings(found: Sequence[Difference], view: View) -> list[Finding]:
     for (_, problem, remedy, severity), group in groupby(sorted(found, key=key), key):
         same = list(group)
         names = sorted(view.name(PeerId.parse(each.peer)) for each in same)
-        subject = f"{names[0]} {same[0].setting or same[0].kind}"
+        # The subject names no machine, so that it stays the same while machines join or leave the group.
+        subject = f"{same[0].setting or same[0].kind} {zlib.crc32(problem.encode(errors='replace')):08x}"
         listed = ", ".join(names[:SHOWN]) + (f" and {len(names) - SHOWN} more" if len(names) > SHOWN else "")
         verb = "differs" if len(names) == 1 else "differ"
         message = f"{listed} {verb} from the cluster's definition: {problem}"
