@@ -35,6 +35,9 @@ class EngineAdapter(ABC):
     first_version: str
     """The version of Kubernetes on new machines, as `kairos status` shows it."""
 
+    reports_replaced_pods = False
+    """True if `replaced_pods` works. The test then keeps a pod on each machine, whose image does not exist."""
+
     patience = 90.0
     """Seconds for which an unsettled cluster may show no progress."""
 
@@ -73,6 +76,10 @@ class EngineAdapter(ABC):
 
     def starts(self, machine: Machine) -> Sequence[KubernetesProcess]:
         """Return every start of Kubernetes from this disk, oldest first, if the adapter can tell."""
+        return ()
+
+    def replaced_pods(self, machine: Machine) -> Sequence[str]:
+        """Return the names of the pods that the plugin `failover` has deleted through this machine's API server."""
         return ()
 
 

@@ -11,6 +11,7 @@ from kairos_testing.agents import REST
 from kairos_testing.lifecycle.image_recovery import confirm_images, repair_images
 from kairos_testing.lifecycle.invariants import problems_of
 from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.stateless_pods import create_pods
 from kairos_testing.lifecycle.volume_recovery import confirm_volumes, repair_volumes
 from kairos_testing.lifecycle.world import POLL, World
 
@@ -65,6 +66,7 @@ async def check(world: World) -> None:
         await asyncio.sleep(min(max(POLL, REST * (now - asked)), 5 * POLL))  # less often on a busy host
     confirm_volumes(world, seen)
     await confirm_images(world, seen)
+    await create_pods(world)
     require_no_crash(world)
     model.may_need_repair = False
     model.recent.clear()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from kairos_testing.lifecycle.adapter import EngineAdapter, KubernetesProcess, S
 
 _SHARED = ("--secrets-encryption", "--service-cidr=10.99.0.0/16")
 _STARTS = "/var/log/starts"
+_DELETIONS = "/var/log/deletions"
 
 
 class FakeK3s(EngineAdapter):
@@ -19,6 +21,7 @@ class FakeK3s(EngineAdapter):
 
     name = "k3s"
     first_version = "v1.34.1+k3s1"
+    reports_replaced_pods = True
 
     async def install(self, machine: Machine, version: str) -> None:
         _write_program(machine.path("/usr/local/bin"), version)
@@ -58,11 +61,16 @@ class FakeK3s(EngineAdapter):
     def starts(self, machine: Machine) -> Sequence[KubernetesProcess]:
         return [process for _, process in _recorded(machine)]
 
+    def replaced_pods(self, machine: Machine) -> Sequence[str]:
+        file = machine.path(_DELETIONS)
+        return re.findall(r"/pods/(\S+) kairos-failover\n", file.read_text()) if file.exists() else ()
+
 
 def _write_program(directory: Path, version: str) -> Path:
     program = install_fake_k3s(directory, version=version)
     *settings, last = program.read_text().splitlines(keepends=True)
-    program.write_text("".join([*settings, f"export KAIROS_FAKE_STARTS={_STARTS}\n", last]))
+    records = [f"export KAIROS_FAKE_STARTS={_STARTS}\n", f"export KAIROS_FAKE_DELETIONS={_DELETIONS}\n"]
+    program.write_text("".join([*settings, *records, last]))
     return program
 
 

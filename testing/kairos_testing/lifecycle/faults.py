@@ -8,8 +8,13 @@ import signal
 from kairos_testing.lab import Process
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.membership import ensure_workers, set_up_laptop, switch_off
+from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.stateless_pods import pod_of
 from kairos_testing.lifecycle.time_faults import OUTAGE, blackout, freeze, suspend, wrong_clock
 from kairos_testing.lifecycle.world import Disturbance, World
+
+LONG_OUTAGE = 35.0
+"""Seconds within which a master declares a silent machine lost."""
 
 
 async def power_cut(world: World, command: Process | None, bystanders: list[Host]) -> None:
@@ -25,8 +30,10 @@ async def partition(world: World, command: Process | None, bystanders: list[Host
     hosts = [world.laptop, *world.live]
     alone = world.random.choice(hosts)
     await world.lab.partition([alone.machine], [host.machine for host in hosts if host is not alone])
+    alone.outages.begin()
     await _last(world, f"{alone.name}: cut off")
     await asyncio.gather(*(host.machine.link.block(()) for host in hosts))
+    alone.outages.end()
 
 
 async def full_disk(world: World, command: Process | None, bystanders: list[Host]) -> None:
@@ -67,6 +74,33 @@ async def long_absence(world: World, command: Process | None, bystanders: list[H
     world.absent[host.name] = world.random.randint(2, 4)
 
 
+async def long_power_cut(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """One of at least three machines is off for so long that its pod must be replaced."""
+    masters = await world.masters()
+    workers = await ensure_workers(world, max(1, 3 - len(masters)))
+    host = world.random.choice([*workers, *(masters if len(masters) >= 3 else ())])
+    others = [each for each in world.live if each is not host]
+    has_majority = 2 * len(others) > len(world.hosts)
+    has_room = any(each.name not in world.model.contents.cordons for each in others)
+    pod = pod_of(world, host)
+    await switch_off(world, host)
+    await asyncio.sleep(LONG_OUTAGE)
+    if world.engine.reports_replaced_pods and world.lab.is_virtual and has_majority and has_room:
+        if not any(pod in world.engine.replaced_pods(each.machine) for each in others):
+            raise Violation(f"the pod of {host.name} is not replaced {LONG_OUTAGE:.0f} s after its loss was noticed")
+        world.terminal.note(f"  {host.name}: its pod is replaced")
+    world.terminal.note(f"  {host.name}: switched on")
+    await host.power_on()
+
+
+async def stopped_agent(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """The agent of one of at least three machines is stopped for a while, and its Kubernetes keeps running."""
+    await ensure_workers(world, max(1, 3 - len(await world.masters())))
+    host = world.random.choice(world.live)
+    world.terminal.note(f"  {host.name}: the agent is stopped for {LONG_OUTAGE:.0f} s")
+    await host.stop_agent_for(LONG_OUTAGE)
+
+
 async def new_laptop(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """The laptop is lost. The new one has only the cluster's first file, the operator key and downloaded backups."""
     await set_up_laptop(world)
@@ -89,4 +123,10 @@ _ANY_TIME = {
     "wrong-clock": wrong_clock,
 }
 DURING: dict[str, Disturbance] = {**_ANY_TIME, "killed-command": killed_command}
-BETWEEN: dict[str, Disturbance] = {**_ANY_TIME, "long-absence": long_absence, "new-laptop": new_laptop}
+BETWEEN: dict[str, Disturbance] = {
+    **_ANY_TIME,
+    "long-absence": long_absence,
+    "long-power-cut": long_power_cut,
+    "stopped-agent": stopped_agent,
+    "new-laptop": new_laptop,
+}

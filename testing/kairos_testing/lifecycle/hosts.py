@@ -6,6 +6,7 @@ import asyncio
 import secrets
 import shutil
 import signal
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -34,6 +35,26 @@ _VERSIONS = "/opt/kairos"
 _STATE = "/var/lib/kairos"
 
 
+class Outages:
+    """The times in which a machine was off, stopped or cut off."""
+
+    def __init__(self) -> None:
+        self._ended: list[float] = []
+        self._since: float | None = None
+
+    def begin(self) -> None:
+        if self._since is None:
+            self._since = time.monotonic()
+
+    def end(self) -> None:
+        self._ended = self.lengths()
+        self._since = None
+
+    def lengths(self) -> list[float]:
+        """Return the seconds of each outage, including one that has not ended."""
+        return self._ended if self._since is None else [*self._ended, time.monotonic() - self._since]
+
+
 class Host:
     """A lab machine that runs `kairos COMMAND` whenever it is on. Methods raise LabError.
 
@@ -45,6 +66,7 @@ class Host:
         self.name = machine.name
         self._command = command
         self.is_on = False
+        self.outages = Outages()
         self.installed_with = ""  # a version of Kubernetes
         self.offered: set[str] = set()  # the versions that upgrades have offered it since then
         self.checked_starts = 0  # of Kubernetes, from this disk
@@ -103,15 +125,20 @@ class Host:
         """Boot the machine, and start the agent."""
         await self.machine.power_on()
         self.is_on = True
+        self.outages.end()
         self._service = asyncio.create_task(self._serve())
 
     async def power_off(self) -> None:
         self._read_backups()
         self.is_on = False
+        self.outages.begin()
+        await self._stop_serving()
+        await self.machine.power_off()
+
+    async def _stop_serving(self) -> None:
         if self._service is not None:
             self._service.cancel()
             await asyncio.wait([self._service])
-        await self.machine.power_off()
 
     async def destroy(self) -> None:
         """Switch the machine off, and give it a blank disk."""
@@ -127,6 +154,13 @@ class Host:
     async def restart_agent(self) -> None:
         """Stop the agent as `systemctl restart` does, and wait until it has exited."""
         await self._agent.stop(signal.SIGTERM)
+
+    async def stop_agent_for(self, seconds: float) -> None:
+        """Stop the agent, and start it again later. Kubernetes keeps running."""
+        await self._stop_serving()
+        await self._agent.stop(signal.SIGTERM)
+        await asyncio.sleep(seconds)
+        self._service = asyncio.create_task(self._serve())
 
     async def fill_disk(self) -> None:
         await self._state.fill()
@@ -165,6 +199,11 @@ class ServiceHost(Host):
 
     async def restart_agent(self) -> None:
         await self.machine.run("systemctl", "restart", "kairos", timeout=300)
+
+    async def stop_agent_for(self, seconds: float) -> None:
+        await self.machine.run("systemctl", "stop", "kairos", timeout=300)
+        await asyncio.sleep(seconds)
+        await self.machine.run("systemctl", "start", "kairos", timeout=300)
 
     async def _serve(self) -> None:
         """Copy the journal, so that it outlives a failed run."""

@@ -116,6 +116,12 @@ def keys_stay_with_the_masters(model: Model, seen: Observation) -> Iterator[str]
             yield f"{name} is no master, but has the cluster's keys in {', '.join(machine.key_files)}"
 
 
+def live_nodes_keep_their_pods(model: Model, seen: Observation) -> Iterator[str]:
+    """No pod was deleted from a node that was alive and reachable."""
+    for name in sorted(seen.wrongly_evicted):
+        yield f"failover has deleted the pod of {name}, although that machine had no long outage"
+
+
 def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
     """The status names every offline machine, halted rollout and etcd of two. Else it is healthy if all is well."""
     problems = [problem for each in INVARIANTS if each is not status_is_truthful for problem in each(model, seen)]
@@ -150,6 +156,7 @@ INVARIANTS: tuple[Invariant, ...] = (
     nodes_match_members,
     rollouts_are_at_rest,
     keys_stay_with_the_masters,
+    live_nodes_keep_their_pods,
     status_is_truthful,
 )
 

@@ -75,6 +75,7 @@ class Observation:
     key_holders: Sequence[str] | None = None  # the names in the list of the machines that have or had the keys
     volumes: Mapping[str, VolumeView] = field(default_factory=dict)  # by claim
     images: Mapping[str, Row] = field(default_factory=dict)  # the current rows of the list, by tag
+    wrongly_evicted: frozenset[str] = frozenset()  # the machines that have lost a pod without a long outage
 
 
 def members_of(status: Row | None) -> list[Row]:

@@ -156,10 +156,13 @@ def _choose_stop(world: World, command: Process | None, candidates: Sequence[Hos
 
 
 async def _resume_after(world: World, hosts: Sequence[Host], seconds: float) -> None:
+    for host in hosts:
+        host.outages.begin()
     with world.terminal.unattended(world.laptop in hosts):
         await _pass(world, seconds)
         for host in world.random.sample(hosts, len(hosts)):
             await host.machine.resume()
+            host.outages.end()
             await asyncio.sleep(world.random.uniform(0, OUTAGE[0]))
     if seconds in LONG:
         await _outlast_housekeeping(world)

@@ -31,6 +31,7 @@ from kairos_testing.lifecycle.observation import (
     members_of,
     nodes_by_machine,
 )
+from kairos_testing.lifecycle.stateless_pods import wrongly_deleted
 from kairos_testing.lifecycle.terminal import Terminal
 
 POLL = 1.0
@@ -192,6 +193,7 @@ class World:
             api=await self._read_api() if is_settled else "the machines are not ready",
             volumes=await self.volumes() if is_settled else {},
             images={each["name"]: each for each in images if each["state"] == "current"},
+            wrongly_evicted=wrongly_deleted(self),
             members=members,
             complaints=complaints_of(status),
             findings=status["findings"] if status else (),

@@ -9,6 +9,11 @@ import pytest
 
 from kairos_testing.agents import Agent, Network, install_engine, until
 from kairos_testing.k3s.kubeconfig import Administrator
+from kairos_testing.lifecycle import Move, membership
+from kairos_testing.lifecycle.checking import check
+from kairos_testing.lifecycle.runner import play_in, play_move
+from kairos_testing.lifecycle.stateless_pods import pod_of, stored_pods
+from kairos_testing.lifecycle.virtual import new_world
 
 PODS = "/api/v1/namespaces/default/pods"
 MARK = "/api/v1/namespaces/kube-system/configmaps/kairos-failover-on-by-default"
@@ -225,9 +230,68 @@ async def lose_each_master(lab):
         await asyncio.sleep(5)
         assert await cluster.taints() == []
     reasons = [reason for reason, _ in await cluster.events()]
-    assert reasons == ["NodeLost"] * 3 + ["ReplacedAfterNodeLoss"] * 3
+    assert reasons == ["NodeLost"] * 3 + ["ReplacedAfterNodeLoss"] * 3, await cluster.events()
 
 
 @pytest.mark.thorough
 def test_the_other_masters_replace_the_pods_of_any_master_and_report_that_once(runner):
     runner.run(lose_each_master)
+
+
+async def three_machines(lab):
+    world = await new_world(lab, 1, is_verbose=False)
+    await membership.form_cluster(world)
+    return world, (await membership.ensure_workers(world, 2))[0]
+
+
+async def go_down_in_a_rollout(lab):
+    world, worker = await three_machines(lab)
+    pod = pod_of(world, worker)
+    starts = len(world.engine.starts(worker.machine))
+    await world.terminal.run("restart", worker.name, "--engine", "--yes", "--no-wait")
+    while len(world.engine.starts(worker.machine)) == starts:  # noqa: ASYNC110 - no event tells that
+        await asyncio.sleep(0.05)
+    await worker.power_off()  # a simulated machine cannot reboot itself
+    await asyncio.sleep(2 * LONG)
+    assert pod in await stored_pods(world)
+
+
+@pytest.mark.thorough
+def test_a_machine_that_goes_down_during_its_turn_in_a_rollout_keeps_its_pods(runner):
+    runner.run(go_down_in_a_rollout)
+
+
+async def restore_a_taint(lab):
+    world, worker = await three_machines(lab)
+
+    async def is_tainted():
+        return "taints" in (await world.api.ask("GET", f"/api/v1/nodes/{worker.name}"))["spec"]
+
+    await worker.power_off()
+    await world.until("the Node is tainted", is_tainted)
+    await play_move(world, Move("backup"))
+    await worker.power_on()
+    await check(world)
+    await play_move(world, Move("restore-in-place"))
+    assert not await is_tainted()
+    await asyncio.sleep(LONG)
+    await check(world)
+
+
+@pytest.mark.thorough
+def test_a_restore_costs_no_pod_and_brings_no_taint_back(runner):
+    runner.run(restore_a_taint)
+
+
+async def live_with_masters_that_ignore_renewals(lab):
+    from unittest.mock import patch
+
+    world = await new_world(lab, 1, is_verbose=False)
+    world.engine.patience = 30
+    with patch("kairos_failover.taints._renewal_of", lambda lease: "never"):
+        return await play_in(world, 1, [Move("stopped-agent", 1)])
+
+
+@pytest.mark.thorough
+def test_the_lifecycle_test_notices_a_master_that_ignores_the_lease(runner):
+    assert "live_nodes_keep_their_pods" in runner.run(live_with_masters_that_ignore_renewals).result.failure
