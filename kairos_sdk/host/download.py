@@ -33,7 +33,7 @@ from kairos_sdk.host.partial_download import (
 )
 from kairos_sdk.text import has_login
 
-__all__ = ["DownloadError", "Downloader", "Progress", "Timeouts", "TooLargeError"]
+__all__ = ["DownloadError", "Downloader", "Progress", "Timeouts", "TooLargeError", "tls_context"]
 
 LARGEST_TEXT = 64 << 10
 """Maximum size of a checksum file in bytes; real ones have 300. Stops a wrong URL from filling the memory."""
@@ -261,13 +261,13 @@ class _Redirects(HTTPRedirectHandler):
 
 
 class _TrustingHandler(HTTPSHandler):
-    """Verifies a server with `_tls_context`, which is loaded only for an https URL."""
+    """Verifies a server with `tls_context`, which is loaded only for an https URL."""
 
     def https_open(self, req: Request) -> HTTPResponse:
-        return self.do_open(HTTPSConnection, req, context=_tls_context())
+        return self.do_open(HTTPSConnection, req, context=tls_context())
 
 
-def _tls_context() -> ssl.SSLContext:
+def tls_context() -> ssl.SSLContext:
     """Return a context that trusts Python's certificate authorities, or else the system's.
 
     python.org's Python for macOS has none until its user runs `Install Certificates.command`.

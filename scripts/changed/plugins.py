@@ -68,6 +68,7 @@ SIGNS = {
     "net_kubevip": Signs(words="kubevip eip"),
     "net_vpn": Signs(commands="vpn", words="vpn", is_default=True),
     "net_wireguard": Signs(words="wireguard"),
+    "notify": Signs(commands="notify leave remove replace", words="notify ntfy"),
     "os_provider": Signs(words="os_stages agent-provider-kairos"),
     "shares": Signs(words="kairos.io/share", keys="shares"),
     "store_files": Signs(words="ledger_store plugins.store", keys="store"),

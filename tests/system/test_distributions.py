@@ -30,6 +30,7 @@ BUNDLE = {
     "kairos-names",
     "kairos-net-kubevip",
     "kairos-net-vpn",
+    "kairos-notify",
     "kairos-shares",
     "kairos-store-sqlite",
     "kairos-transport-tls",

@@ -1,0 +1,316 @@
+"""The command group `kairos notify`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import click
+
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.examples import examples
+from kairos_app.cli.group import CommandGroup
+from kairos_app.cli.options import api_option, json_option
+from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.progress import Progress, WholeSeconds, timeout_option
+from kairos_app.cli.signing import Signer
+from kairos_core import ConfigError, ControlError, PeerId
+from kairos_notify.destinations import (
+    DESTINATION_NAME,
+    MAX_DESTINATIONS,
+    Destination,
+    Format,
+    key_for,
+    parse_destinations,
+)
+from kairos_notify.job import NAME, prefix_of
+from kairos_notify.urls import checked_url, url_warnings
+from kairos_sdk.text import format_age
+
+Document = Mapping[str, Any]
+
+WAIT = 90.0
+"""Seconds that a command waits for the senders."""
+
+DAY = 86400
+
+MAX_MUTED = 50
+"""Entries in the list of what is muted. It must fit into a signed value."""
+
+_EXAMPLES = examples(
+    {
+        "kairos notify add https://ntfy.example/TOPIC": "Get messages in the ntfy app.",
+        "kairos notify add --format json < url.txt": "Call a webhook, and keep its URL out of the shell's history.",
+    }
+)
+
+
+@click.group("notify", cls=CommandGroup)
+def group() -> None:
+    """Send lasting problems to a phone, a webhook or a heartbeat service."""
+
+
+# With these settings, click repeats no misplaced URL in an error.
+@group.command(epilog=_EXAMPLES, context_settings={"allow_extra_args": True})
+@click.argument("url", required=False)
+@click.option(
+    "--format",
+    "kind",
+    type=click.Choice([each.value for each in Format]),
+    default="ntfy",
+    show_default=True,
+    help="The kind of service behind the URL.",
+)
+@click.option("--name", help="The name of the destination. An existing one gets the new URL.")
+@click.option(
+    "--silence-after",
+    "silence",
+    type=WholeSeconds(0, 3 * DAY),
+    default="40m",
+    show_default=True,
+    help="When ntfy reports that no machine reaches it. 0: never.",
+)
+@timeout_option(WAIT, "How long to wait for the test message.")
+@api_option
+def add(url: str | None, *, kind: str, name: str | None, silence: int, timeout: float, api: str | None) -> None:  # noqa: PLR0913
+    """Add a destination, and wait until a machine has delivered a test message.
+
+    Without URL, read it from standard input. Add a URL again to test it, and to choose its senders again.
+    """
+    if click.get_current_context().args:
+        raise ConfigError("expected one URL, but got several arguments. Put the URL in quotes.")
+    if name is not None and not DESTINATION_NAME.fullmatch(name):
+        raise ConfigError("--name must have 1 to 32 lower-case letters, digits and hyphens (example: phone).")
+    if 0 < silence < 10:
+        raise ConfigError(f"--silence-after is {silence} s, but ntfy needs at least 10 s.")
+    url = checked_url(_read_url() if url in (None, "-") else str(url), Format(kind))
+    client = ApiClient(api)
+    cluster = _listing(client)["cluster"]
+    signer = Signer.require(client, "add a destination")
+    prefix = f"{prefix_of(cluster)}to/"
+    values = Signer.signed_values(client, prefix)
+    key = key_for(signer.key, cluster, url)
+    draft = Destination.create(name or "", Format(kind), url, key)
+    destination = replace(
+        draft.with_senders(_choose_senders(client), key),
+        name=_name_for(draft, parse_destinations(values)),
+        silence=silence if draft.format is Format.NTFY else 0,
+    )
+    for warning in url_warnings(url):
+        click.echo(f"Warning: {warning}", err=True)
+    signer.set_value(prefix + destination.name, destination.to_value())
+    try:
+        row = _wait_for_test(client, destination, timeout)
+    except (ControlError, KeyboardInterrupt):
+        signer.set_value(prefix + destination.name, values.get(destination.name))
+        raise
+    _describe_addition(destination, row)
+
+
+def _read_url() -> str:
+    if sys.stdin.isatty():
+        return str(click.prompt("URL", hide_input=True, err=True))
+    return sys.stdin.buffer.readline(1 << 16).decode("utf-8-sig", errors="replace")
+
+
+def _listing(client: ApiClient) -> Document:
+    try:
+        return dict(client.get(NAME))
+    except NotFoundError:
+        raise ControlError("this agent lacks the plugin notify. Upgrade it, or enable the plugin.") from None
+
+
+def _choose_senders(client: ApiClient) -> list[PeerId]:
+    senders = [PeerId.parse(each) for each in client.post({}, NAME, "senders")]
+    if not senders:
+        raise ControlError(
+            "no machine can send: none that answers runs the plugin notify. Check `kairos status`, and upgrade the "
+            "machines that run Kairos 0.3.0 or earlier."
+        )
+    return senders
+
+
+def _name_for(draft: Destination, existing: Sequence[Destination]) -> str:
+    """Return the name of a new destination. Raises ControlError."""
+    for each in existing:
+        if each.id == draft.id and draft.name not in ("", each.name):
+            raise ControlError(f"this URL is already the destination {each.name}. Leave out --name.")
+        if each.id == draft.id:
+            return each.name
+    names = {each.name for each in existing}
+    if draft.name not in names and len(names) >= MAX_DESTINATIONS:
+        raise ControlError(f"a cluster has at most {MAX_DESTINATIONS} destinations. See: kairos notify remove --help")
+    stem = "webhook" if draft.format is Format.JSON else draft.format.value
+    choices = [stem, *(f"{stem}-{number}" for number in range(2, MAX_DESTINATIONS + 1))]
+    return draft.name or next(each for each in choices if each not in names)
+
+
+def _wait_for_test(client: ApiClient, destination: Destination, timeout: float) -> Document:
+    """Return the destination's row once its test message has arrived. Raises ControlError."""
+    progress = Progress(timeout)
+    while True:
+        rows = [each for each in _listing(client)["destinations"] if each["test"] == destination.test]
+        if rows and rows[0]["is_tested"]:
+            return dict(rows[0])
+        failed = [each for row in rows for each in row["senders"] if each["error"]]
+        if failed and (progress.is_over or len(failed) >= len(destination.sealed_keys)):
+            reason = f"{failed[0]['name']} cannot deliver the test message: {failed[0]['error']}"
+            raise ControlError(f"{reason}. Nothing was changed. Check the URL, and that the machines can reach it.")
+        if progress.is_over:
+            raise ControlError(
+                f"no machine has delivered the test message in {timeout:g} s. Nothing was changed. See: kairos status"
+            )
+        progress.report("Waiting for a machine to deliver a test message")
+        progress.pause()
+
+
+def _describe_addition(destination: Destination, row: Document) -> None:
+    count = len(destination.sealed_keys)
+    senders = f"{count} machines" if count > 1 else "One machine"
+    click.echo(f"The test message was delivered. {senders} can send to the destination {destination.name}.")
+    if destination.format is Format.HEARTBEAT:
+        click.echo("The service gets a request every 5 minutes, and no problems. Let it alert you after 15 minutes.")
+    elif row["silence_after"]:
+        click.echo(f"If the whole cluster is silent for {_duration(row['silence_after'])}, ntfy tells you.")
+    elif destination.silence:
+        click.echo(
+            "This server cannot report that the whole cluster is silent. That needs ntfy 2.16 or later, with its "
+            "message cache. Instead, you can add a destination with --format heartbeat."
+        )
+
+
+def _duration(seconds: int) -> str:
+    for unit, size in (("days", DAY), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds} s"
+
+
+@group.command("list")
+@json_option
+@api_option
+def list_destinations(as_json: bool, api: str | None) -> None:
+    """Show the destinations, their senders, and the open problems."""
+    listing = _listing(ApiClient(api))
+    destinations = listing["destinations"]
+    if as_json:
+        print_json(listing)
+        return
+    if not destinations:
+        click.echo("There is no destination. Add one: kairos notify add https://ntfy.example/TOPIC")
+        return
+    rows = [_row(each, listing["time"]) for each in destinations]
+    click.echo(format_columns(["NAME", "FORMAT", "SENDERS", "LAST MESSAGE", "SILENCE AFTER"], rows))
+    lines = [
+        f"{sender['name']} cannot deliver to {each['name']}: {sender['error']}"
+        for each in destinations
+        for sender in each["senders"]
+        if sender["error"] and sender["alive"]
+    ]
+    problems = {(it["code"], it["subject"], it["machine"]): it for each in destinations for it in each["problems"]}
+    lines += [f"Open: {each['text']} ({each['code']})" for each in problems.values()]
+    lines += [f"Muted for {_duration(end - listing['time'])}: {each}" for each, end in listing["muted"].items()]
+    if lines:
+        click.echo("\n".join(["", *map(printable, lines)]))
+
+
+def _row(destination: Document, unix_now: int) -> list[str]:
+    senders = [each["name"] + ("" if each["alive"] else " (offline)") for each in destination["senders"]]
+    delivered = format_age(unix_now - destination["delivered"]) if destination["delivered"] else ""
+    silence = _duration(destination["silence_after"]) if destination["silence_after"] else ""
+    return [destination["name"], destination["format"], ", ".join(senders), delivered, silence]
+
+
+@group.command()
+@click.argument("name")
+@timeout_option(WAIT, "How long to wait for the senders to stop.")
+@api_option
+def remove(name: str, timeout: float, api: str | None) -> None:
+    """Remove a destination, and cancel its message about silence."""
+    client = ApiClient(api)
+    listing = _listing(client)
+    rows = {each["name"]: each for each in listing["destinations"]}
+    if name not in rows:  # the name is not repeated, because it may be the URL
+        raise ControlError(f"no destination has that name. The destinations are: {', '.join(rows) or 'none'}.")
+    row = rows[name]
+    Signer.require(client, "remove a destination").set_value(f"{prefix_of(listing['cluster'])}to/{name}", None)
+    progress = Progress(timeout)
+    while (is_in_use := row["id"] in _listing(client)["in_use"]) and not progress.is_over:
+        progress.report("Waiting for the senders to stop")
+        progress.pause()
+    click.echo(f"Removed the destination {name}.")
+    is_unconfirmed = is_in_use or not any(each["alive"] for each in row["senders"])
+    if row["silence_after"] and is_unconfirmed:
+        click.echo("Warning: ntfy may still report once that the cluster is silent.", err=True)
+
+
+@group.command()
+@click.argument("target")
+@click.option("--for", "seconds", type=WholeSeconds(1, 366 * DAY), default="1d", show_default=True, help="How long.")
+@api_option
+def mute(target: str, seconds: int, api: str | None) -> None:
+    """Send no new messages about a machine, or another subject or code of `kairos doctor --json`."""
+    if not (0 < len(target.encode(errors="replace")) <= 200 and target.isprintable()):
+        raise ConfigError("TARGET must be a machine, a subject or a code, with at most 200 printable characters.")
+    client = ApiClient(api)
+    listing = _listing(client)
+    muted = {**listing["muted"], target: listing["time"] + seconds}
+    if len(muted) > MAX_MUTED:
+        raise ControlError(f"at most {MAX_MUTED} things can be muted. Mute a code instead of each of its subjects.")
+    _set_muted(client, listing, muted)
+    click.echo(f"Muted {target} for {_duration(seconds)}.")
+    if target not in _known_targets(client, listing):
+        click.echo(f"Warning: no machine and no current problem is called {target}. Check the spelling.", err=True)
+
+
+def _known_targets(client: ApiClient, listing: Document) -> set[str]:
+    problems = [*client.get("doctor"), *(it for each in listing["destinations"] for it in each["problems"])]
+    names = {each["name"] for each in client.get("machines")}
+    return names | {each[field] for each in problems for field in ("code", "subject")}
+
+
+@group.command()
+@click.argument("target")
+@api_option
+def unmute(target: str, api: str | None) -> None:
+    """Undo `kairos notify mute`."""
+    client = ApiClient(api)
+    listing = _listing(client)
+    muted = dict(listing["muted"])
+    if muted.pop(target, None) is None:
+        click.echo(printable(f"{target} is not muted."))
+        return
+    _set_muted(client, listing, muted)
+    click.echo(printable(f"Unmuted {target}."))
+
+
+def _set_muted(client: ApiClient, listing: Document, muted: Mapping[str, int]) -> None:
+    Signer.require(client, "mute messages").set_value(f"{prefix_of(listing['cluster'])}muted", dict(muted) or None)
+
+
+@click.command()
+@click.argument("peer")
+@click.option("--dry-run", is_flag=True)
+@click.option("--wait", type=float)
+@click.option("--api")
+def warn_of_known_urls(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
+    """Warn if a machine that may be stolen knows the URLs of notifications."""
+    if wait or not dry_run:
+        return
+    client = ApiClient(api)
+    try:
+        listing = client.get(NAME)
+    except NotFoundError:  # the agent lacks the plugin, or is older
+        return
+    # The listing omits a sender whose entry has expired.
+    signed = parse_destinations(Signer.signed_values(client, f"{prefix_of(listing['cluster'])}to/"))
+    names = {each.name for each in signed if peer in map(str, each.sealed_keys)}
+    names |= {each["name"] for each in listing["destinations"] if any(it["peer"] == peer for it in each["senders"])}
+    for each in signed:
+        if each.name in names:
+            click.echo(
+                f"It knows the URL of the destination {each.name}. If others can get at its disk, make a new URL, and "
+                f"afterwards run: kairos notify add URL --name {each.name} --format {each.format}"
+            )

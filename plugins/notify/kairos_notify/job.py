@@ -1,0 +1,77 @@
+"""The job and the peer service `notify`. They load the rest of the plugin only once there is a destination."""
+# ruff: noqa: PLC0415
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from kairos_core import ControlError, Finding, Job, JobHost, PeerId, PeerService, Stream
+
+if TYPE_CHECKING:
+    from kairos_notify.notifier import Notifier
+
+NAME = "notify"
+"""The name of the job, of the peer service, of the topic, and of the directory in the agent's state."""
+
+
+def prefix_of(cluster: str) -> str:
+    """Return the start of the keys of a cluster's signed values. A key is too short for every network ID."""
+    return f"{NAME}/{hashlib.sha256(cluster.encode()).hexdigest()[:8]}/"
+
+
+class NotifyJob(Job):
+    """Publishes this machine's problems. On a sender, it also delivers the messages."""
+
+    def __init__(self) -> None:
+        self._host: JobHost | None = None
+        self._destinations = ""
+        self._notifier: Notifier | None = None
+
+    async def run(self, host: JobHost) -> None:
+        self._destinations = f"{prefix_of(host.me.cluster)}to/"
+        self._host = host
+        if host.is_bridge:
+            return
+        me = host.me.peer
+        while True:
+            # An entry without a destination is left from before a restart, and must be deleted.
+            await host.wait_until(lambda: host.signed_values(self._destinations) or me in host.published(NAME))
+            from kairos_notify.notifier import Notifier
+
+            self._notifier = Notifier(host)
+            try:
+                await self._notifier.run()
+            finally:
+                self._notifier = None
+
+    def examine(self) -> Sequence[Finding]:
+        if self._host is None or not self._host.signed_values(self._destinations):
+            return ()
+        from kairos_notify.health import examine
+
+        return list(examine(self._host))
+
+    def answer(self, peer: PeerId, request: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Answer the request of a peer. Raises ControlError."""
+        if request.get("request") == "ping":
+            return {}
+        if self._notifier is None:
+            raise ControlError("it knows no destination")
+        return self._notifier.answer(peer, request)
+
+
+class NotifyService(PeerService):
+    """Passes the requests of peers to the job."""
+
+    async def serve(self, stream: Stream, host: JobHost) -> None:
+        from kairos_sdk.peers.messages import answer
+
+        async def handle(request: Mapping[str, Any]) -> Mapping[str, Any]:
+            job = host.job(NAME)
+            if not isinstance(job, NotifyJob):
+                raise ControlError(f"it does not run the job {NAME!r}")
+            return job.answer(stream.peer, request)
+
+        await answer(stream, handle)

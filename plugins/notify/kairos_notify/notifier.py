@@ -1,0 +1,177 @@
+"""Runs while the cluster has a destination: checks this machine, and keeps a channel for each key that it has."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from kairos_core import ControlError, JobHost, NetworkError, PeerId
+from kairos_notify.destinations import Destination, destinations_of, seal_key
+from kairos_notify.job import NAME
+from kairos_notify.keys import Keys
+from kairos_notify.observer import Observer
+from kairos_notify.reports import Report, texts_in
+from kairos_notify.samples import sample_of
+from kairos_notify.senders import may_send, senders_of, topic_of
+
+if TYPE_CHECKING:
+    from kairos_notify.channel import Channel
+
+logger = logging.getLogger(__name__)
+
+INTERVAL = 30.0
+"""Seconds between two checks."""
+
+MACHINES_PER_INTERVAL = 100
+"""A check costs more in a larger cluster. So machines that do not send wait INTERVAL for each this many members."""
+
+MAX_GAP = 3 * INTERVAL
+"""Seconds between two checks beyond which this machine was frozen or suspended, or its clock was set."""
+
+
+class Notifier:
+    """The plugin on one node."""
+
+    def __init__(self, host: JobHost) -> None:
+        self._host = host
+        self._me = host.me.peer
+        self._observer = Observer(host)
+        self._keys = Keys(host)
+        self._report = Report(self._entry, time.monotonic())
+        self._destinations: list[Destination] = []
+        self._channels: dict[str, tuple[Channel, asyncio.Task[None]]] = {}
+        self._closing: set[str] = set()
+        self._changed = asyncio.Event()
+        self._last_check: tuple[float, float] | None = None  # by the monotonic clock, and by the wall clock
+
+    @property
+    def _entry(self) -> Mapping[str, Any]:
+        return self._host.published(NAME).get(self._me, {})
+
+    async def run(self) -> None:
+        """Return when the last destination is removed, and this machine's entries are deleted."""
+        async with asyncio.TaskGroup() as tasks:
+            watcher = tasks.create_task(self._watch())
+            next_check = 0.0
+            while True:
+                self._changed.clear()
+                await self._update_channels(tasks)
+                if not (self._destinations or self._closing):
+                    break
+                if time.monotonic() >= next_check:
+                    await self._check()
+                    next_check = time.monotonic() + self._interval()
+                self._publish()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(next_check - time.monotonic()):
+                        await self._changed.wait()
+            watcher.cancel()
+        self._keys.keep_only(())
+        self._withdraw_records()
+        self._host.publish(NAME, None)
+
+    def answer(self, peer: PeerId, request: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Answer another sender. Raises ControlError."""
+        channel, _ = self._channels.get(str(request.get("id")), (None, None))
+        if channel is None or not may_send(self._host, channel.destination, peer):
+            raise ControlError("one of the two machines is no sender of that destination")
+        if request.get("request") == "key":
+            return {"key": seal_key(peer, channel.key).hex()}
+        if request.get("request") == "beating":
+            return {"is_beating": channel.heartbeat.is_beating}
+        raise ControlError("the Kairos version on this machine does not know the request. Upgrade Kairos")
+
+    def _interval(self) -> float:
+        if self._channels:
+            return INTERVAL
+        return INTERVAL * max(1.0, len(self._host.published("peers")) / MACHINES_PER_INTERVAL)
+
+    async def _watch(self) -> None:
+        values: object = None
+        async for _ in self._host.changes():
+            if (current := self._host.signed_values(f"{NAME}/")) != values:
+                values = current
+                self._changed.set()
+            for channel, _task in self._channels.values():
+                channel.check_ledger()
+
+    async def _update_channels(self, tasks: asyncio.TaskGroup) -> None:
+        destinations = destinations_of(self._host)
+        wanted = {each.id: each for each in destinations}
+        if destinations != self._destinations:
+            self._keys.keep_only(wanted)
+        self._destinations = destinations
+        keys = {each: await self._keys.find(destination) for each, destination in wanted.items()}
+        for each, (channel, task) in list(self._channels.items()):
+            if keys.get(each) and channel.destination == wanted[each]:
+                continue
+            del self._channels[each]
+            task.cancel()
+            await asyncio.wait([task])  # a request that is still under way could schedule the message again
+            if each not in wanted and channel.has_silence:
+                self._closing.add(each)
+                tasks.create_task(self._cancel_silence(channel))
+        for each, key in keys.items():
+            if key and each not in self._channels and each not in self._closing:
+                from kairos_notify.channel import Channel  # noqa: PLC0415 - only senders need it
+
+                channel = Channel(self._host, wanted[each], key)
+                self._channels[each] = channel, tasks.create_task(channel.run())
+
+    async def _cancel_silence(self, channel: Channel) -> None:
+        if not await channel.cancel_silence():
+            logger.warning(
+                "cannot cancel the scheduled message of the destination %s", channel.destination.name
+            )
+        self._closing.discard(channel.destination.id)
+        self._changed.set()
+
+    async def _check(self) -> None:
+        channels = [channel for channel, _ in self._channels.values()]
+        told = {each.problem.peer: each.problem for channel in channels for each in channel.told}
+        try:
+            summary, problems = await self._observer.check()
+            self._report.observe(problems, time.monotonic())
+            if not channels:
+                return
+            view = await self._observer.view(summary, self._live_senders(), told.values())
+        except ControlError:  # the agent is starting or stopping
+            return
+        sample = sample_of(replace(view, problems=problems))
+        seconds = self._since_last_check()
+        for channel in channels:
+            channel.observe(sample, seconds)
+
+    def _since_last_check(self) -> float | None:
+        last = self._last_check
+        self._last_check = time.monotonic(), time.time()
+        if last is None:
+            return None
+        seconds = time.monotonic() - last[0]
+        return seconds if max(seconds, abs(time.time() - last[1])) <= MAX_GAP else None
+
+    def _live_senders(self) -> list[PeerId]:
+        senders = (each for destination in self._destinations for each in senders_of(self._host, destination))
+        return list(dict.fromkeys(each.peer for each in senders if each.is_alive))
+
+    def _publish(self) -> None:
+        senders = self._live_senders()
+        earlier = senders[: senders.index(self._me)] if self._me in senders else senders
+        entries = self._host.published(NAME)
+        seen = {digest for peer in earlier for digest in texts_in(entries.get(peer, {}), "sees")}
+        self._withdraw_records()
+        entry = self._report.entry(seen, [*self._channels, *self._closing])
+        if entry != entries.get(self._me):
+            with suppress(NetworkError):  # the node reports a full ledger
+                self._host.publish(NAME, entry)
+
+    def _withdraw_records(self) -> None:
+        """Delete this machine's records of the destinations for which it has stopped sending."""
+        for each in texts_in(self._entry, "sends"):
+            if each not in self._channels and each not in self._closing:
+                self._host.publish(topic_of(each), None)

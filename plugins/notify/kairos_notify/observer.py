@@ -1,0 +1,108 @@
+"""Reads the findings and the status from this machine's own agent."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_core import JobHost, PeerId, safe_name, unique_names
+from kairos_notify.job import NAME
+from kairos_notify.problems import Problem, problem_of
+from kairos_notify.samples import Machine, View
+from kairos_notify.senders import masters_of, nodes_of
+
+Document = Mapping[str, Any]
+
+_DISTURBING = ("running", "waiting")
+"""The states of an operation in which it explains a problem. A paused or halted one can last for weeks."""
+
+
+class Observer:
+    """A client of the agent's API. Its methods raise ControlError while the agent starts or stops."""
+
+    def __init__(self, host: JobHost) -> None:
+        self._host = host
+
+    async def check(self) -> tuple[Document, list[Problem]]:
+        """Return the doctor's summary, and the problems among its other findings."""
+        summary, *findings = await self._get("doctor")
+        me = self._host.me
+        name = safe_name(me.name, me.peer)
+        problems = (problem_of(each, name) for each in findings)
+        return summary, [each for each in problems if each is not None]
+
+    async def view(self, summary: Document, senders: Collection[PeerId], told: Iterable[Problem]) -> View:
+        """Return what a sender knows about the machines. `told` are the open problems."""
+        host = self._host
+        # The status grows with the cluster, and adds nothing while all machines are ready.
+        status = await self._get("status") if summary["verdict"] != "ok" else None
+        machines = self._listed_in(status) if status else self._all_ready()
+        for problem in told:
+            if problem.machine and problem.peer not in machines and await self._is_still_expected(problem):
+                machines[problem.peer] = Machine(peer=problem.peer, name=problem.machine, state="silent")
+        return View(
+            me=str(host.me.peer),
+            summary=summary,
+            machines=machines,
+            reports={str(peer): entry for peer, entry in host.published(NAME).items()},
+            senders=[str(peer) for peer in senders],
+            is_busy=bool(status and any(each["state"] in _DISTURBING for each in status["activities"])),
+        )
+
+    def _all_ready(self) -> dict[str, Machine]:
+        """Return the machines if the summary is good. One that has failed since is missed by just this check."""
+        return self._machines({each.peer: Machine(peer="", name=each.name) for each in nodes_of(self._host)})
+
+    def _listed_in(self, status: Document) -> dict[str, Machine]:
+        rows = (each for each in status["machines"] if each["kind"] == "node" and each["state"] != "removed")
+        return self._machines(
+            {
+                PeerId.parse(each["peer"]): Machine(
+                    peer="", name=each["name"], state=each["state"], message=each["message"]
+                )
+                for each in rows
+            }
+        )
+
+    def _machines(self, found: dict[PeerId, Machine]) -> dict[str, Machine]:
+        """Complete the machines with their safe names, and with what the status does not say."""
+        me = self._host.me
+        found.setdefault(me.peer, Machine(peer="", name=me.name))
+        names = unique_names({peer: each.name for peer, each in found.items()})
+        entries = self._host.published("peers")
+        masters = masters_of(self._host)
+        machines = {}
+        for peer, each in found.items():
+            machines[str(peer)] = replace(
+                each,
+                peer=str(peer),
+                name=names[peer][:63],
+                is_in_maintenance=bool(entries.get(peer, {}).get("maintenance")),
+                is_master=peer in masters,
+            )
+        return machines
+
+    async def _is_still_expected(self, problem: Problem) -> bool:
+        """Return True if the owner has not given up a machine that the status omits, or calls removed.
+
+        The status forgets a machine after a day, and the cluster replaces a lost master by itself. Neither ends the
+        problem.
+        """
+        try:
+            peer = PeerId.parse(problem.peer)
+            removal = await self._get("machines", problem.peer, "removal")
+        except ValueError:
+            return False
+        except NotFoundError:  # it is revoked, or this agent has yet to learn of it
+            return self._host.is_catching_up
+        cluster = self._host.cluster
+        was_master = cluster is not None and peer in cluster.former_masters
+        is_deleted = peer in self._host.published("peers") and not was_master  # with kubectl
+        return removal["state"] == "present" and not is_deleted
+
+    async def _get(self, *path: str) -> Any:
+        client = ApiClient(f"unix://{self._host.api_socket}", {})
+        return await asyncio.to_thread(client.get, *path)
