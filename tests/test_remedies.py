@@ -8,7 +8,7 @@ from pathlib import Path
 ROOT = Path(__file__).parent.parent
 SOURCES = [*ROOT.glob("kairos_*/**/*.py"), *ROOT.glob("plugins/*/kairos_*/**/*.py")]
 REMEDY_ARGUMENT = {"Finding": 3, "Problem": 2, "AgentError": 1, "HungAgentError": 1, "LeftError": 1}
-GROUPS = "cluster|engine|role|operator|vpn|name|ledger|plugins|backup|rollout|node|volume"
+GROUPS = "cluster|engine|role|operator|vpn|name|ledger|plugins|backup|rollout|node|volume|notify"
 COMMAND = re.compile(
     rf"(?<![\w/.-])(kairos (?:(?:{GROUPS}) )?[a-z][a-z-]*|ip (?:rule|route|link|address)|nft insert|kubectl \w+"
     r"|systemctl [a-z-]+"

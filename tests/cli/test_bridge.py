@@ -195,6 +195,7 @@ def test_a_bridge_without_root_runs_only_the_jobs_that_need_no_root(
         "fleet-restore",
         "images",
         "monitoring",
+        "notify",
         "volumes",
     )
 
