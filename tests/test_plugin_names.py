@@ -41,6 +41,7 @@ SAME_WORD = {
     "install/definition.py": {"relay"},
     "kubernetes/pods.py": {"volumes"},  # parts of a Kubernetes pod
     "kubernetes/workloads.py": {"volumes"},
+    "service/systemd.py": {"notify"},  # a type of service
     "kubernetes/applications.py": {"images"},
 }
 """The words of other formats that are spelled like a plugin."""
@@ -59,7 +60,7 @@ def words_in(source: str, names: set[str]) -> set[str]:
     nodes = list(ast.walk(ast.parse(source)))
     texts = {str(node.value).removeprefix("p2p.") for node in nodes if isinstance(node, ast.Constant)}
     attributes = {node.attr.replace("_", "-") for node in nodes if isinstance(node, ast.Attribute)}
-    return names & (texts | (attributes - {"names", "relay", "shares"}))  # as attributes these are plain English
+    return names & (texts | (attributes - {"names", "notify", "relay", "shares"}))  # plain English as attributes
 
 
 def test_plugin_names_appear_in_the_core_only_in_the_allowed_modules(offers: list[Provider]) -> None:

@@ -50,6 +50,7 @@ CLEARED_BY = {
     "kubectl set": "test_images_in_use.py::test_workloads_get_a_new_image_without_a_conflict_and_the_advice_of_the_doctor_works",  # noqa: E501
     "kubectl edit": "test_kubernetes_reach.py::test_applications_are_reached_by_load_balancer_forward_and_exposing_pod",
     "kairos backup create": _BACKUPS,
+    "kairos notify add": "test_notify.py::test_ntfy_gets_messages_and_reports_the_silence_of_the_whole_cluster",
     "kairos cluster defragment": "test_kubernetes_bad_days.py::test_a_full_etcd_is_reported_and_repaired",
     "kairos apply": "test_definition.py::test_apply_repairs_an_edited_file_and_a_restore_brings_back_the_settings_of_the_backup",  # noqa: E501
     "kairos upgrade": "test_upgrade.py::test_the_suggested_command_downgrades_a_machine_that_joined_after_a_rollback",

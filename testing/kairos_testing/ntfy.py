@@ -38,7 +38,7 @@ class Ntfy:
     async def start(cls, machine: Machine, settings: Mapping[str, Any] | None = None) -> Ntfy:
         """Start the server, and wait until it answers. `settings` are further keys of server.yml. Raises LabError.
 
-        With `auth-default-access`, it has a database for the users in `auth-users`.
+        With `auth-default-access`, it has a database of users.
         """
         program = await asyncio.to_thread(ntfy_program)
         configuration = {"listen-http": f":{PORT}", "cache-file": f"{_DIRECTORY}/cache.db", **(settings or {})}
@@ -58,6 +58,11 @@ class Ntfy:
                 await asyncio.sleep(0.1)
             else:
                 return server
+
+    async def add_user(self, name: str, password: str) -> None:
+        """Add a user who may read and write all topics. Raises LabError."""
+        command = (str(ntfy_program()), "user", f"--config={_DIRECTORY}/server.yml", "add", "--role=admin", name)
+        await self.machine.run(*command, env={"NTFY_PASSWORD": password})
 
     async def messages(self, topic: str, *, with_scheduled: bool = False, login: str = "") -> list[dict[str, Any]]:
         """Return the messages that a subscriber has got, oldest first. `login` is USER:PASSWORD."""

@@ -56,7 +56,7 @@ WITHOUT_JSON = {
         install, uninstall, deploy, join, revoke, rotate, restore, apply, restart, upgrade agent, upgrade kubernetes,
         role spare, cluster confirm, cluster grow, cluster move-master, operator adopt, operator recover,
         cluster defragment, https enable, https trust, https untrust, image remove,
-        image prune, image update,
+        image prune, image update, notify add, notify remove, notify mute, notify unmute,
         engine start, engine stop, engine restart, ledger delete, self activate, self deactivate,
         plugins install, plugins new, plugins remove, name add, name remove,
         rollout abort, rollout pause, rollout resume, rollout undo, vpn approve-routes, vpn peer remove,

@@ -4,8 +4,6 @@ import asyncio
 import json
 from pathlib import Path
 
-import pytest
-
 from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.runner import form_cluster, play_move
 from kairos_testing.lifecycle.sequence import Move

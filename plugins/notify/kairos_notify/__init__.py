@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from kairos_core import Job, PeerService, Register, hookimpl
-from kairos_notify.job import NAME, NotifyJob, NotifyService
+from kairos_notify.job import NotifyJob, NotifyService
+from kairos_notify.naming import NAME
 
 
 @hookimpl

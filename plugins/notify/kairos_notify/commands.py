@@ -25,7 +25,7 @@ from kairos_notify.destinations import (
     key_for,
     parse_destinations,
 )
-from kairos_notify.job import NAME, prefix_of
+from kairos_notify.naming import NAME, prefix_of
 from kairos_notify.urls import checked_url, url_warnings
 from kairos_sdk.text import format_age
 

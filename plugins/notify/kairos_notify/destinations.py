@@ -19,7 +19,7 @@ from enum import StrEnum
 from typing import Any
 
 from kairos_core import Identity, JobHost, PeerId, ProtocolError, seal_for, unseal
-from kairos_notify.job import prefix_of
+from kairos_notify.naming import prefix_of
 
 DESTINATION_NAME = re.compile(r"[a-z0-9][-a-z0-9]{0,31}")
 

@@ -3,22 +3,14 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, Finding, Job, JobHost, PeerId, PeerService, Stream
+from kairos_notify.naming import NAME, prefix_of
 
 if TYPE_CHECKING:
     from kairos_notify.notifier import Notifier
-
-NAME = "notify"
-"""The name of the job, of the peer service, of the topic, and of the directory in the agent's state."""
-
-
-def prefix_of(cluster: str) -> str:
-    """Return the start of the keys of a cluster's signed values. A key is too short for every network ID."""
-    return f"{NAME}/{hashlib.sha256(cluster.encode()).hexdigest()[:8]}/"
 
 
 class NotifyJob(Job):

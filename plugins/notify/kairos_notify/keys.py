@@ -10,7 +10,7 @@ from pathlib import Path
 from kairos_core import JobHost
 from kairos_core.host.files import write_whole
 from kairos_notify.destinations import Destination
-from kairos_notify.job import NAME
+from kairos_notify.naming import NAME
 from kairos_notify.senders import ask, may_send, senders_of
 
 ASK_AGAIN = 120.0

@@ -7,7 +7,7 @@ from typing import Any
 
 from kairos_core import JobHost
 from kairos_notify.destinations import Destination, destinations_of, muted_at
-from kairos_notify.job import NAME
+from kairos_notify.naming import NAME
 from kairos_notify.records import merge, read_failure, read_record
 from kairos_notify.reports import texts_in
 from kairos_notify.senders import Sender, name_of, senders_of

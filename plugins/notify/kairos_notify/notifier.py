@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, JobHost, NetworkError, PeerId
 from kairos_notify.destinations import Destination, destinations_of, seal_key
-from kairos_notify.job import NAME
 from kairos_notify.keys import Keys
+from kairos_notify.naming import NAME
 from kairos_notify.observer import Observer
 from kairos_notify.reports import Report, texts_in
 from kairos_notify.samples import sample_of
@@ -125,9 +125,7 @@ class Notifier:
 
     async def _cancel_silence(self, channel: Channel) -> None:
         if not await channel.cancel_silence():
-            logger.warning(
-                "cannot cancel the scheduled message of the destination %s", channel.destination.name
-            )
+            logger.warning("cannot cancel the scheduled message of the destination %s", channel.destination.name)
         self._closing.discard(channel.destination.id)
         self._changed.set()
 

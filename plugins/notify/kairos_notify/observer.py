@@ -9,7 +9,7 @@ from typing import Any
 
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_core import JobHost, PeerId, safe_name, unique_names
-from kairos_notify.job import NAME
+from kairos_notify.naming import NAME
 from kairos_notify.problems import Problem, problem_of
 from kairos_notify.samples import Machine, View
 from kairos_notify.senders import masters_of, nodes_of

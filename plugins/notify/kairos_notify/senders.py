@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from kairos_core import JobHost, KairosError, Member, PeerId, safe_name
 from kairos_notify.destinations import Destination
-from kairos_notify.job import NAME
+from kairos_notify.naming import NAME
 from kairos_sdk.peers.messages import ServiceClient
 
 MAX_SENDERS = 5

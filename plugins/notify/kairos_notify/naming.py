@@ -1,0 +1,11 @@
+"""The names under which the plugin registers and stores things."""
+
+import hashlib
+
+NAME = "notify"
+"""The name of the job, of the peer service, of the topic, and of the directory in the agent's state."""
+
+
+def prefix_of(cluster: str) -> str:
+    """Return the start of the keys of a cluster's signed values. A key is too short for every network ID."""
+    return f"{NAME}/{hashlib.sha256(cluster.encode()).hexdigest()[:8]}/"
