@@ -36,25 +36,25 @@ _DELAYS = {
 
 _VOLUME_DELAY = 15 * MINUTE
 
-_NOTES = frozenset(("application-outage", "backup-failing", "ca-expiring", "disk-full", "volume-backup-failed"))
+_NOTES = frozenset(("application-outage", "backup-failing", "ca-expiring", "volume-backup-failed"))
 """Findings that are sent even as a note. All others must be wrong."""
 
 _FROM_THE_STATUS = frozenset(("first-master-offline", "masters-offline"))
 """Findings that only repeat that a machine does not answer."""
 
 _NAMED_BY_OTHERS = frozenset(("kubernetes-failed", "arguments-rejected"))
-"""Findings that a machine reports without a subject, while the others report them with its name."""
+"""Findings whose message has the machine's name only if another machine reports them."""
 
 _OF_ONE_MACHINE = frozenset(
     """
-    api-balancer-failed backup-no-room certificate-renewal-failed check-failed clock-skew discovery-failed disk-full
-    election-state-lost entry-not-published exit-bypassed exit-not-offered exit-not-routed exit-unusable fenced-off
-    guests-blocked job-failed kernel-change-failed kernel-state-contested ledger-damaged ledger-not-saved
-    mtu-too-small names-not-published network-failed network-overlap nftables-failed no-net-admin no-service-route
-    node-ip-missing old-control-plane old-data-not-encrypted orders-not-saved plugins-broken pods-not-routed
-    pods-unreachable registry-failed relay-unreachable restart-waiting rollout-state-not-saved route-taken
-    state-not-saved tun-denied tun-missing volumes-not-private vpn-crashing vpn-down vpn-hides-route vpn-hung
-    vpn-overlaps-lan vpn-overlaps-route vpn-peers-unreachable wireguard-missing
+    api-balancer-failed backup-no-room certificate-renewal-failed check-failed clock-skew discovery-failed
+    disk-few-inodes disk-nearly-full election-state-lost entry-not-published exit-bypassed exit-not-offered
+    exit-not-routed exit-unusable fenced-off guests-blocked job-failed kernel-change-failed kernel-state-contested
+    ledger-damaged ledger-not-saved mtu-too-small names-not-published network-failed network-overlap nftables-failed
+    no-net-admin no-service-route node-ip-missing old-control-plane old-data-not-encrypted orders-not-saved
+    plugins-broken pods-not-routed pods-unreachable registry-failed relay-unreachable restart-waiting
+    rollout-state-not-saved route-taken state-not-saved tun-denied tun-missing volumes-not-private vpn-crashing
+    vpn-down vpn-hides-route vpn-hung vpn-overlaps-lan vpn-overlaps-route vpn-peers-unreachable wireguard-missing
     """.split()  # noqa: SIM905 - a list would take 50 lines
 )
 """Findings that are separate problems on each machine. A code that is missing here is still reported, but the same
@@ -62,8 +62,8 @@ finding on several senders then counts as one problem."""
 
 _INDEPENDENT = frozenset(
     """
-    ca-expiring certificates-expiring clock-skew disk-full etcd-full ledger-not-saved notify-failing orders-not-saved
-    rollout-halted state-not-saved
+    ca-expiring certificates-expiring clock-skew disk-few-inodes disk-nearly-full etcd-full https-ca-expiring
+    ledger-not-saved notify-failing orders-not-saved rollout-halted state-not-saved
     """.split()  # noqa: SIM905 - as above
 )
 """Findings that neither a lost machine nor maintenance explains."""
@@ -162,7 +162,7 @@ def problem_of(finding: Mapping[str, Any], machine: str) -> Problem | None:
     message = finding["message"]
     if not code:  # from an older plugin
         subject = subject or finding["check"]
-    if code in _NAMED_BY_OTHERS and not subject:
+    if code in _NAMED_BY_OTHERS and subject in ("", machine):
         subject = machine
         message = f"{machine}: {message}"
     return read_problem(code, subject, message, finding["remedy"])
