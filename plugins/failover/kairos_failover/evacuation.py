@@ -1,7 +1,7 @@
 """Deletes the replaceable pods of one lost node, so that their ReplicaSets start new ones.
 
 It deletes a pod as Kubernetes does on an unreachable node: with its grace period, and whatever its disruption budget
-says. The pod leaves its Services at once, and stays Terminating until its kubelet returns.
+says. The pod stays Terminating until its kubelet returns. Its Services use it only while they have no ready pod.
 """
 
 from __future__ import annotations
@@ -25,6 +25,10 @@ it. By the last pass, Kubernetes has evicted the pods itself."""
 
 RETRY_DELAYS = (1.0, 30.0)
 """The first and the longest pause after a failed pass, in seconds."""
+
+PARALLEL = 16
+"""Pods that are deleted at the same time. If an admission webhook ran on the lost node, each request hangs until that
+webhook's own pod has been replaced, so that pod must not wait for all others."""
 
 LASTING_FAILURES = 4
 """Failed passes in a row that are reported. A single one is normal, since all masters try at about the same time."""
@@ -57,7 +61,7 @@ class Evacuation:
         failures = 0
         while True:
             try:
-                await self._pass(connect(self._host))
+                await self._pass(connect(self._host), is_retry=failures > 0)
             except EngineError as error:
                 failures += 1
                 if failures == LASTING_FAILURES:
@@ -70,23 +74,39 @@ class Evacuation:
                 self.error = ""
                 return
 
-    async def _pass(self, api: KubernetesClient) -> None:
+    async def _pass(self, api: KubernetesClient, *, is_retry: bool) -> None:
+        """Taint the Node, and try to delete each replaceable pod. Raises EngineError."""
         node = await api.get("Node", "", self._node)
         if node is None or not await self._is_still_silent(api):
             return
+        failures: list[EngineError] = []
+        try:
+            await self._taint(api, node)
+        except EngineError as error:
+            if not is_retry:
+                raise
+            failures.append(error)  # a new pod may land on the node again, but the next pass deletes that too
+        pods = iter(await self._candidates(api))
+
+        async def work() -> None:
+            for pod in pods:
+                try:
+                    await self._replace(api, pod)
+                except EngineError as error:
+                    failures.append(error)
+
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(PARALLEL):
+                tasks.create_task(work())
+        if failures:
+            raise failures[0]
+
+    async def _taint(self, api: KubernetesClient, node: Object) -> None:
         taint = taint_of(node)
         if taint != self.renewal and await change_taint(api, self._node, taint, self.renewal):
             logger.warning("the node %s is lost: neither its agent nor its kubelet answers", self._node)
             message = "Neither the agent nor the kubelet answers. Pods without volumes are replaced on other nodes"
             await record(api, node, Event("NodeLost", message, self.renewal, "Warning"))
-        failure = None
-        for pod in await self._candidates(api):
-            try:
-                await self._replace(api, pod)
-            except EngineError as error:  # an admission webhook may refuse one pod, and allow the others
-                failure = error
-        if failure is not None:
-            raise failure
 
     async def _replace(self, api: KubernetesClient, pod: Object) -> None:
         if why := await _objection_of_owners(api, pod):

@@ -18,6 +18,9 @@ UNREACHABLE = "node.kubernetes.io/unreachable"
 DEFAULT_TOLERATION = 300
 """Seconds for which a pod stays on an unreachable node. The API server adds that to each pod without its own time."""
 
+SHORT_TOLERATION = 20
+"""Seconds up to which a pod's own time asks for a quick replacement. It has passed when a node is declared lost."""
+
 _WITHOUT_DATA = frozenset(("name", "configMap", "downwardAPI", "emptyDir", "image", "projected", "secret"))
 """The fields of volumes whose content a new pod does not need. Any other kind, even a future one, may hold data."""
 
@@ -45,7 +48,7 @@ def objection_of_pod(pod: Object, other_nodes: Iterable[Object]) -> str:
         return "it has a volume"
     if spec.get("resourceClaims"):
         return "it has claimed a device"
-    if any(each.get("tolerationSeconds") != DEFAULT_TOLERATION for each in _tolerations_of_loss(spec)):
+    if not all(_allows_replacement(each.get("tolerationSeconds")) for each in _tolerations_of_loss(spec)):
         return "it has its own toleration for an unreachable node"
     unscheduled = {**spec, "nodeName": ""}
     if not any(may_run(unscheduled, node) for node in other_nodes):
@@ -62,6 +65,10 @@ def objection_of_owners(replica_set: Object, deployment: Object | None) -> str:
     if deployment and deployment["spec"].get("strategy", {}).get("type") == "Recreate":
         return "its Deployment has the strategy Recreate"
     return ""
+
+
+def _allows_replacement(seconds: int | None) -> bool:
+    return seconds is not None and (seconds == DEFAULT_TOLERATION or seconds <= SHORT_TOLERATION)
 
 
 def _tolerations_of_loss(spec: Object) -> list[Object]:

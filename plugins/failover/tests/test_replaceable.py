@@ -44,6 +44,10 @@ def test_a_pod_with_its_own_toleration_stays(toleration):
     assert "toleration" in objection_of_pod(pod(tolerations=[toleration]), [OTHER])
 
 
+def test_a_pod_that_asks_for_a_quick_replacement_is_not_slower_than_the_others():
+    assert objection_of_pod(pod(tolerations=[{**DEFAULT, "tolerationSeconds": 5}]), [OTHER]) == ""
+
+
 def test_the_tolerations_of_coredns_and_traefik_do_not_keep_a_pod():
     control_plane = {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}
     tolerations = [{"key": "CriticalAddonsOnly", "operator": "Exists"}, control_plane, DEFAULT]

@@ -125,7 +125,7 @@ def _in_child(request: Any, place: str, code: list[str], answers: int) -> bytes:
     status = _wait_for_child(child, ended, answers)
     real.close(ended)
     if request.keep:
-        shutil.copytree(directory, request.keep, symlinks=True, ignore=_special_files, dirs_exist_ok=True)
+        shutil.copytree(directory, request.keep, ignore=_special_files, dirs_exist_ok=True)
     files.remove_tree(directory)
     if status:
         return pickle.dumps(f"its process has exited with {os.waitstatus_to_exitcode(status)}")
@@ -214,7 +214,9 @@ def _import(module: str, file: str, name: str) -> Callable[..., Any]:
 
 def _special_files(directory: str, names: list[str]) -> list[str]:
     paths = {name: os.path.join(directory, name) for name in names}
-    return [name for name, path in paths.items() if not (os.path.isfile(path) or os.path.isdir(path))]
+    # `shutil` cannot copy the mode of a link with the simulation's `os.stat`.
+    kept = (name for name, path in paths.items() if os.path.isfile(path) or os.path.isdir(path))
+    return sorted(paths.keys() - {name for name in kept if not os.path.islink(paths[name])})
 
 
 if __name__ == "__main__":

@@ -33,6 +33,11 @@ def running(**changes):
     return {"machines": {"one": MachineView(disk="a", process=replace(MASTER, **changes))}}
 
 
+def test_a_pod_that_was_deleted_from_a_live_node_is_a_problem(model):
+    problems = problems_of(model, replace(SOUND, wrongly_evicted=frozenset({"one"})))
+    assert problems[0].startswith("live_nodes_keep_their_pods: failover has deleted the pod of one")
+
+
 def test_a_sound_cluster_has_no_problems(model):
     assert problems_of(model, SOUND) == []
 

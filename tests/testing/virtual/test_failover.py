@@ -42,6 +42,7 @@ class Cluster:
         self.owner = await self.create("ReplicaSet", "web", {})
         for agent in self.agents:
             await self.add_pod(agent.name, agent)
+        await asyncio.sleep(1)  # the fake acknowledges a write before the other masters have it
         return self.agents
 
     def configure(self, agent, **p2p):
@@ -224,13 +225,13 @@ async def lose_each_master(lab):
     agents = await cluster.form([""] * 3)
     for number, agent in enumerate(agents):
         await agent.machine.power_off()
-        assert await cluster.seconds_until_replaced(agent, via=agents[number - 1]) <= 30
+        assert 20 <= await cluster.seconds_until_replaced(agent, via=agents[number - 1]) <= 30
         await cluster.boot(agent)
         await cluster.wait_until_ready()
         await asyncio.sleep(5)
         assert await cluster.taints() == []
     reasons = [reason for reason, _ in await cluster.events()]
-    assert reasons == ["NodeLost"] * 3 + ["ReplacedAfterNodeLoss"] * 3, await cluster.events()
+    assert reasons == ["NodeLost"] * 3 + ["ReplacedAfterNodeLoss"] * 3
 
 
 @pytest.mark.thorough
@@ -246,6 +247,9 @@ async def three_machines(lab):
 
 async def go_down_in_a_rollout(lab):
     world, worker = await three_machines(lab)
+    settings = world.new_path("failover.yaml")
+    settings.write_text("p2p: {failover: {enable: true, after: 15}}")
+    await world.terminal.run("apply", str(settings), "--yes")
     pod = pod_of(world, worker)
     starts = len(world.engine.starts(worker.machine))
     await world.terminal.run("restart", worker.name, "--engine", "--yes", "--no-wait")
@@ -254,10 +258,15 @@ async def go_down_in_a_rollout(lab):
     await worker.power_off()  # a simulated machine cannot reboot itself
     await asyncio.sleep(2 * LONG)
     assert pod in await stored_pods(world)
+    await worker.power_on()
+    await check(world)
+    await worker.power_off()
+    await asyncio.sleep(22)  # less than the default needs
+    assert pod not in await stored_pods(world)
 
 
 @pytest.mark.thorough
-def test_a_machine_that_goes_down_during_its_turn_in_a_rollout_keeps_its_pods(runner):
+def test_an_applied_time_holds_except_during_the_turn_of_a_machine_in_a_rollout(runner):
     runner.run(go_down_in_a_rollout)
 
 
