@@ -16,6 +16,7 @@ from kairos_testing.kubernetes.ingress import install_traefik
 from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import LabError
+from kairos_testing.ntfy import Ntfy
 from kairos_testing.volumes import fetch_restic
 from tests.system.deploy.conftest import ROOT
 from tests.system.deploy.test_deploy import ON_A_TERMINAL
@@ -72,7 +73,20 @@ async def visit_on(phone):
     return visitor(await require_page(phone, "https://shop.kairos", "visitor"))
 
 
-async def test_the_tutorial_ends_with_the_restored_shop_on_a_phone(site):
+async def get_a_message(reader, master):
+    ntfy = await Ntfy.start(await reader.site.lab.add("ntfy"))
+    await reader.site.sh(reader.next_command("kairos notify add https://ntfy.sh/").replace("https://ntfy.sh", ntfy.url))
+    await master.power_off()
+
+    async def is_reported():
+        titles = [each["title"] for each in await ntfy.messages("TOPIC")]
+        if not any(f"{master.name} does not answer" in each for each in titles):
+            raise LabError(f"ntfy has only {titles}")
+
+    await eventually(is_reported, 300)
+
+
+async def test_the_tutorial_ends_with_the_restored_shop_and_a_message_on_a_phone(site):
     await prepare(site)
     reader = Reader(site)
 
@@ -118,4 +132,5 @@ async def test_the_tutorial_ends_with_the_restored_shop_on_a_phone(site):
         assert await eventually(lambda: visit_on(phone), 120) > before > 1
     finally:
         print((await site.sh("kubectl get pods,pv -A -o wide; kubectl events; kairos doctor", check=False)).stdout)
+    await get_a_message(reader, master)
     assert reader.left == []
