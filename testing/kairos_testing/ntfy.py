@@ -41,7 +41,12 @@ class Ntfy:
         With `auth-default-access`, it has a database of users.
         """
         program = await asyncio.to_thread(ntfy_program)
-        configuration = {"listen-http": f":{PORT}", "cache-file": f"{_DIRECTORY}/cache.db", **(settings or {})}
+        configuration = {
+            "listen-http": f":{PORT}",
+            "cache-file": f"{_DIRECTORY}/cache.db",
+            "visitor-request-limit-exempt-hosts": "127.0.0.1",  # a test polls faster than ntfy allows
+            **(settings or {}),
+        }
         if "auth-default-access" in configuration:
             configuration["auth-file"] = f"{_DIRECTORY}/users.db"
         machine.path(_DIRECTORY).mkdir(parents=True, exist_ok=True)

@@ -4,9 +4,17 @@ import asyncio
 import json
 import tarfile
 from base64 import b64encode
+from dataclasses import asdict
 from urllib.parse import quote
 
 import pytest
+from kairos_notify import http_child
+from kairos_notify.decisions import Update
+from kairos_notify.destinations import Destination, Format
+from kairos_notify.messages import Origin, message_of, request_for
+from kairos_notify.problems import read_problem
+from kairos_notify.records import Told
+from kairos_notify.samples import Sample
 
 from kairos_testing.agents import Agent
 from kairos_testing.fleets import KEY_FILE, LabFleet
@@ -107,7 +115,10 @@ async def test_ntfy_gets_messages_and_reports_the_silence_of_the_whole_cluster(l
     assert not any(b"s3cr3t" in each for each in files)
 
 
-async def test_a_url_from_standard_input_is_tested_and_its_removal_cancels_the_scheduled_message(lab: Lab) -> None:
+async def test_a_url_from_standard_input_is_tested_and_its_removal_cancels_the_scheduled_message(
+    lab: Lab, monkeypatch
+) -> None:
+    monkeypatch.setenv("no_proxy", "*")
     fleet, master, ntfy = await start(lab)
     refusal = await fleet.kairos("notify", "add", f"{ntfy.url}/{TOPIC}", code=1)
     assert "node-1 cannot deliver the test message: it needs another password or token (HTTP 403)" in refusal
@@ -123,8 +134,18 @@ async def test_a_url_from_standard_input_is_tested_and_its_removal_cancels_the_s
     listed = await fleet.kairos("notify", "list")
     assert listed.splitlines()[1].split()[:3] == ["ntfy", "ntfy", "node-1"]
 
+    text = "Größe 🙂 =?UTF-8?B?DQo=?=\r\nX-Email: a" * 200
+    update = Update(opened=tuple(Told(read_problem("a", str(each), text, f"{each}{text}")) for each in range(22)))
+    origin = Origin(cluster="kairos", sender="node-1", time=0)
+    message = message_of(update, Sample(), origin)
+    url = f"{ntfy.url}/{WRITE_ONLY}"
+    request = request_for(Destination.create("a", Format.NTFY, url, bytes(32)), url, message, origin)
+    await master.machine.call(lambda: http_child.perform(asdict(request) | {"wants_body": False}))
+    [received] = await ntfy.messages(WRITE_ONLY, login=LOGIN)
+    assert (received["title"], received["message"]) == (message.title, message.text)
+
     ledger = await master.machine.run("kairos", "ledger", "get", "--json")
     logs = await asyncio.to_thread(master.process.log.read_text)
     assert not any(each in refusal + added.stdout + listed + ledger.stdout + logs for each in (TOPIC, token))
-    assert await fleet.kairos("notify", "remove", "ntfy") != ""
+    assert "Warning" not in await fleet.kairos("notify", "remove", "ntfy")
     assert await scheduled(ntfy, TOPIC) == []

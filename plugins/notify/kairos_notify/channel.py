@@ -33,6 +33,9 @@ TAKE_OVER = 90.0
 WARM_UP = 60.0
 """Seconds after a start or a freeze in which a sender only listens, since its record may be outdated."""
 
+MAX_GAP = 90.0
+"""Seconds since the last sample beyond which this machine was frozen or suspended, or its clock was set."""
+
 REMIND_AFTER = 86400.0
 """Seconds after which the open problems are sent again."""
 
@@ -41,8 +44,9 @@ LAST_RETRY = 600.0
 """Seconds before a failed request is repeated. The pause doubles from the first value to the second."""
 
 BURST = 10
+BURST_TIME = 3 * 3600.0
 SLOW_PACE = 900.0
-"""After BURST messages in an hour, the seconds between further ones, except for a lost machine. So a faulty worker
+"""After BURST messages in BURST_TIME, the seconds between further ones, except for a lost machine. So a faulty worker
 cannot use up the 250 messages that ntfy's public server allows in a day."""
 
 CANCEL_ATTEMPTS = 4
@@ -60,7 +64,8 @@ class Channel:
         self.heartbeat = Heartbeat(host, destination, self._endpoint)
         self._tracker = Tracker()
         self._sample = Sample()
-        self._observed = 0.0
+        self._observed = 0.0  # seconds without a gap
+        self._sampled_at = -math.inf, -math.inf  # by the monotonic clock, and by the wall clock
         self._senders: list[Sender] = []
         self._record = Record()
         self._missed: dict[Key, Told] = {}
@@ -85,8 +90,10 @@ class Channel:
         """True if ntfy has a scheduled message from this cluster."""
         return self._record.has_silence
 
-    def observe(self, sample: Sample, seconds: float | None) -> None:
-        """Take in a sample, `seconds` after the last one. None means that this sender has missed some time."""
+    def observe(self, sample: Sample) -> None:
+        """Take in a sample."""
+        seconds = self._since_sample()
+        self._sampled_at = time.monotonic(), time.time()
         self._follow()
         # A destination that fails cannot be told so.
         problems = {key: each for key, each in sample.problems.items() if not self._is_own_failure(key)}
@@ -124,6 +131,11 @@ class Channel:
             if not (await self._endpoint.cancel()).reason:
                 return True
         return False
+
+    def _since_sample(self) -> float | None:
+        """Return the seconds since the last sample, or None after a gap. In a suspend, only the wall clock runs."""
+        seconds = time.monotonic() - self._sampled_at[0]
+        return seconds if max(seconds, abs(time.time() - self._sampled_at[1])) <= MAX_GAP else None
 
     def _is_own_failure(self, key: Key) -> bool:
         return key[:2] == (FAILING, self.destination.name)
@@ -185,8 +197,8 @@ class Channel:
         at = max(self._due_since, self._free_at())
         if update is None:
             return at + TAKE_OVER * self._position_for_test(), self._test
-        is_urgent = any(each.problem.is_loss for each in update.opened)
-        if not is_urgent and len(self._sent) == BURST and self._sent[-1] - self._sent[0] < 3 * 3600:
+        is_urgent = any(each.problem.is_loss for each in (*update.opened, *update.resolved))
+        if not is_urgent and len(self._sent) == BURST and self._sent[-1] - self._sent[0] < BURST_TIME:
             at = max(at, self._sent[-1] + SLOW_PACE)
         return at + TAKE_OVER * len(self._earlier()), lambda: self._send(update)
 
@@ -198,15 +210,19 @@ class Channel:
         return len(self._earlier()) + sum(peer not in known and self._host.is_alive(peer) for peer in before)
 
     def _decide(self) -> Update | None:
-        if self._observed < WARM_UP:
+        if self._observed < WARM_UP or self._since_sample() is None:
             return None
         known = Knowledge(
             told={each.problem.key: each for each in self._record.open},
             missed=self._missed,
             muted=muted_at(self._host, network_time(self._host)),
-            wants_reminder=self._reminded is not None and time.monotonic() - self._reminded >= REMIND_AFTER,
+            wants_reminder=self._wants_reminder,
         )
         return decide(self._tracker.tracks, known)
+
+    @property
+    def _wants_reminder(self) -> bool:
+        return self._reminded is not None and time.monotonic() - self._reminded >= REMIND_AFTER
 
     @property
     def _has_beats(self) -> bool:
@@ -226,7 +242,10 @@ class Channel:
         if not answer.reason:
             if self._record.has_silence and not has_silence:
                 await self.cancel_silence()
-            self._advance(replace(self._record, tested=self.destination.test, has_silence=has_silence))
+            record = replace(self._record, tested=self.destination.test, has_silence=has_silence)
+            if self.destination.format is Format.HEARTBEAT:  # the URL may have had another format before
+                record = replace(record, open=())
+            self._advance(record)
         return answer
 
     async def _send(self, update: Update) -> Answer:
@@ -235,7 +254,7 @@ class Channel:
             self._missed |= {each.problem.key: each for each in update.opened}
             return answer
         record = replace(self._record, open=update.applied_to(self._record.open))
-        if update.ongoing or not self._record.open:
+        if self._wants_reminder or not self._record.open:
             record = replace(record, reminded=max(int(network_time(self._host)), record.reminded + 1))
             self._reminded = time.monotonic()
         for each in (*update.opened, *update.resolved):

@@ -24,6 +24,7 @@ class Update:
     opened: tuple[Told, ...] = ()
     resolved: tuple[Told, ...] = ()
     ongoing: tuple[Told, ...] = ()  # only in a reminder
+    missed: frozenset[Key] = frozenset()  # the resolved problems whose first message has never arrived
 
     def applied_to(self, told: Iterable[Told]) -> tuple[Told, ...]:
         """Return the problems that are open once this message has arrived."""
@@ -73,7 +74,8 @@ def decide(tracks: Mapping[Key, Track], known: Knowledge) -> Update | None:
         ongoing = []
     newly_lost = {each.problem.peer for each in opening if each.problem.is_loss}
     opening += [each for each in new if each.cause in newly_lost and each not in opening]
-    return Update(opened=_rows(opening), resolved=_rows(closing), ongoing=_rows(ongoing))
+    missed = frozenset(each.problem.key for each in closing if each.problem.key not in known.told)
+    return Update(opened=_rows(opening), resolved=_rows(closing), ongoing=_rows(ongoing), missed=missed)
 
 
 def _has_recovered(loss: Track, tracks: Iterable[Track]) -> bool:
@@ -90,7 +92,7 @@ def _has_ended(track: Track, returned: Collection[str]) -> bool:
 
 def _should_gather(overdue: Collection[float]) -> bool:
     """Return True if another problem is about to be due, and none has waited for too long."""
-    return max(overdue) < GATHER and any(-GATHER <= each < 0 for each in overdue)
+    return max(overdue, default=GATHER) < GATHER and any(-GATHER <= each < 0 for each in overdue)
 
 
 def _rows(tracks: Iterable[Track]) -> tuple[Told, ...]:

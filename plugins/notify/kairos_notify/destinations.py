@@ -19,7 +19,7 @@ from enum import StrEnum
 from typing import Any
 
 from kairos_core import Identity, JobHost, PeerId, ProtocolError, seal_for, unseal
-from kairos_notify.naming import prefix_of
+from kairos_notify.naming import destinations_key, prefix_of
 
 DESTINATION_NAME = re.compile(r"[a-z0-9][-a-z0-9]{0,31}")
 
@@ -120,7 +120,7 @@ def parse_destinations(values: Mapping[str, Any]) -> list[Destination]:
 
 def destinations_of(host: JobHost) -> list[Destination]:
     """Return the destinations of a node's cluster."""
-    return parse_destinations(host.signed_values(f"{prefix_of(host.me.cluster)}to/"))
+    return parse_destinations(host.signed_values(destinations_key(host)))
 
 
 def muted_at(host: JobHost, unix_now: float) -> dict[str, int]:

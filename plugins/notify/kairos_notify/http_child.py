@@ -72,7 +72,7 @@ def reason_of(error: object) -> str:
     if isinstance(error, URLError):
         return reason_of(error.reason)
     if isinstance(error, ssl.SSLCertVerificationError):
-        return "its TLS certificate is not trusted, has expired, or is for another name"
+        return "its TLS certificate has expired, is for another name, or is from a CA that the machine does not trust"
     reasons: dict[type[Exception], str] = {
         ssl.SSLError: "the TLS handshake failed",
         socket.gaierror: "its host name was not found",

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, Finding, Job, JobHost, PeerId, PeerService, Stream
-from kairos_notify.naming import NAME, prefix_of
+from kairos_notify.naming import NAME, destinations_key
 
 if TYPE_CHECKING:
     from kairos_notify.notifier import Notifier
@@ -22,7 +22,7 @@ class NotifyJob(Job):
         self._notifier: Notifier | None = None
 
     async def run(self, host: JobHost) -> None:
-        self._destinations = f"{prefix_of(host.me.cluster)}to/"
+        self._destinations = destinations_key(host)
         self._host = host
         if host.is_bridge:
             return

@@ -22,6 +22,9 @@ MAX_BODY = 3000
 MAX_TITLE = 200
 """Bytes of a title."""
 
+_FILTERS = ("priority", "prio", "p", "tags", "tag", "ta", "title", "t", "message", "m")
+"""Parameters that set a part of a message in ntfy, but hide other messages when a topic is read."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
@@ -74,7 +77,9 @@ def message_of(update: Update, sample: Sample, origin: Origin) -> Message:
     """Word an update."""
     rows = [_row(each.problem, "open", each.problem.message) for each in update.opened]
     rows += [_row(each.problem, "ongoing", each.problem.message) for each in update.ongoing]
-    rows += [_row(each.problem, "resolved", _ending(each.problem, sample)) for each in update.resolved]
+    for each in update.resolved:
+        note = " (the first message about this could not be delivered)" if each.problem.key in update.missed else ""
+        rows.append(_row(each.problem, "resolved", _ending(each.problem, sample) + note))
     event = "problem" if update.opened else "resolved"
     if update.ongoing:
         event = "reminder"
@@ -174,8 +179,9 @@ def sequence_of(destination: Destination) -> str:
 def scheduled_request(url: str) -> Request:
     """Return the request that lists the scheduled messages of an ntfy topic."""
     parts = urlsplit(url)
+    query = "&".join(each for each in parts.query.split("&") if each.partition("=")[0].lower() not in _FILTERS)
     headers = {"X-Poll": "1", "X-Scheduled": "1", "X-Since": "1s"}
-    return Request(method="GET", url=parts._replace(path=f"{parts.path}/json").geturl(), headers=headers)
+    return Request(method="GET", url=parts._replace(path=f"{parts.path}/json", query=query).geturl(), headers=headers)
 
 
 def cancel_request(destination: Destination, url: str) -> Request:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from kairos_core import ControlError, JobHost, NetworkError, PeerId
 from kairos_notify.destinations import Destination, destinations_of, seal_key
 from kairos_notify.keys import Keys
-from kairos_notify.naming import NAME
+from kairos_notify.naming import NAME, destinations_key
 from kairos_notify.observer import Observer
 from kairos_notify.reports import Report, texts_in
 from kairos_notify.samples import sample_of
@@ -30,9 +30,6 @@ INTERVAL = 30.0
 MACHINES_PER_INTERVAL = 100
 """A check costs more in a larger cluster. So machines that do not send wait INTERVAL for each this many members."""
 
-MAX_GAP = 3 * INTERVAL
-"""Seconds between two checks beyond which this machine was frozen or suspended, or its clock was set."""
-
 
 class Notifier:
     """The plugin on one node."""
@@ -47,7 +44,6 @@ class Notifier:
         self._channels: dict[str, tuple[Channel, asyncio.Task[None]]] = {}
         self._closing: set[str] = set()
         self._changed = asyncio.Event()
-        self._last_check: tuple[float, float] | None = None  # by the monotonic clock, and by the wall clock
 
     @property
     def _entry(self) -> Mapping[str, Any]:
@@ -61,7 +57,7 @@ class Notifier:
             while True:
                 self._changed.clear()
                 await self._update_channels(tasks)
-                if not (self._destinations or self._closing):
+                if not (self._host.signed_values(destinations_key(self._host)) or self._closing):
                     break
                 if time.monotonic() >= next_check:
                     await self._check()
@@ -134,37 +130,30 @@ class Notifier:
         told = {each.problem.peer: each.problem for channel in channels for each in channel.told}
         try:
             summary, problems = await self._observer.check()
-            self._report.observe(problems, time.monotonic())
+            senders = self._live_senders()
+            self._report.observe(problems, self._seen_by_earlier_senders(senders), time.monotonic())
             if not channels:
                 return
-            view = await self._observer.view(summary, self._live_senders(), told.values())
+            view = await self._observer.view(summary, senders, told.values())
         except ControlError:  # the agent is starting or stopping
             return
         sample = sample_of(replace(view, problems=problems))
-        seconds = self._since_last_check()
         for channel in channels:
-            channel.observe(sample, seconds)
-
-    def _since_last_check(self) -> float | None:
-        last = self._last_check
-        self._last_check = time.monotonic(), time.time()
-        if last is None:
-            return None
-        seconds = time.monotonic() - last[0]
-        return seconds if max(seconds, abs(time.time() - last[1])) <= MAX_GAP else None
+            channel.observe(sample)
 
     def _live_senders(self) -> list[PeerId]:
         senders = (each for destination in self._destinations for each in senders_of(self._host, destination))
         return list(dict.fromkeys(each.peer for each in senders if each.is_alive))
 
-    def _publish(self) -> None:
-        senders = self._live_senders()
+    def _seen_by_earlier_senders(self, senders: list[PeerId]) -> set[str]:
         earlier = senders[: senders.index(self._me)] if self._me in senders else senders
         entries = self._host.published(NAME)
-        seen = {digest for peer in earlier for digest in texts_in(entries.get(peer, {}), "sees")}
+        return {digest for peer in earlier for digest in texts_in(entries.get(peer, {}), "sees")}
+
+    def _publish(self) -> None:
         self._withdraw_records()
-        entry = self._report.entry(seen, [*self._channels, *self._closing])
-        if entry != entries.get(self._me):
+        entry = self._report.entry([*self._channels, *self._closing])
+        if entry != (self._entry or None):
             with suppress(NetworkError):  # the node reports a full ledger
                 self._host.publish(NAME, entry)
 

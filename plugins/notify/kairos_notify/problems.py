@@ -36,7 +36,7 @@ _DELAYS = {
 
 _VOLUME_DELAY = 15 * MINUTE
 
-_NOTES = frozenset(("application-outage", "backup-failing", "ca-expiring", "volume-backup-failed"))
+_NOTES = frozenset(("backup-failing", "ca-expiring", "volume-backup-failed"))
 """Findings that are sent even as a note. All others must be wrong."""
 
 _FROM_THE_STATUS = frozenset(("first-master-offline", "masters-offline"))

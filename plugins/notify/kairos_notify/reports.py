@@ -9,16 +9,21 @@ The topic is `notify`. A machine that is no sender, and has no problem of its ow
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from kairos_notify.problems import Key, Problem, read_problem
+from kairos_notify.problems import Problem, read_problem
 
 MAX_REPORTED = 4
 """Problems that one machine can report. With more, the owner has to look at that machine anyway."""
 
 MAX_SEEN = 200
 """Digests in a sender's entry."""
+
+OWN_CHECKS = 2
+SHARED_CHECKS = 4
+"""Checks in a row that must find a problem before it is published. One that may concern the whole cluster needs more,
+so that a sender publishes its digest first."""
 
 REWORD = 6 * 3600.0
 """Seconds after which the texts of unchanged problems are published again. Many contain an age."""
@@ -44,31 +49,37 @@ class Report:
     """This machine's problems. One check alone changes nothing, because every member receives each change."""
 
     def __init__(self, entry: Mapping[str, Any], now: float) -> None:
-        self._lasting = {each.key: each for each in problems_in(entry)}
-        self._previous: Collection[Key] = set(self._lasting)
+        self._reported = {each.key: each for each in problems_in(entry)}
+        self._checks = dict.fromkeys(self._reported, 1)  # in a row that have found a problem which no sender sees
+        self._sees = set(texts_in(entry, "sees"))
+        self._last_seen = set(self._sees)
         self._worded = now
 
-    def observe(self, problems: Iterable[Problem], now: float) -> None:
-        """Take in the result of a check."""
-        current = {each.key: each for each in problems}
-        lasting = {key: each for key, each in self._lasting.items() if key in current or key in self._previous}
+    def observe(self, problems: Sequence[Problem], seen_by_senders: Collection[str], now: float) -> None:
+        """Take in the result of a check, and the digests of what the senders before this machine see."""
+        own = [each for each in problems if each.is_of_one_machine]
+        shared = [each for each in problems if not each.is_of_one_machine]
+        unseen = {each.key: each for each in (*own, *(it for it in shared if it.digest not in seen_by_senders))}
+        reported = {key: each for key, each in self._reported.items() if key in unseen or key in self._checks}
+        self._checks = {key: self._checks.get(key, 0) + 1 for key in unseen}
         is_stale = now - self._worded >= REWORD
         if is_stale:
             self._worded = now
-        for key, each in current.items():
-            if key in self._previous and (is_stale or key not in lasting):
-                lasting[key] = each
-        self._lasting = lasting
-        self._previous = current.keys()
+        for key, each in unseen.items():
+            is_lasting = self._checks[key] >= (OWN_CHECKS if each.is_of_one_machine else SHARED_CHECKS)
+            if is_lasting and (is_stale or key not in reported):
+                reported[key] = each
+        self._reported = reported
+        seen = {each.digest for each in shared}
+        self._sees = (seen & self._last_seen) | (self._sees & (seen | self._last_seen))
+        self._last_seen = seen
 
-    def entry(self, seen_by_senders: Collection[str], sends: Sequence[str]) -> dict[str, Any] | None:
-        """Return the entry to publish, given what the senders before this machine see."""
-        shared = [each for each in self._lasting.values() if not each.is_of_one_machine]
-        own = [each for each in self._lasting.values() if each.is_of_one_machine]
-        unseen = own + [each for each in shared if each.digest not in seen_by_senders]
+    def entry(self, sends: Sequence[str]) -> dict[str, Any] | None:
+        """Return the entry to publish. `sends` are the IDs of this machine's destinations."""
+        problems = list(self._reported.values())[:MAX_REPORTED]
         entry = {
-            "problems": [[each.code, each.subject, each.message, each.remedy] for each in unseen[:MAX_REPORTED]],
-            "sees": sorted(each.digest for each in shared[:MAX_SEEN]) if sends else [],
+            "problems": [[each.code, each.subject, each.message, each.remedy] for each in problems],
+            "sees": sorted(self._sees)[:MAX_SEEN] if sends else [],
             "sends": sorted(sends),
         }
         return {name: value for name, value in entry.items() if value} or None

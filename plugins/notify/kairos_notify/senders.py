@@ -88,14 +88,18 @@ async def ask(host: JobHost, peer: PeerId, request: Mapping[str, object]) -> Map
 
 
 def may_send(host: JobHost, destination: Destination, peer: PeerId) -> bool:
-    """Return True if a machine may know a URL: the operator has chosen it, or its predecessor, or it is a master."""
-    if not host.is_member(peer):
-        return False
-    if peer in destination.sealed_keys or peer in masters_of(host):
-        return True
-    me = host.me
-    members = [me] if peer == me.peer else host.members()
-    return any(each.peer == peer and destination.sealed_keys.keys() & each.predecessors for each in members)
+    """Return True if a machine may know the URL of a destination."""
+    return bool(_allowed(host, destination, [peer]))
+
+
+def _allowed(host: JobHost, destination: Destination, peers: Collection[PeerId]) -> list[PeerId]:
+    """Return the members among `peers` that the operator has chosen, that have replaced such a one, or are masters."""
+    allowed = {*destination.sealed_keys, *masters_of(host)}
+    if others := set(peers) - allowed:
+        me = host.me
+        members = [me] if others == {me.peer} else host.members()  # every worker asks about itself
+        allowed |= {each.peer for each in members if destination.sealed_keys.keys() & each.predecessors}
+    return [peer for peer in peers if peer in allowed and host.is_member(peer)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,5 +122,5 @@ def senders_of(host: JobHost, destination: Destination) -> list[Sender]:
     later = sorted(entries.keys() - destination.sealed_keys.keys())
     peers = [peer for peer in (*destination.sealed_keys, *later) if peer in entries]
     me = host.me.peer
-    allowed = (peer for peer in peers if may_send(host, destination, peer))
+    allowed = _allowed(host, destination, peers)
     return [Sender(peer, peer == me or host.is_alive(peer), entries[peer]) for peer in allowed]
