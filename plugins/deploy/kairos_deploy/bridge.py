@@ -175,7 +175,7 @@ class Bridge:
 
     def _get(self, name: str) -> dict[str, Any]:
         try:
-            return dict(ApiClient(self.api).get(name))
+            return dict(ApiClient(self.api).get(*name.split("/")))
         except ControlError:
             return {}
 

@@ -17,7 +17,7 @@ from kairos_core import ConfigError
 from kairos_deploy.config_file import default_path
 from kairos_deploy.deployment import Deployment, Options
 from kairos_deploy.machine import Machine
-from kairos_deploy.new_config import Choices, cluster_options
+from kairos_deploy.new_config import AUTO, Choices, measuring_cluster_options
 from kairos_deploy.processes import DeployError
 from kairos_deploy.ssh import Connection, checked_destination, control_socket_in
 from kairos_sdk.host.releases import Release
@@ -45,6 +45,7 @@ def _checked_release(location: str | None, key: Path | None) -> Release | None:
 _EXAMPLES = examples(
     {
         "kairos deploy pi@10.0.0.11 pi@10.0.0.12 pi@10.0.0.13": "Create a cluster on three machines.",
+        "kairos deploy --masters auto node-1 node-2 node-3": "In a script: take three masters if the machines fit.",
         "kairos deploy pi@10.0.0.14": "Add a machine to it later.",
     }
 )
@@ -52,7 +53,7 @@ _EXAMPLES = examples(
 
 @click.command(epilog=_EXAMPLES)
 @click.argument("hosts", nargs=-1, required=True, metavar="[USER@]HOST...", callback=_checked_hosts)
-@cluster_options
+@measuring_cluster_options
 @click.option(
     "--release",
     envvar="KAIROS_RELEASE",
@@ -67,7 +68,7 @@ _EXAMPLES = examples(
 )
 @click.option("--bring-k3s", is_flag=True, help="Copy k3s and its images even to machines that can download them.")
 @click.option("--update", is_flag=True, help="Also replace the file and Kairos on installed machines, one at a time.")
-@yes_option("Let a blank machine replace its offline namesake, without asking.")
+@yes_option("Let a blank machine replace its offline namesake, and do not ask for the number of masters.")
 @click.option("--open-firewall", is_flag=True, help="Let the cluster through the machines' firewalls, without asking.")
 @click.option(
     "--enable-cgroup", is_flag=True, help="Turn on the memory cgroup of Raspberry Pis and reboot them, without asking."
@@ -100,6 +101,9 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
     release = _checked_release(given.pop("release"), given.pop("release_key"))
     names = ("bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall", "enable_cgroup")
     own = {name: given.pop(name) for name in names}
+    if given["masters"] == AUTO:
+        given["masters"] = None
+        own["has_automatic_masters"] = True
     options = Options(path=path or default_path(), choices=Choices(**given), release=release, **own)
     try:
         asyncio.run(_run(hosts, options))

@@ -21,9 +21,11 @@ from kairos_deploy.archives import Archive, find_archive
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.facts import CONFIG
+from kairos_deploy.growth import advise, count_masters, remember
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
-from kairos_deploy.kubectl_access import set_up_kubectl
+from kairos_deploy.kubectl_access import set_up_kubectl, wait_for_bridge
 from kairos_deploy.machine import K3S_SOURCE, Machine, on_each, raise_for
+from kairos_deploy.masters import Masters, print_lines
 from kairos_deploy.memory_cgroup import MemoryCgroups
 from kairos_deploy.new_config import Choices, new_config
 from kairos_deploy.preflight import NOT_INSTALLED, UNCHANGED, check_machines, examine_machines, find_seeds
@@ -57,6 +59,7 @@ class Options:
     yes: bool = False
     open_firewall: bool = False
     enable_cgroup: bool = False
+    has_automatic_masters: bool = False
 
 
 class Deployment:
@@ -68,6 +71,7 @@ class Deployment:
         self._scratch = scratch
         self._archives: dict[str, Archive] = {}
         self._cgroups = MemoryCgroups(is_allowed=options.enable_cgroup, timeout=options.timeout)
+        self._masters = Masters(machines, is_automatic=options.has_automatic_masters)
 
     async def run(self) -> None:
         """Check the machines, install Kairos on them, and wait for the cluster. Raises KairosError."""
@@ -81,6 +85,9 @@ class Deployment:
             choices.check()
         engine = existing.summary.engine if existing else choices.engine or "k3s"
         await check_machines(self._machines, engine, existing, self._cgroups)
+        if not existing and choices.masters is None:
+            masters = await self._masters.recommend(engine, self._nodes, may_ask=not options.yes)
+            choices = replace(choices, masters=masters)
         await self._find_archives()
         config = existing or await self._create_config(choices)
         for warning in config.summary.warnings:
@@ -108,6 +115,7 @@ class Deployment:
             await self._forget_erased_cluster(bridge)
             has_cluster = not is_new and await self._has_cluster(bridge)
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
+            await self._plan_masters(config, bridge, has_cluster=has_cluster)
             changing = [machine for machine in self._machines if self._needs_change(machine, config)]
             await self._stage(changing, config, has_cluster=has_cluster)
         except KairosError:
@@ -132,7 +140,31 @@ class Deployment:
             restic.cancel()
             await asyncio.wait({restic})
         config.mark_deployed()
-        await set_up_kubectl(bridge, self._cluster_id(), self._options.bridge)
+        cluster_id = self._cluster_id()
+        await wait_for_bridge(bridge, cluster_id)
+        await self._masters.name_spares(bridge)
+        await self._offer_growth(config, bridge)
+        await set_up_kubectl(bridge, cluster_id, self._options.bridge)
+
+    async def _plan_masters(self, config: ConfigFile, bridge: Bridge, *, has_cluster: bool) -> None:
+        """Plan the masters of a cluster that has yet to form, and measure the machines of one that could grow."""
+        if has_cluster:
+            could_grow = count_masters(await bridge.get("fleet/masters")) <= 1
+        else:
+            if self._options.has_automatic_masters and not self._masters.is_settled:
+                click.echo(f"{config.path} sets the number of masters, to {config.summary.masters}.")
+            await self._masters.plan(config)
+            could_grow = config.summary.masters == 1
+        if could_grow:  # before Kubernetes starts, and keeps the disks busy
+            is_wanted = self._options.has_automatic_masters
+            machines = [each for each in self._machines if is_wanted or not each.status.cluster_id]
+            await self._masters.measure(machines, config.summary.engine, config)
+
+    async def _offer_growth(self, config: ConfigFile, bridge: Bridge) -> None:
+        measured = {machine.status.peer: each.obstacle for machine, each in self._masters.measured.items()}
+        obstacles = remember(config, measured)
+        if measured and self._options.choices.masters is None and not self._masters.is_settled:
+            print_lines(advise(await bridge.get("fleet/masters"), obstacles, bridge.shell_command))
 
     async def _find_archives(self) -> None:
         needing = [machine for machine in self._machines if self._options.update or not _is_installed(machine)]
@@ -212,6 +244,7 @@ class Deployment:
         async def stage(machine: Machine) -> None:
             await machine.stage_kairos(self._archives[machine.facts.arch])
             files = {"kairos.yaml": config.text}  # the agent reads the others later, because "_" sorts after "."
+            files |= self._masters.files_for(machine)
             if await k3s.stage(machine):
                 files["kairos_k3s.yaml"] = _K3S
             if could_split and machine in newcomers:

@@ -40,12 +40,16 @@ class _UnusableFileError(DeployError):
 _MERGE_ERRORS: dict[str, type[DeployError]] = {"name_taken": _NameTakenError, "unusable_file": _UnusableFileError}
 
 
+async def wait_for_bridge(bridge: Bridge, cluster_id: str) -> None:
+    """Wait until `kairos bridge` knows the cluster. Raises DeployError."""
+    await _retry(lambda: _check_connected(bridge, cluster_id))
+
+
 async def set_up_kubectl(bridge: Bridge, cluster_id: str, mode: str | None) -> None:
     """Add the cluster to the user's kubeconfig, and check that kubectl can reach it. Raises DeployError.
 
     `mode` says how `kairos bridge` keeps running. If it is None, the bridge starts on demand.
     """
-    await _retry(lambda: _check_connected(bridge, cluster_id))
     click.echo(f"Kubeconfig: {await _retry(lambda: _merge(bridge, cluster_id))}.")
     needs_bridge = await bridge.carries_kubectl()
     if mode == "background" and bridge.is_on_demand:

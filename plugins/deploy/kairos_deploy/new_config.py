@@ -19,6 +19,28 @@ from kairos_deploy.config_file import RELEASE, ConfigFile
 from kairos_deploy.processes import DeployError, run_kairos
 from kairos_sdk.engine.release_names import release_name
 
+AUTO = "auto"
+"""The value of --masters that lets `kairos deploy` choose."""
+
+
+class _MasterCount(click.IntRange):
+    """A click type for a number of masters, or AUTO."""
+
+    name = f"number or {AUTO}"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return value if value == AUTO else super().convert(value, param, ctx)
+
+
+_MASTERS = click.option(
+    "--masters", type=click.IntRange(1, 9), metavar="N", help="Number of masters; odd.  [default: 1]"
+)
+_MASTERS_OR_AUTO = click.option(
+    "--masters",
+    type=_MasterCount(1, 9),
+    metavar=f"N|{AUTO}",
+    help=f"Number of masters; odd. With {AUTO}, 3 if the machines fit.  [default: ask on a terminal, otherwise 1]",
+)
 _OPTIONS = (
     cluster_option,
     click.option(
@@ -29,7 +51,7 @@ _OPTIONS = (
         help="The cluster's configuration file.  [default: ~/.config/kairos/kairos.yaml]",
     ),
     click.option("--nodes", type=click.IntRange(1, 1999), metavar="N", help="Number of machines at the start."),
-    click.option("--masters", type=click.IntRange(1, 9), metavar="N", help="Number of masters; odd.  [default: 1]"),
+    _MASTERS,
     click.option("--name", help="Name of the cluster, and of its kubectl context.  [default: kairos]"),
     click.option("--dns/--no-dns", default=None, help="Provide DNS names such as node-2.kairos.  [default: dns]"),
     click.option("--engine", envvar="KAIROS_ENGINE", help="Kubernetes engine: k3s, k0s or kubeadm.  [default: k3s]"),
@@ -43,6 +65,13 @@ def cluster_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the option --config, and one option for each field of `Choices`."""
     for option in reversed(_OPTIONS):
         command = option(command)
+    return command
+
+
+def measuring_cluster_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Like `cluster_options`, for a command that can measure the machines: --masters also accepts AUTO."""
+    for option in reversed(_OPTIONS):
+        command = (_MASTERS_OR_AUTO if option is _MASTERS else option)(command)
     return command
 
 

@@ -129,6 +129,100 @@ findings() {
 
 examine_installed() { findings "$(installed_program)"; }
 
+# -- Steps that leave nothing behind ---------------------------------------------------------------------------
+
+SYS=/sys
+PROC=/proc
+SYNCED_WRITES=50
+SYNC_TICKS=200 # hundredths of a second after which no further write starts
+
+# measure DIRECTORY: the memory, and the disk that holds the directory, or will hold it.
+measure() {
+    say memory-kb "$(sed -n 's/^MemTotal: *\([0-9]*\) kB/\1/p' "$PROC/meminfo")"
+    (inspect_storage "$1" 4) || true
+    (time_writes "$1") || true
+}
+
+# inspect_storage DIRECTORY DEPTH: the media below a directory. Source: proc_pid_mountinfo(5).
+inspect_storage() {
+    if [ "$2" = 0 ]; then return; fi
+    find_existing "$1"
+    real=$(cd -P "$existing" && pwd) found='' longest=0
+    while read -r _ _ number _ point rest; do
+        case $real/ in "${point%/}"/*) ;; *) continue ;; esac
+        if [ ${#point} -ge "$longest" ]; then found="$number ${rest#* - }" longest=${#point}; fi
+    done <"$PROC/self/mountinfo"
+    read -r number kind source options <<END
+$found
+END
+    case $kind in
+    tmpfs | ramfs | rootfs) say medium memory ;;
+    overlay)
+        upper=${options#*upperdir=} && upper=${upper%%,*}
+        if [ -d "$upper" ]; then inspect_storage "$upper" $(($2 - 1)); fi
+        ;;
+    zfs)
+        for device in $(zpool list -vHP "${source%%/*}" | grep -o '/dev/[^[:space:]]*'); do
+            inspect_device "$(device_of "$device")" "$2"
+        done
+        ;;
+    btrfs) # its device number belongs to no disk, and it may have several disks
+        for device in "$SYS"/fs/btrfs/*/devices/"$(basename "$(device_of "$source")")"; do
+            for member in "${device%/*}"/*; do inspect_device "$member" "$2"; done
+        done
+        ;;
+    *) inspect_device "$SYS/dev/block/$number" "$2" ;;
+    esac
+}
+
+device_of() { echo "$SYS/class/block/$(basename "$(readlink -f "$1" || echo "$1")")"; }
+
+# inspect_device DIRECTORY_IN_SYS DEPTH: follows partitions, LVM, LUKS, RAID and loop devices down to the disks.
+inspect_device() (
+    cd -P "$1" 2>/dev/null || exit 0
+    if [ -e partition ]; then cd ..; fi
+    for lower in slaves/*; do
+        if [ -d "$lower" ]; then inspect_device "$PWD/$lower" "$2"; fi
+    done
+    case ${PWD#"$SYS"} in
+    */mmcblk*) if grep -qsx MMC device/type; then say medium emmc; else say medium sd-card; fi ;;
+    */zram*) say medium memory ;;
+    */usb*) if grep -qsx 1 removable; then say medium usb-stick; fi ;; # an SSD in a USB case is not "removable"
+    */loop*) if [ -f loop/backing_file ]; then inspect_storage "$(cat loop/backing_file)" $(($2 - 1)); fi ;;
+    esac
+)
+
+# time_writes DIRECTORY: appends blocks as etcd does to its log, with and without a flush. The difference is the disk's
+# share. BusyBox's dd has neither oflag=dsync nor conv=fdatasync, and its date has no fractions of a second.
+time_writes() {
+    find_existing "$1"
+    file=$existing/.kairos-disk-test.$$
+    set -C
+    exec 3>"$file"
+    rm "$file" # at once, so that even a killed shell leaves no file
+    write_blocks notrunc,fsync "$SYNCED_WRITES" || return
+    synced="$written $elapsed"
+    write_blocks notrunc "$written" || return
+    say writes "$synced $written $elapsed"
+}
+
+# write_blocks CONVERSIONS COUNT: sets `written`, and `elapsed` in hundredths of a second.
+write_blocks() {
+    read_clock || return
+    started=$ticks written=0 elapsed=0
+    while [ "$written" -lt "$2" ] && [ "$elapsed" -lt "$SYNC_TICKS" ]; do
+        # Random bytes, because a file system that compresses would not write zeros.
+        dd if=/dev/urandom of=/proc/self/fd/3 bs=4096 count=1 seek="$written" conv="$1" 2>/dev/null || return
+        read_clock || return
+        written=$((written + 1)) elapsed=$((ticks - started))
+    done
+}
+
+read_clock() {
+    read -r ticks _ <"$PROC/uptime" || return
+    ticks=$((${ticks%.*} * 100 + 1${ticks#*.} - 100)) # the 1 keeps 08 from being read as octal
+}
+
 # -- Steps that change only the staging directory --------------------------------------------------------------
 
 # begin BUILD: keeps the copy of Kairos from an interrupted run, if it is that build.

@@ -39,6 +39,13 @@ _FAKE_KUBECTL = f"""\
 exec {sys.executable} -m kairos_testing.k3s kubectl --kubeconfig ~/.kube/config "$1" "$2"
 """
 
+# Makes the disk test of `kairos deploy` fail, so that no result depends on the speed of the host's disk.
+_UNMEASURABLE_DD = """\
+#!/bin/sh
+case $* in *of=/proc/self/fd/3*) exit 1 ;; esac
+exec /bin/dd "$@"
+"""
+
 _USER_MANAGER = f"""\
 [Service]
 User=admin
@@ -86,6 +93,8 @@ class Site:
         """Add a machine with sshd and the user pi."""
         machine = await self.lab.add(name)
         await machine.run("sh", "-c", "rm -rf /opt/kairos /usr/local/bin/kairos /usr/local/bin/k3s")  # in the overlay
+        machine.path("/usr/local/bin/dd").write_text(_UNMEASURABLE_DD)
+        machine.path("/usr/local/bin/dd").chmod(0o755)
         await add_user(machine, "pi", UID, self.file(".ssh/id_ed25519.pub").read_text())
         machine.path("/etc/sudoers").write_text(f"root ALL=(ALL) ALL\npi ALL=(ALL) {sudo}\n")
         host_key = await start_sshd(machine)
