@@ -26,10 +26,17 @@ AUTO = "auto"
 class _MasterCount(click.IntRange):
     """A click type for a number of masters, or AUTO."""
 
-    name = f"number or {AUTO}"
-
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        return value if value == AUTO else super().convert(value, param, ctx)
+        if value == AUTO:
+            return value
+        try:
+            return super().convert(value, param, ctx)
+        except click.BadParameter:
+            self.fail(f"{value!r} is neither a number from {self.min} to {self.max} nor {AUTO}", param, ctx)
+
+    def to_info_dict(self) -> Any:
+        """Describe the type as a range of numbers with one more choice."""
+        return {**super().to_info_dict(), "param_type": "IntRange", "choices": [AUTO]}
 
 
 _MASTERS = click.option(
