@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from typing import Any
+
 import click
 
 from kairos_app.api.client import ApiClient
@@ -73,14 +76,23 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
 
 
 def _refuse_second_master(client: ApiClient, peer: str) -> None:
-    """Raise ControlError if another node is the only master of the cluster. With HA, no node has the role `master`."""
+    """Raise ControlError if another node is the only master of the cluster."""
     from kairos_core.cluster.roles import SECOND_MASTER
 
     status = client.get("status")
-    if status["cluster_id"] and any(
-        each["role"] == Role.MASTER and each["peer"] != peer for each in status["machines"]
-    ):
+    if status["cluster_id"] and has_other_single_master(status["machines"], peer):
         raise ControlError(SECOND_MASTER)
+
+
+def has_other_single_master(machines: Sequence[Mapping[str, Any]], peer: str) -> bool:
+    """Return True if the cluster has no HA, and its master is not `peer`.
+
+    A machine that is offline or removed keeps its last role, which may be older than a restore or `cluster grow`.
+    """
+    roles = {each["peer"]: each["role"] for each in machines if each.get("state") != "removed"}
+    if Role.CLUSTER_INIT in roles.values() or Role.HA in roles.values():
+        return False
+    return Role.MASTER in roles.values() and roles.get(peer) != Role.MASTER
 
 
 @role.command("spare")

@@ -126,6 +126,22 @@ def test_role_set_accepts_a_machine_name(agent: ServedNode) -> None:
     assert list(agent.control.roles.values()) == [None]
 
 
+@pytest.mark.parametrize(
+    ("others", "is_refused"),
+    [
+        ([("master", "ready")], True),
+        ([("master", "offline")], True),
+        ([("master", "removed")], False),
+        ([("master", "offline"), ("master/clusterinit", "ready"), ("master/ha", "ready")], False),
+        ([("master", "ready"), ("master/ha", "removed")], True),
+    ],
+)
+def test_the_last_role_of_a_former_master_does_not_prevent_a_promotion(others, is_refused) -> None:
+    machines = [{"peer": f"peer-{n}", "role": role, "state": state} for n, (role, state) in enumerate(others)]
+    machines.append({"peer": "new", "role": "worker", "state": "ready"})
+    assert role_command.has_other_single_master(machines, "new") is is_refused
+
+
 def test_role_set_fails_for_an_unknown_or_ambiguous_node(agent: ServedNode) -> None:
     assert "no machine is named 'x'" in _fail(agent, role_command.role, "set", "x", "worker")
     agent.control.change(machines=(fake_machine(1, name="twin"), fake_machine(2, name="twin")))
