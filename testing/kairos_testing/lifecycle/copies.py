@@ -53,7 +53,7 @@ def _is_true(finding: Row, model: Model, seen: Observation) -> bool:
 def _is_late(view: VolumeView, volume: Volume, seen: Observation) -> bool:
     """Return True if a volume has no backup since it came to its machine, or a scheduled one is missing."""
     newest = view.newest
-    if newest is None or seen.unix_now - newest.time > INTERVAL:
+    if newest is None or newest.time < view.created or seen.unix_now - newest.time > INTERVAL:
         return True
     peers = {each["peer"] for each in seen.members if each["name"] == view.node and each["state"] != "removed"}
     has_returned = volume.disk != seen.machines[view.node].disk and newest.time <= volume.time

@@ -50,6 +50,7 @@ class VolumeView:
     node: str
     data: int | None
     backups: Mapping[str, frozenset[StoredBackup]] = field(default_factory=dict)  # by machine, also if that is off
+    created: float = 0  # a move creates the PersistentVolume again, also when it is repeated after a cluster's restore
 
     @property
     def newest(self) -> StoredBackup | None:

@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -205,7 +206,8 @@ class World:
         found = {}
         with suppress(ApiUnavailable):
             for claim in self.model.contents.claims:
-                nodes = nodes_of(await self.api.ask("GET", f"/api/v1/persistentvolumes/{claim.partition('/')[2]}"))
+                volume = await self.api.ask("GET", f"/api/v1/persistentvolumes/{claim.partition('/')[2]}")
+                nodes = nodes_of(volume)
                 if not nodes:  # a move or restore has withdrawn it
                     continue
                 [node] = nodes
@@ -215,7 +217,8 @@ class World:
                 with suppress(OSError, ValueError):
                     data = int(host.machine.path(str(data_file(claim))).read_text()) if host and host.is_on else None
                 backups = {name: each.backups_of(claim) for name, each in self.hosts.items()}
-                found[claim] = VolumeView(node=node, data=data, backups=backups)
+                created = datetime.fromisoformat(volume["metadata"]["creationTimestamp"]).timestamp()
+                found[claim] = VolumeView(node=node, data=data, backups=backups, created=created)
         return found
 
     def _with_key_files(self, machines: dict[str, MachineView]) -> dict[str, MachineView]:
