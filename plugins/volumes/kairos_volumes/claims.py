@@ -127,16 +127,21 @@ def _unsupported(volume: Object, nodes: Collection[str]) -> str:
     return "several nodes use it" if len(nodes) > 1 else ""
 
 
+def join_machines(*lists: str) -> str:
+    """Return a value of `Volume.machines` with the machines of several, in their order."""
+    machines = dict.fromkeys(filter(None, ",".join(lists).split(",")))
+    return ",".join(list(machines)[:MAX_MACHINES])
+
+
 def with_owner(volume: Object, peer: str) -> str:
-    """Return a PersistentVolume's annotation `MACHINES`, with another machine first."""
-    earlier = filter(None, annotations_of(volume).get(MACHINES, "").split(","))
-    return ",".join(list(dict.fromkeys((peer, *earlier)))[:MAX_MACHINES])
+    """Return a PersistentVolume's annotation `MACHINES`, with another machine first. `peer` may name several."""
+    return join_machines(peer, annotations_of(volume).get(MACHINES, ""))
 
 
 def successor_of(original: Object, outcome: str, place: tuple[str, str, str] | None = None) -> Object:
     """Return a copy of a PersistentVolume to create, for the same claim.
 
-    `place` is where the data is now, if it was restored: the peer ID, the node, and the node's label `hostname`.
+    `place` is where the data is now, if that has changed: the peer IDs, the node, and the node's label `hostname`.
     """
     spec = dict(original["spec"])
     annotations = {**annotations_of(original), RESTORE: outcome.strip()}

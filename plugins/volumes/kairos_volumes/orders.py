@@ -113,13 +113,16 @@ class Restore:
     """
     supersedes: str = ""
     """The digest of the target's own newest backup of the claim when the order was given, if it had one."""
+    place: Mapping[str, Any] = field(default_factory=dict)
+    """The fields of `places.Place`: where the volume's data was when the order was given."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the signed value. Version 0.3.0 ignores an order with more keys, so new ones go into `record`."""
         value = asdict(self)
         value["record"] = {**self.record, "group": list(value.pop("group")), "action": value.pop("action")}
-        if supersedes := value.pop("supersedes"):
-            value["record"]["supersedes"] = supersedes
+        for name in ("supersedes", "place"):
+            if given := value.pop(name):
+                value["record"][name] = given
         return value
 
     @staticmethod
@@ -129,9 +132,10 @@ class Restore:
         group = tuple(record.pop("group", ()))
         action = record.pop("action", REPLACE)
         supersedes = record.pop("supersedes", "")
+        place = record.pop("place", {})
         if action not in (REPLACE, CHECK, KEEP):
             raise ValueError(action)
-        return Restore(**{**value, "record": record}, group=group, action=action, supersedes=supersedes)
+        return Restore(**{**value, "record": record}, group=group, action=action, supersedes=supersedes, place=place)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

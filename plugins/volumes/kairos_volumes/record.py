@@ -40,7 +40,7 @@ PATH = re.compile(r"config|(data|index|keys|locks|snapshots)/[0-9a-f]{64}")
 _TOKEN = re.compile(r"[0-9a-z][-0-9a-z]{0,63}")
 _CONTEXT = b"kairos volume backup 1"
 _TEXTS = ("claim", "uid", "repository", "order")
-_OPTIONAL_TOKENS = ("group", "directory", "last_good", "before_break")
+_OPTIONAL_TOKENS = ("group", "directory", "last_good", "before_break", "after_restore")
 _OPTIONAL_TEXTS = ("missing", "break_reason")
 
 
@@ -81,6 +81,8 @@ class Record:
     break_reason: str = ""
     """Why the data does not continue that of the backup `before_break`. Both stay set until the operator decides."""
     before_break: str = ""
+    after_restore: str = ""
+    """The ID of the last order that had restored or moved the volume, which shows their sequence without a clock."""
     text: str = field(default="", repr=False)
     signature: str = field(default="", repr=False)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from kairos_volumes.orders import Restore
 from kairos_volumes.record import Record
 
 from kairos_core import Identity
@@ -31,3 +32,22 @@ def signed_record(number: int = 1, **fields: Any) -> Record:
         password=b"sealed",
     )
     return replace(record, **fields).sign(identity(number))
+
+
+def restore_order(number: int, record: Record, **fields: Any) -> Restore:
+    """Return the order to restore `default/db` on the machine `identity(number)`. `fields` replace the defaults."""
+    order = Restore(
+        id="order",
+        time=30,
+        claim="default/db",
+        uid="uid",
+        volume="db",
+        path="/db",
+        target=str(identity(number).peer_id),
+        node=f"node-{number}",
+        record=record.to_json(),
+        sources=[],
+        password="",
+        generation=1,
+    )
+    return replace(order, **fields)

@@ -8,11 +8,12 @@ from kairos_volumes.backup.copies import rank_holders
 from kairos_volumes.cli.choices import choose_backup, choose_node
 from kairos_volumes.cli.client import Backup
 from kairos_volumes.cluster.groups import taken_paths
+from kairos_volumes.places import place_of
 from kairos_volumes.record import Record
 from kairos_volumes.volume import Volume
 
 from kairos_core import ControlError, Member, Role
-from plugins.volumes.tests.records import identity, signed_record
+from plugins.volumes.tests.records import identity, restore_order, signed_record
 
 
 def member(number, **fields):
@@ -22,6 +23,12 @@ def member(number, **fields):
 def volume(*owners, **fields):
     machines = ",".join(str(identity(number).peer_id) for number in owners)
     return {"claim": "default/db", "uid": "uid", "machines": machines, "mode": "", "node": "node-1", **fields}
+
+
+def after(order, outcome, *owners, generation=1):
+    """Return a master's description of a volume whose annotation `kairos.io/restore` is `outcome`."""
+    document = volume(*owners, restore=outcome)
+    return document | {"place": place_of(Volume(name="db", **document), order, generation).to_json()}
 
 
 def backup(number, time, **fields):
@@ -127,7 +134,7 @@ def test_an_older_backup_is_not_the_default_while_the_holders_of_the_newest_are_
 
 
 def test_the_backup_that_a_rollback_has_given_up_is_not_the_default():
-    rolled_back = volume(1, restore="order done", order={"id": "order", "time": 30, "backup": GOOD.record.id})
+    rolled_back = after(restore_order(1, GOOD.record), "order done", 1)
     ruined, later = (backup(1, time, size=GOOD.record.size) for time in (20, 31))
     with pytest.raises(ControlError, match=f"Restored last, {GOOD.record.id}"):
         choose_backup(rolled_back, [GOOD, ruined], None)
@@ -137,9 +144,8 @@ def test_the_backup_that_a_rollback_has_given_up_is_not_the_default():
 def test_a_backup_that_was_restored_on_an_earlier_node_is_the_default_until_any_owner_signs_another():
     stale = backup(1, 10)
     restored = backup(2, 20, group="moment")
-    digests = {"digest": restored.record.digest, "supersedes": stale.record.digest}
-    order = {"id": "order", "time": 30, "backup": "moment", **digests}
-    returned = volume(1, 2, restore="order done /db.replaced", order=order)
+    order = restore_order(1, restored.record, supersedes=stale.record.digest)
+    returned = after(order, "order done /db.replaced", 1, 2)
     assert choose_backup(returned, [stale, restored], None) is restored
     forged = backup(2, 25, group="moment")
     with_slow_clock = backup(1, 11)
@@ -148,7 +154,55 @@ def test_a_backup_that_was_restored_on_an_earlier_node_is_the_default_until_any_
             choose_backup(returned, [stale, restored, other], None)
     for outcome in ("order done kept", "order failed", "other done", ""):
         with pytest.raises(ControlError, match="an earlier node has a newer backup"):
-            choose_backup(returned | {"restore": outcome}, [stale, restored], None)
+            choose_backup(after(order, outcome, 1, 2), [stale, restored], None)
+
+
+def test_after_a_move_back_the_last_backup_of_the_move_is_the_default():
+    stale = backup(1, 10)
+    first = backup(2, 20)
+    last = backup(2, 21, order="order")
+    order = restore_order(1, first.record, is_move=True, supersedes=stale.record.digest)
+    returned = after(order, "order done", 1, 2)
+    assert choose_backup(returned, [stale, first, last], None) is last
+    for other in (backup(2, 22), backup(1, 11)):
+        with pytest.raises(ControlError, match="an earlier node has a newer backup"):
+            choose_backup(returned, [stale, first, last, other], None)
+
+
+def test_a_backup_after_a_restore_is_the_default_even_if_the_clock_of_its_node_is_behind():
+    restored = after(restore_order(1, GOOD.record), "order done", 1)
+    later = backup(1, 11, size=GOOD.record.size, after_restore="order")
+    assert (
+        choose_backup(restored, [GOOD, Backup(Record.from_json(later.record.to_json()), later.holders)], None) == later
+    )
+
+
+def test_a_rollback_gives_up_a_backup_even_if_the_clock_of_its_node_was_ahead():
+    ruined = backup(1, 99, size=GOOD.record.size, after_restore="earlier")
+    order = restore_order(1, GOOD.record, supersedes=ruined.record.digest)
+    with pytest.raises(ControlError, match=f"Restored last, {GOOD.record.id}"):
+        choose_backup(after(order, "order done", 1), [GOOD, ruined], None)
+
+
+@pytest.mark.parametrize("outcome", ["cancelled", "failed", "would-replace", "done kept"])
+def test_a_rollback_is_remembered_after_an_order_that_has_changed_nothing(outcome):
+    ruined = backup(1, 20, size=GOOD.record.size)
+    place = after(restore_order(1, GOOD.record), "order done", 1)["place"]
+    later = restore_order(1, ruined.record, id="later", place=place)
+    with pytest.raises(ControlError, match=f"Restored last, {GOOD.record.id}"):
+        choose_backup(after(later, f"later {outcome}", 1), [GOOD, ruined], None)
+
+
+def test_an_older_backup_must_be_named_if_the_one_that_was_restored_is_lost():
+    restored = after(restore_order(1, signed_record(time=20)), "order done", 1)
+    with pytest.raises(ControlError, match=f"has had newer data .*\n.*restore default/db {GOOD.record.id}"):
+        choose_backup(restored, [GOOD], None)
+
+
+def test_a_restored_cluster_trusts_the_owners_since_its_backup():
+    newest = backup(2, 20)
+    order = restore_order(3, newest.record, place=after(None, "", 2, 1)["place"])
+    assert choose_backup(after(order, "", 1, generation=2), [backup(1, 10), newest, backup(4, 25)], None) is newest
 
 
 def test_a_node_on_which_another_volume_has_the_directory_is_never_chosen():

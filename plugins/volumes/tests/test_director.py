@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 from kairos_volumes import orders, steps
 from kairos_volumes.claims import MACHINES, RESTORE, annotations_of
+from kairos_volumes.places import Place, place_of
 from kairos_volumes.restore import director, switch, target
 from kairos_volumes.restore.director import Director
 from kairos_volumes.restore.directories import Replacement
@@ -440,6 +441,47 @@ async def test_after_a_restore_of_the_cluster_a_cancellation_has_the_effect_that
         records.update(before)
     await world.direct()
     assert await world.outcomes() == {CANCELLED if is_in_time else MOVED}
+
+
+BETWEEN = Place(machines=f"{identity(3).peer_id},{OLD.peer}", node="node-3")
+"""The place to which the volumes have moved after the cluster's backup, and before the order."""
+
+
+@pytest.mark.parametrize("ending", ["cancelled", "failed", "expired"])
+async def test_a_restore_of_the_cluster_keeps_a_move_that_a_fruitless_order_has_followed(world, ending):
+    world.change(generation=1, place=BETWEEN.to_json())
+    if ending == "cancelled":
+        world.cancelled.add("db")
+    elif ending == "failed":
+        world.failing = ["stage"]
+    else:
+        world.change(time=int(time.time()) - 2 * orders.VALID)
+    await world.direct()
+    assert {node for node, _, _ in await world.outcomes()} == {BETWEEN.node}
+    assert (await world.owner(), await world.list("Pod")) == (BETWEEN.owner, [])
+
+
+async def test_a_restore_of_the_cluster_keeps_the_owners_since_its_backup(world):
+    world.change(generation=1, place=BETWEEN.to_json())
+    await world.direct()
+    assert await world.outcomes() == {MOVED}
+    assert annotations_of(await world.get("PersistentVolume", "", "db"))[MACHINES] == f"{NEW.peer},{BETWEEN.machines}"
+
+
+async def test_the_place_in_an_order_counts_only_after_a_restore_of_the_cluster(world):
+    world.change(generation=2, place=BETWEEN.to_json())
+    world.failing = ["stage"]
+    await world.direct()
+    assert (await world.outcomes(), await world.owner()) == ({UNCHANGED}, str(OLD.peer))
+
+
+async def test_a_failed_order_that_has_replaced_a_repeated_one_strands_the_volume(world):
+    repeated = replace(world.orders["db"], id="old", target=str(identity(4).peer_id), place=BETWEEN.to_json())
+    stale = Volume(claim="default/db", uid=repeated.uid, name="db", node=OLD.node, machines=str(OLD.peer))
+    world.change(generation=2, is_move=False, place=place_of(stale, replace(repeated, generation=1), 2).to_json())
+    world.failing = ["stage"]
+    await world.direct()
+    assert ({node for node, _, _ in await world.outcomes()}, await world.owner()) == ({BETWEEN.node}, repeated.target)
 
 
 async def test_a_cancellation_does_not_apply_to_a_later_move(world):

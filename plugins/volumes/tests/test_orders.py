@@ -45,7 +45,7 @@ def test_a_machine_of_the_last_release_can_read_an_order_for_a_group():
     record = signed_record()
     texts = dict.fromkeys(("id", "claim", "uid", "volume", "path", "target", "node", "password"), "text")
     order = Restore(**texts, time=1, record=record.to_json(), sources=[], group=("a", "b"), action=orders.CHECK)
-    order = replace(order, supersedes=signed_record(2).digest)
+    order = replace(order, supersedes=signed_record(2).digest, place={"machines": "peer", "node": "node-1"})
     value = order.to_json()
     assert Restore.from_json(value) == order
     assert (list(value), Record.from_json(value["record"])) == (RELEASED_KEYS.split(), record)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -17,6 +18,14 @@ LONGEST_SILENCE = 30.0
 """Seconds for which a command may wait without saying for what."""
 
 _LOOK = 1.0
+
+HOLDERS_START = 20.0
+"""Seconds that the operator gives machines that may hold a newer backup to come online."""
+
+_ONLY_OLDER_BACKUPS = re.compile(
+    r"(?P<claim>\S+) has had newer data than any online machine holds: .*\n"
+    r" +The newest that is online, .*: kairos (?P<advice>volume restore .*)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +74,7 @@ class Terminal:
         self.note(f"  $ {line}")
         log = f"command-{next(self._numbers):03}"
         process = await self._laptop.machine.start("kairos", *words, env=ENVIRONMENT, log=log)
-        return process, asyncio.create_task(self._follow(line, process))
+        return process, asyncio.create_task(self._see_through(line, process))
 
     async def attempt(self, *words: str) -> Outcome:
         """Run a command that may fail."""
@@ -81,6 +90,21 @@ class Terminal:
         with suppress(LabError):
             return (await self._laptop.machine.run("kairos", *words, env=ENVIRONMENT, check=False, timeout=60)).stdout
         return ""
+
+    async def _see_through(self, line: str, process: Process) -> Outcome:
+        """Follow a command. If it has given up a machine and finds only older backups of a volume, do as it advises.
+
+        Only the operator can accept older data. The invariants then fail if a live machine has had newer data.
+        """
+        outcome = await self._follow(line, process)
+        found = _ONLY_OLDER_BACKUPS.search(outcome.text)
+        if found is None or not last_line(outcome.text).startswith(f"not restored: {found['claim']}. "):
+            return outcome
+        await asyncio.sleep(HOLDERS_START)
+        outcome = await self.attempt("volume", "restore", found["claim"], "--yes")
+        if outcome.code and (found := _ONLY_OLDER_BACKUPS.search(outcome.text)):
+            return await self.attempt(*found["advice"].split(), "--yes")
+        return outcome
 
     async def _follow(self, line: str, process: Process) -> Outcome:
         began = spoke = time.monotonic()

@@ -11,7 +11,7 @@ from typing import Any
 from kairos_core import KairosError, PeerId
 from kairos_sdk.host.files import write_file
 from kairos_volumes.backup.breaks import Contents
-from kairos_volumes.record import Record, read_peers
+from kairos_volumes.record import Record, is_token, read_peers
 
 _VALUES = ("pruned", "contents", "complete_time", "forgotten", "since", "is_restored", "restored_time")
 _TEXTS = ("order", "mount", "restore", "last_good", "break_reason", "before_break")
@@ -94,6 +94,12 @@ class History:
         saved = {"last": self.last and self.last.to_json(), "holders": list(map(str, self.holders))}
         saved |= {name: getattr(self, name) for name in (*_VALUES, *_TEXTS)}
         write_file(self.work / "history.json", json.dumps(saved).encode())
+
+    @property
+    def restore_id(self) -> str:
+        """The ID of the order in `restore`, or ""."""
+        name = self.restore.partition(" ")[0]
+        return name if is_token(name) else ""
 
     def next_time(self, now: int) -> int:
         """Return the time for a new record, which must look newer than the backups that its data comes from."""

@@ -177,6 +177,7 @@ class _Backup:
             last_good=history.last_good,
             break_reason=history.break_reason,
             before_break=history.before_break,
+            after_restore=history.restore_id,
         )
         if history.contents and not missing and not history.break_reason:
             reason = break_between(history.contents, Contents.of(record))

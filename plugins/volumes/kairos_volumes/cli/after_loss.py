@@ -15,9 +15,13 @@ from kairos_volumes.cli.client import Document, VolumeClient, say
 from kairos_volumes.cli.directing import carry_out, wait_for_pods, wait_until_scheduled
 from kairos_volumes.cli.plans import Plan
 from kairos_volumes.cli.restoring import Source, choose_plan, explain, warn_of_offline_holders, warn_of_other_work
+from kairos_volumes.places import Place
 
 WAIT = 6 * 3600
 """Seconds to wait for one restore."""
+
+REPEAT_TIME = 300
+"""Seconds to wait until a master has repeated an order. It waits 120 for a Node, and as long for a silent machine."""
 
 
 @click.command()
@@ -29,12 +33,15 @@ def restore_stranded(yes: bool, api: str | None) -> None:
     handled: set[str] = set()
     plans = []
     failed = []
-    for volume in sorted(_volumes(client), key=lambda each: each["mode"] == "no"):
-        claim = volume["claim"]
-        if (volume.get("group") or claim) in handled or not _announce(volume, yes=yes):
+    for listed in sorted(_volumes(client), key=lambda each: each["mode"] == "no"):
+        claim = listed["claim"]
+        if (listed.get("group") or claim) in handled:
             continue
-        handled.add(volume.get("group") or claim)
         try:
+            volume = _after_repeated_order(client, listed) if listed["is_stranded"] else listed
+            if volume is None or not _announce(volume, yes=yes):
+                continue
+            handled.add(volume.get("group") or claim)
             if plan := _offer(client, volume, yes=yes):
                 plans.append(plan)
         except KairosError as error:
@@ -60,6 +67,28 @@ def _volumes(client: VolumeClient) -> Sequence[Document]:
         click.echo(f"The volumes were not checked: {error} See: kairos volume list", err=True)
         return ()
     return volumes
+
+
+def _after_repeated_order(client: VolumeClient, volume: Document) -> Document | None:
+    """Wait until a restored cluster knows where a volume is. Return None if that depends on an offline machine.
+
+    The volume may only seem stranded, because it has left the lost machine since the cluster's backup. A restore would
+    then give up the writes since the volume's last backup. Raises ControlError.
+    """
+
+    def is_ahead(volume: Document) -> bool:
+        return Place.from_json(volume.get("place")).is_ahead
+
+    def is_decided(volume: Document) -> bool:
+        return not is_ahead(volume) or bool(volume["order"]["is_target_offline"])
+
+    claim = volume["claim"]
+    volume = client.wait(claim, is_decided, "waiting until a master has repeated its last move or restore", REPEAT_TIME)
+    if not is_ahead(volume):
+        return volume
+    say(f"The last move or restore of the volume {claim} was to {volume['order']['node']}, which is offline.")
+    say(f"If that machine is lost: kairos volume restore {claim}")
+    return None
 
 
 def _announce(volume: Document, *, yes: bool) -> bool:

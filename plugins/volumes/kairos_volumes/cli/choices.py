@@ -6,8 +6,8 @@ import shlex
 from collections.abc import Collection, Mapping, Sequence
 
 from kairos_core import ControlError, unknown_name_message
-from kairos_volumes import orders
 from kairos_volumes.cli.client import Backup, Document, format_time
+from kairos_volumes.places import Place
 from kairos_volumes.record import has_shrunk
 
 
@@ -117,34 +117,50 @@ def _by_owners(volume: Document, backups: Sequence[Backup]) -> list[Backup]:
     Any node can sign a backup with any claim's name, and a node that has returned may have a stale copy.
     """
     ours = sorted((each for each in backups if each.record.uid == volume["uid"]), key=lambda each: -each.record.time)
-    return [each for owner in volume["machines"].split(",") for each in ours if str(each.record.author) == owner]
+    return [each for owner in machines_of(volume) for each in ours if str(each.record.author) == owner]
+
+
+def machines_of(volume: Document) -> list[str]:
+    """Return the peer IDs of a volume's owners, the latest first, also of those that a restored cluster lacks."""
+    place = Place.from_json(volume.get("place"))
+    return (place.machines if place.is_ahead else str(volume["machines"])).split(",")
 
 
 def _has_superseded(volume: Document, restored: Backup, last: Backup) -> bool:
-    """Return True if the operator has restored a backup on the volume's node, which has taken none since `last`.
+    """Return True if a restore or a move has put a backup on the volume's node, which has taken none since `last`.
 
     The signed order names both by their digests, because an ID can be copied, and a node's clock can be wrong.
     """
-    order = volume.get("order") or {}
-    if order.get("digest") != restored.record.digest or order.get("supersedes") != last.record.digest:
+    arrival = Place.from_json(volume.get("place")).arrival
+    if arrival is None or arrival.supersedes != last.record.digest:
         return False
-    outcome = volume["restore"].split()
-    return bool(outcome[:2] == [order["id"], orders.DONE] and outcome[2:] != [orders.KEPT])
+    is_last_of_move = arrival.is_move and restored.record.order == arrival.id  # it is taken after the order is signed
+    return is_last_of_move or restored.record.digest == arrival.digest
 
 
 def _require_current(volume: Document, newest: Backup, backups: Sequence[Backup]) -> None:
     """Raise Doubt if the volume is known to have had other data since the newest backup that was found."""
     claim = volume["claim"]
-    order = volume.get("order") or {}
     if (reported := (volume.get("report") or {}).get("time", 0)) > newest.record.time:
         reason = f"{claim} has a backup of {format_time(reported)}, but its holders are offline. Start them, if you can"
         raise Doubt(claim, reason, {"The newest that is online": newest})
-    is_restored = order.get("backup") and volume["restore"].split()[:2] == [order["id"], orders.DONE]
-    if is_restored and order["time"] >= newest.record.time and order["backup"] != newest.record.id:
-        restored = next((each for each in backups if each.record.id == order["backup"]), None)
-        candidates = {"Restored last": restored} if restored else {}
-        reason = f"{claim} was taken back to the backup {order['backup']} after its newest backup"
-        raise Doubt(claim, reason, {**candidates, "The newest": newest})
+    arrival = Place.from_json(volume.get("place")).arrival
+    if arrival is None or arrival.is_move or arrival.backup in ("", newest.record.id):
+        return
+    if newest.record.after_restore == arrival.id:  # whatever the clocks say
+        return
+    if arrival.time < newest.record.time and arrival.supersedes != newest.record.digest:
+        return
+    restored = next((each for each in backups if each.record.id == arrival.backup), None)
+    if restored is None and arrival.backup_time > newest.record.time:
+        reason = (
+            f"{claim} has had newer data than any online machine holds: it was restored from the backup "
+            f"{arrival.backup} of {format_time(arrival.backup_time)}. Start its holders, if you can"
+        )
+        raise Doubt(claim, reason, {"The newest that is online": newest})
+    candidates = {"Restored last": restored} if restored else {}
+    reason = f"{claim} was taken back to the backup {arrival.backup} after its newest backup"
+    raise Doubt(claim, reason, {**candidates, "The newest": newest})
 
 
 def _require_no_break(claim: str, trusted: Sequence[Backup], backups: Sequence[Backup]) -> None:

@@ -7,6 +7,7 @@ import shlex
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 import click
@@ -19,6 +20,7 @@ from kairos_volumes.cli.choices import is_on
 from kairos_volumes.cli.client import Application, Document, VolumeClient, password_of, say, transfers_of
 from kairos_volumes.cli.plans import Item, Plan
 from kairos_volumes.orders import Restore
+from kairos_volumes.places import Place
 from kairos_volumes.record import PASSWORD_CONTEXT
 
 START_TIME = 600.0
@@ -129,7 +131,19 @@ def _order(client: VolumeClient, plan: Plan, item: Item, name: str, names: Seque
         group=tuple(names) if len(names) > 1 else (),
         action=item.action,
         supersedes=item.supersedes,
+        place=_present_place(client, volume).to_json(),
     )
+
+
+def _present_place(client: VolumeClient, planned: Document) -> Place:
+    """Ask again where a volume is. Another order may have ended during a question, or during a move's first backup."""
+    volume = planned
+    with suppress(ControlError):  # the order also reaches a master that is away
+        listed = client.listing(planned["claim"], is_fresh=False)["volumes"]
+        volume = next((each for each in listed if each["uid"] == planned["uid"]), planned)
+    if "place" not in volume:  # the master has version 0.3.0
+        return Place(machines=volume["machines"], node=volume["node"])
+    return Place.from_json(volume["place"])
 
 
 def _outcome(client: VolumeClient, order: Restore, wait: float) -> tuple[str, str]:

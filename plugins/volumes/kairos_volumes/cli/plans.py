@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kairos_core import ControlError
 from kairos_volumes import orders
-from kairos_volumes.cli.choices import choose_backup, choose_backups, choose_node, is_named, is_on
+from kairos_volumes.cli.choices import choose_backup, choose_backups, choose_node, is_named, is_on, machines_of
 from kairos_volumes.cli.client import Application, Backup, Document
 
 
@@ -100,7 +100,7 @@ def complete_plan(
             missing = [each for each in application.frozen_with(volume) if each["claim"] not in chosen]
             chosen |= choose_backups(missing, backups, None)
         if claim in chosen:
-            supersedes = _newest_of(target, volume, backups.get(claim, ()))
+            supersedes = newest_of(target, volume, backups.get(claim, ()))
             items.append(Item(volume, chosen[claim], orders.CHECK, supersedes))
         elif volume["mode"] == "no":
             items.append(Item(volume, None, orders.KEEP))
@@ -110,7 +110,7 @@ def complete_plan(
     return Plan(application=application, target=target, items=items)
 
 
-def _newest_of(node: Document, volume: Document, backups: Sequence[Backup]) -> str:
+def newest_of(node: Document, volume: Document, backups: Sequence[Backup]) -> str:
     """Return the digest of the newest backup that a node has taken of a volume, or ""."""
     records = [each.record for each in backups if each.record.uid == volume["uid"]]
     own = [each for each in records if str(each.author) == node["peer"]]
@@ -143,7 +143,7 @@ def describe_restore(plan: Plan) -> Iterator[str]:
 
 def _warnings(item: Item, backup: Backup) -> Iterator[str]:
     record = backup.record
-    if record.claim == item.claim and str(record.author) not in item.volume["machines"].split(","):
+    if record.claim == item.claim and str(record.author) not in machines_of(item.volume):
         is_checked = any(holder != str(record.author) for holder in backup.holders)  # a holder has asked a master
         origin = "It is from an earlier claim or machine" if is_checked else "Any member can invent a backup"
         yield f"- Its author, {record.author}, has never had this volume. {origin}."

@@ -29,6 +29,7 @@ from kairos_volumes.cli.plans import (
     describe_excluded,
     describe_pods,
     describe_restore,
+    newest_of,
     plan_restore,
 )
 from kairos_volumes.record import Record
@@ -276,9 +277,15 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
     action = orders.REPLACE if replace_existing else orders.CHECK
     options = ["--force"] if force else []
     with announced(client, claims, target["peer"]) as planned:
+        stale = {each["claim"]: newest_of(target, each, client.backups(each["claim"])) for each in copied}
         backups = take_backups(client, copied, wait, move=planned)
         require_not_cancelled(client, planned)
-        items = [Item(each, backups.get(each["claim"]), action if each in copied else orders.KEEP) for each in volumes]
+        items = [
+            Item(each, backups[each["claim"]], action, stale[each["claim"]])
+            if each in copied
+            else Item(each, None, orders.KEEP)
+            for each in volumes
+        ]
         plan = Plan(
             application=application, target=target, items=items, is_move=True, options=options, first_id=planned.id
         )

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import JobHost, KairosError, PeerId, Role
+from kairos_core import JobHost, PeerId, Role
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.cache import cache_of
 from kairos_sdk.kubernetes.local_volumes import nodes_of
@@ -23,7 +23,7 @@ from kairos_volumes.cluster.health import problem_of
 from kairos_volumes.cluster.listing import PAGE
 from kairos_volumes.cluster.tracker import Tracker
 from kairos_volumes.orders import Restore
-from kairos_volumes.record import Record
+from kairos_volumes.places import place_of
 from kairos_volumes.restore.restores import Restores
 from kairos_volumes.topics import is_online
 
@@ -83,7 +83,7 @@ class Answers:
             for node in reply["nodes"]:
                 node["conflict"] = taken.get(node["node"], "")
         for document in (*reply["volumes"], *reply.get("group", ())):
-            document["order"] = self._last_order(document["claim"])
+            document.update(self._history_of(document["claim"]))
         if request.get("with_pods"):
             from kairos_sdk.kubernetes.readiness import readiness_of  # noqa: PLC0415 - only commands need it
 
@@ -113,19 +113,18 @@ class Answers:
             "is_swapping": self._restores.is_swapping(it.volume.uid),
         }
 
-    def _last_order(self, claim: str) -> dict[str, Any] | None:
-        """Describe the last order to restore a claim. `backup` and its `digest` are empty for a move."""
-        with suppress(TypeError, ValueError, LookupError, KairosError):
+    def _history_of(self, claim: str) -> dict[str, Any]:
+        """Describe the last `order` to restore a claim, and the `place` of its data."""
+        order = None
+        described = None
+        with suppress(TypeError, ValueError, LookupError):
             order = Restore.from_json(orders.read(self._host, "restore", claim))
-            record = Record.from_json(order.record) if order.record and not order.is_move else None
-            return {
-                "id": order.id,
-                "time": order.time,
-                "backup": record.id if record else "",
-                "digest": record.digest if record else "",
-                "supersedes": order.supersedes,
-            }
-        return None
+            target = PeerId.parse(order.target)
+            is_offline = self._host.is_member(target) and not is_online(self._host, target)
+            described = {"id": order.id, "time": order.time, "node": order.node, "is_target_offline": is_offline}
+        cluster = self._host.cluster
+        place = place_of(self._inventory.volumes[claim], order, cluster.generation if cluster else None)
+        return {"order": described, "place": place.to_json()}
 
     def _taken_paths(self, group: Sequence[str]) -> dict[str, str]:
         """Say for each Node on which one of these claims would take the directory of another volume."""

@@ -12,6 +12,7 @@ before step 5.
 
 A restore of the cluster can bring back a PersistentVolume from before the order. The order then runs again, with step 3
 first, and points it at the target. If the target is gone, the volume is stranded: its old node's directory is stale.
+If the order had changed nothing, the PersistentVolume is pointed at the place from before it, which the order carries.
 """
 
 from __future__ import annotations
@@ -32,12 +33,12 @@ from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.machines import read_machine
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
-from kairos_volumes import orders
+from kairos_volumes import orders, places
 from kairos_volumes.claims import MACHINES, Object, path_of, successor_of, users_of, with_owner
 from kairos_volumes.older_agents import is_unknown_request
 from kairos_volumes.orders import Restore
 from kairos_volumes.record import Record
-from kairos_volumes.restore.switch import Switch
+from kairos_volumes.restore.switch import Switch, host_name_of
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import is_online
 from kairos_volumes.volume import Volume
@@ -60,7 +61,6 @@ ROUNDS = 3
 """Attempts to keep the pods stopped while another program creates their PersistentVolume again."""
 
 _CANCELLED = "the operator has cancelled it"
-_HOST_NAME = "kubernetes.io/hostname"
 
 
 class Refused(OperationError):
@@ -135,6 +135,8 @@ class Director:
             self.progress = ""
             return
         self._must_finish = any(each.is_swapping for each in switches)
+        for each in filter(self._is_behind, switches):
+            await each.correct()
         try:
             self._require_not_cancelled()
             await self._require_whole_group([each for each in loaded if each])
@@ -201,7 +203,7 @@ class Director:
             if (uid, path_of(each.original)) != (each.order.uid, each.order.path):
                 raise OperationError(f"the PersistentVolume of {each.order.claim} has changed since the order")
             self._require_same_source(each)
-        if self._is_repeated():  # until the target answers, pods would start on a directory that may be stale
+        if any(map(self._is_behind, switches)):  # until the target answers, pods would start on a stale directory
             await self._withdraw(api, switches)
         node = await self._find_node(api)
         if self._must_finish:
@@ -342,19 +344,19 @@ class Director:
 
     def _restored(self, switch: Switch, node: Object) -> Object:
         order = switch.order
-        host_name = (node.get("metadata", {}).get("labels") or {}).get(_HOST_NAME, order.node)
+        host_name = host_name_of(node, order.node)
         outcome = f"{order.id} {orders.DONE} {self._swapped.get(order.id, orders.KEPT)}"
-        return successor_of(switch.original, outcome, place=(order.target, order.node, host_name))
+        return successor_of(switch.corrected, outcome, place=(order.target, order.node, host_name))
 
     def _unchanged(self, switch: Switch, error: OperationError) -> Object:
         order = switch.order
         replaced = self._swapped.get(order.id, orders.KEPT)
         if replaced != orders.KEPT and self._is_in_place(switch):  # a later claim of the group has failed
-            return successor_of(switch.original, f"{order.id} {orders.DONE} {replaced}")
+            return successor_of(switch.corrected, f"{order.id} {orders.DONE} {replaced}")
         word = error.outcome if isinstance(error, Refused) else orders.FAILED
-        wanted = successor_of(switch.original, f"{order.id} {word} {error}")
+        wanted = successor_of(switch.corrected, f"{order.id} {word} {error}")
         if self._is_repeated() and not is_online(self._parts.host, self._target):
-            wanted["metadata"]["annotations"][MACHINES] = with_owner(switch.original, order.target)
+            wanted["metadata"]["annotations"][MACHINES] = with_owner(switch.corrected, order.target)
         return wanted
 
     def _is_in_place(self, switch: Switch) -> bool:
@@ -363,8 +365,14 @@ class Director:
 
     def _is_repeated(self) -> bool:
         """Return True if the cluster was restored after the order."""
+        return places.is_repeated(self._first, self._generation())
+
+    def _is_behind(self, switch: Switch) -> bool:
+        return places.is_behind(switch.order, self._generation())
+
+    def _generation(self) -> int | None:
         cluster = self._parts.host.cluster
-        return cluster is not None and self._first.generation not in (None, cluster.generation)
+        return cluster.generation if cluster else None
 
     def _is_gone(self, peer: PeerId) -> bool:
         return peer != self._parts.me and not self._parts.host.is_member(peer)

@@ -13,8 +13,10 @@ from contextlib import suppress
 
 from kairos_core import EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_volumes.claims import MACHINES, RESTORE, Object, annotations_of, successor_of
 from kairos_volumes.orders import Restore
+from kairos_volumes.places import Place
 from kairos_volumes.restore.saved_volumes import NAMESPACE, SAVED, is_current, saved_volume
 from kairos_volumes.volume import Volume
 
@@ -31,12 +33,14 @@ PLACEHOLDER = "kairos.io/placeholder"
 """The annotation of a PersistentVolume that only keeps its name taken, and the node label that it requires."""
 
 _VOLUME = "PersistentVolume"
+_HOST_NAME = "kubernetes.io/hostname"
 
 
 class Switch:
     """`original` is the PersistentVolume from before the order. It `is_saved` once a ConfigMap has it.
 
-    `is_swapping` is True if the target may have begun to replace the directory.
+    `is_swapping` is True if the target may have begun to replace the directory. `corrected` is the original, unless a
+    restore of the cluster has brought back one that names an earlier place.
     """
 
     def __init__(
@@ -44,6 +48,7 @@ class Switch:
     ) -> None:
         self.order = order
         self.original = original
+        self.corrected = original
         self.is_saved = False
         self.is_swapping = False
         self._api = api
@@ -73,7 +78,20 @@ class Switch:
     @property
     def owners(self) -> list[str]:
         """The peer IDs of the machines that have had the data, the present one first."""
-        return annotations_of(self.original).get(MACHINES, "").split(",")
+        return annotations_of(self.corrected).get(MACHINES, "").split(",")
+
+    async def correct(self) -> None:
+        """Point `corrected` at the place that the volume had when the order was given."""
+        place = Place.from_json(self.order.place)
+        if not (place.machines and place.node):
+            return
+        if place.machines == annotations_of(self.original).get(MACHINES) and nodes_of(self.original) <= {place.node}:
+            return
+        node = await self._api.get("Node", "", place.node) or {}
+        outcome = annotations_of(self.original).get(RESTORE, "")
+        self.corrected = successor_of(
+            self.original, outcome, (place.machines, place.node, host_name_of(node, place.node))
+        )
 
     async def withdraw(self) -> bool:
         """Keep pods with this claim from starting. Return True if another program has created the volume again."""
@@ -170,6 +188,11 @@ class Switch:
         changes = {"metadata": {"annotations": {RESTORE: outcome}}}
         with suppress(EngineError):
             await self._api.patch("PersistentVolumeClaim", namespace, name, changes)
+
+
+def host_name_of(node: Object, name: str) -> str:
+    """Return the label by which a PersistentVolume selects a Node, which may be missing."""
+    return str((node.get("metadata", {}).get("labels") or {}).get(_HOST_NAME, name))
 
 
 def _saved_as(order: Restore) -> str:
