@@ -272,7 +272,7 @@ class Node:
             self.driver.tick()
             self._pure.start()
             self.driver.flush()
-            async with keep_connections():
+            async with keep_connections(is_metered=assembly.network_block(self.config).metered):
                 with cached_reads():
                     await self._run_tasks(sessions, serve)
         finally:

@@ -6,6 +6,7 @@ A TLS handshake has ten times the bytes of a health check, and takes most of its
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 import ssl
 import time
@@ -20,7 +21,7 @@ MAX_IDLE = 80.0
 """Seconds for which an unused connection is kept. The API server closes it after 90."""
 
 MAX_AGE = 3600.0
-"""Seconds after which a connection is replaced, because only a handshake checks the server's certificate."""
+"""Seconds after which a connection is replaced, because only a handshake sees a replaced certificate."""
 
 ACK_TIMEOUT = 1.5
 """Seconds in which the server's kernel must acknowledge a request on a kept connection. A slow server still does."""
@@ -46,6 +47,7 @@ class Connection:
         self._reader = reader
         self._writer = writer
         self._opened_at = time.monotonic()
+        self._unix_expiry = _expiry(writer.get_extra_info("peercert"))
         self._left: int | None = None  # bytes of the body or the chunk; None if the body ends with the connection
         self._has_more_chunks = False
         self._is_persistent = False
@@ -60,7 +62,8 @@ class Connection:
         """True if the response was read to its end, and the connection may take another request."""
         is_open = not self._writer.is_closing() and not self._reader.at_eof()
         is_read = self._left == 0 and not self._has_more_chunks
-        return is_open and is_read and self._is_persistent and time.monotonic() < self._opened_at + MAX_AGE
+        is_current = time.monotonic() < self._opened_at + MAX_AGE and time.time() < self._unix_expiry
+        return is_open and is_read and self._is_persistent and is_current
 
     async def send(self, request: bytes) -> int:
         """Send a request, and return the status code of the response."""
@@ -153,6 +156,11 @@ class Connection:
             self._writer.get_extra_info("socket").setsockopt(level, getattr(socket, name), value)
 
 
+def _expiry(certificate: dict[str, Any] | None) -> float:
+    """Return the Unix time at which a server's certificate expires. Without TLS, there is no certificate."""
+    return ssl.cert_time_to_seconds(certificate["notAfter"]) if certificate else math.inf
+
+
 def _size(text: str, base: int) -> int:
     size = int(text, base)
     if size < 0:
@@ -170,7 +178,8 @@ class BackgroundWatch(Protocol):
 class Pool:
     """The unused connections of one event loop, and the watches that stand in for its polls."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_metered: bool) -> None:
+        self.is_metered = is_metered
         self.loop: asyncio.AbstractEventLoop | None = asyncio.get_running_loop()
         self.watches: dict[Hashable, BackgroundWatch] = {}
         self._idle: dict[Connection, tuple[Server, asyncio.TimerHandle]] = {}
@@ -223,9 +232,12 @@ def current_pool() -> Pool | None:
 
 
 @asynccontextmanager
-async def keep_connections() -> AsyncIterator[None]:
-    """Let this task, and the tasks that it starts, share connections. Elsewhere, each request has its own."""
-    pool = Pool()
+async def keep_connections(*, is_metered: bool = False) -> AsyncIterator[None]:
+    """Let this task, and the tasks that it starts, share connections. Elsewhere, each request has its own.
+
+    `is_metered` tells the users of the pool to save traffic, even if they then notice a failure later.
+    """
+    pool = Pool(is_metered=is_metered)
     outer = _pool.get()
     _pool.set(pool)
     try:

@@ -20,6 +20,7 @@ from urllib.parse import urlencode
 
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.api_requests import silence
+from kairos_core.kubernetes.connections import current_pool
 from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
 from kairos_sdk.engine.health import ask_server
 from kairos_sdk.engine.services import ServiceCheck
@@ -29,6 +30,13 @@ __all__ = ["NodeHealth", "OwnNode"]
 TRUSTED = 10.0
 """Seconds for which a "ready" result is cached, unless the watch sees a change. Without a watch, a higher value reduces
 the load on the masters of a large cluster, and a lower one detects a deleted node sooner."""
+
+RENEW_AFTER = 10
+"""Seconds after which the watch of the Node is renewed. That finds a server that refuses this node, and a connection
+that has died behind a proxy. It costs about 15 MB a day."""
+
+METERED_RENEW_AFTER = 60
+"""The same on a metered link."""
 
 POLL_INTERVAL = 1.0
 """Seconds between requests about a node that is not ready."""
@@ -215,7 +223,10 @@ def _watched_node(credentials: Credentials, name: str) -> str | None:
     """Return the Node as JSON if a watch knows that it is Ready, otherwise None."""
     from kairos_sdk.kubernetes.mirrors import Scope, mirrored  # noqa: PLC0415 - only nodes with Kubernetes need it
 
-    return (mirrored(credentials, Scope("Node", fields=f"metadata.name={name}"), _outline_if_ready) or {}).get(name)
+    pool = current_pool()
+    renew_after = METERED_RENEW_AFTER if pool and pool.is_metered else RENEW_AFTER
+    scope = Scope("Node", fields=f"metadata.name={name}")
+    return (mirrored(credentials, scope, _outline_if_ready, renew_after=renew_after) or {}).get(name)
 
 
 def _outline_if_ready(node: Mapping[str, Any]) -> str | None:

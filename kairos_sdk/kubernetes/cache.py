@@ -34,7 +34,8 @@ class Query(Generic[T]):
     """What a reader needs of a kind. Readers with equal queries share one table.
 
     `keep` returns the needed part of an object, or None to ignore it. It raises ValueError if the object is over a
-    limit. `index` returns the terms under which `Table.find` finds that part.
+    limit. `index` returns the terms under which `Table.find` finds that part. With `renew_after`, the watch is renewed
+    after so many seconds instead of 300, so that a dead connection is noticed 5 s after that at the latest.
     """
 
     kind: str
@@ -44,6 +45,7 @@ class Query(Generic[T]):
     namespace: str = ""
     selector: str = ""
     fields: str = ""
+    renew_after: int = 0
 
 
 @dataclass
@@ -96,7 +98,9 @@ class Cache:
     def _list_again(self, scope: Scope, watch: _SharedWatch) -> None:
         if watch.task is not None:
             watch.task.cancel()
-        watch.task = asyncio.create_task(Follower(scope, watch.tables.values()).run(self.connect))
+        renew_after = min((query.renew_after for query in watch.tables if query.renew_after), default=0)
+        follower = Follower(scope, watch.tables.values(), renew_after=renew_after)
+        watch.task = asyncio.create_task(follower.run(self.connect))
 
 
 _caches: weakref.WeakKeyDictionary[JobHost, Cache] = weakref.WeakKeyDictionary()

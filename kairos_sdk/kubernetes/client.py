@@ -13,6 +13,7 @@ from urllib.parse import urlencode
 
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.api_requests import (
+    HEALTH_TIMEOUT,
     NAMES,
     AnswerTooLargeError,
     SlowAnswerError,
@@ -36,9 +37,12 @@ GROW_AFTER = 4
 WATCH_SECONDS = 300
 """Seconds after which the API server ends a watch. The next one uses the same connection."""
 
+LATE_END = 30.0
+"""Seconds by which the end of such a watch may be late, before its connection counts as dead."""
+
 PROBE_AFTER = 75
 """Seconds of silence after which the kernel checks a watch's connection. Bookmarks arrive every 60 s, so it rarely has
-to. A connection that has died behind a proxy is noticed only 30 s after the watch should have ended."""
+to. A connection that has died behind a proxy is noticed only because the watch does not end."""
 
 RETRY_DELAYS = (0.5, 5.0)
 """The first and the longest pause after a failed watch, in seconds."""
@@ -158,9 +162,16 @@ class KubernetesClient(ClusterObjects):
 
 
 class Follower:
-    """Fills `tables` from one list, and keeps them current with one watch. After any failure it lists again."""
+    """Fills `tables` from one list, and keeps them current with one watch. After any failure it lists again.
 
-    def __init__(self, scope: Scope, tables: Collection[Table[Any]], probe_after: int = PROBE_AFTER) -> None:
+    With `renew_after`, each watch lasts only so many seconds. Its end shows that the connection works, even through a
+    proxy, and the next request that the server still accepts the credentials. That costs about 2 kB.
+    """
+
+    def __init__(
+        self, scope: Scope, tables: Collection[Table[Any]], probe_after: int = PROBE_AFTER, renew_after: int = 0
+    ) -> None:
+        self._renew_after = renew_after
         self._probe_after = probe_after
         self._scope = scope
         self._tables = tables
@@ -180,6 +191,8 @@ class Follower:
             except (EngineError, OSError, ValueError, KeyError, RecursionError) as error:
                 reason = str(error) or "the API server does not answer"
                 logger.debug("cannot watch the kind %s: %r", self._scope.kind, error)
+                if client and self._renew_after and isinstance(error, TimeoutError):
+                    reconnect(client._credentials.address)  # the longer watches have probably died with this one
             for table in self._tables:
                 table.fail(reason, time.monotonic() if client else None)
             await asyncio.sleep(delay)
@@ -204,13 +217,15 @@ class Follower:
 
     async def _follow(self, client: KubernetesClient, version: str) -> str:
         """Apply changes until the server ends the watch. Return the version to resume from, or "" to list again."""
-        query = {"watch": 1, "allowWatchBookmarks": "true", "resourceVersion": version, "timeoutSeconds": WATCH_SECONDS}
+        seconds = self._renew_after or WATCH_SECONDS
+        margin = HEALTH_TIMEOUT if self._renew_after else LATE_END
+        query = {"watch": 1, "allowWatchBookmarks": "true", "resourceVersion": version, "timeoutSeconds": seconds}
         request = request_stream(client._credentials, f"GET {self._scope.target(**query)}", {"Accept": JSON})
         began = time.monotonic()
         async with asyncio.timeout(self._probe_after) as timeout, request as (status, connection):
             if status != HTTPStatus.OK:
                 raise EngineError(f"the API server refuses to watch the kind {self._scope.kind}, with status {status}")
-            timeout.reschedule(asyncio.get_running_loop().time() + WATCH_SECONDS + 30)
+            timeout.reschedule(asyncio.get_running_loop().time() + seconds + margin)
             connection.probe_after(self._probe_after)
             async for text in read_events(connection):
                 event = json.loads(text)

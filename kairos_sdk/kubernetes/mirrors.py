@@ -24,12 +24,18 @@ T = TypeVar("T")
 
 
 def mirrored(
-    access: str | Credentials, scope: Scope, keep: Callable[[Object], T | None], *, probe_after: int = PROBE_AFTER
+    access: str | Credentials,
+    scope: Scope,
+    keep: Callable[[Object], T | None],
+    *,
+    probe_after: int = PROBE_AFTER,
+    renew_after: int = 0,
 ) -> Mapping[str, T] | None:
     """Return what `keep` returns for each object, by "NAMESPACE/NAME" or "NAME"; with None, ask the server instead.
 
     The first call starts a watch, which later calls with equal arguments share. The result is None until the objects
     are listed, after any failure, and outside of an agent. A paused server is not noticed: its watches are just silent.
+    With `renew_after`, a watch that has been silent for 5 s longer than that counts as failed.
     `access` is a kubeconfig or credentials. Raises ValueError if the kubeconfig is damaged.
     """
     pool = current_pool()
@@ -40,7 +46,7 @@ def mirrored(
     for ended in [other for other, each in pool.watches.items() if each.task.done()]:
         del pool.watches[ended]
     if key not in pool.watches:
-        pool.watches[key] = _Mirror(credentials, scope, keep, probe_after)
+        pool.watches[key] = _Mirror(credentials, scope, keep, probe_after, renew_after)
     return cast("_Mirror[T]", pool.watches[key]).read()
 
 
@@ -48,12 +54,17 @@ class _Mirror(Generic[T]):
     """A watch that ends by itself when nobody reads it."""
 
     def __init__(
-        self, credentials: Credentials, scope: Scope, keep: Callable[[Object], T | None], probe_after: int
+        self,
+        credentials: Credentials,
+        scope: Scope,
+        keep: Callable[[Object], T | None],
+        probe_after: int,
+        renew_after: int,
     ) -> None:
         client = KubernetesClient(credentials, "kairos")
         self._table = Table(scope.kind, keep)
         self.address = credentials.address
-        self.task = asyncio.create_task(Follower(scope, [self._table], probe_after).run(lambda: client))
+        self.task = asyncio.create_task(Follower(scope, [self._table], probe_after, renew_after).run(lambda: client))
         self._expiry = asyncio.get_running_loop().call_later(UNUSED, self.task.cancel)
 
     def read(self) -> Mapping[str, T] | None:

@@ -151,6 +151,13 @@ async def test_a_watch_resumes_from_the_history_and_lists_only_when_that_is_too_
         assert cluster.lists == {"configmaps": 2}
 
 
+async def test_a_shared_watch_is_renewed_as_often_as_any_reader_asks(cluster):
+    cache = cache_of(cluster.host)
+    async with cache.follow(NAMES, ignore), cache.follow(Query("ConfigMap", bool, renew_after=1), ignore):
+        await until(lambda: cluster.watches["configmaps"] >= 2)
+    assert cluster.lists == {"configmaps": 1}
+
+
 async def test_an_object_that_leaves_a_selector_leaves_the_table(cluster):
     query = Query("Pod", bool, fields="status.phase!=Succeeded", selector="app=web", namespace="default")
     await cluster.add(pod("a", template("web")), pod("b", template("db")))

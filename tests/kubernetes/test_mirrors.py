@@ -2,16 +2,17 @@
 
 import asyncio
 import threading
+import time
 from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 
-from kairos_core.kubernetes import api_requests
+from kairos_core.kubernetes import api_requests, connections
 from kairos_core.kubernetes.connections import current_pool, keep_connections
 from kairos_core.kubernetes.credentials import parse_kubeconfig
 from kairos_sdk.engine import node_status, services
-from kairos_sdk.engine.health import server_health
+from kairos_sdk.engine.health import ask_server, server_health
 from kairos_sdk.engine.node_status import GRACE, TRUSTED, NodeHealth, OwnNode
 from kairos_sdk.kubernetes import client, mirrors
 from kairos_sdk.kubernetes.mirrors import Scope, mirrored
@@ -113,6 +114,65 @@ async def test_a_paused_server_is_reported_a_grace_period_after_its_last_answer(
         assert not (await kubelet.after(GRACE - TRUSTED - 1)).trouble
         assert "no answer" in (await kubelet.after(1)).trouble
         assert not current_pool().watches
+
+
+async def test_a_server_that_refuses_the_node_is_noticed_before_the_next_poll_is_due(cluster, kubelet, monkeypatch):
+    monkeypatch.setattr(node_status, "RENEW_AFTER", 1)
+    async with keep_connections():
+        await kubelet.settle()
+        cluster.broken |= {"nodes", "one"}
+        await until(lambda: node_status._watched_node(*kubelet._node._watched) is None)
+        assert (await kubelet.after(0)).trouble.endswith("status 500")
+
+
+async def test_a_watch_of_the_node_that_does_not_end_restarts_all_watches(cluster, kubelet, monkeypatch):
+    watch = listener._ApiHandler._watch
+    is_silent = threading.Event()
+
+    def endless(handler):
+        if is_silent.is_set():
+            handler.path = handler.path.replace("timeoutSeconds=1", "timeoutSeconds=300")
+        watch(handler)
+
+    monkeypatch.setattr(listener._ApiHandler, "_watch", endless)
+    monkeypatch.setattr(node_status, "RENEW_AFTER", 1)
+    async with keep_connections():
+        await kubelet.settle()
+        tasks = [each.task for each in current_pool().watches.values()]
+        monkeypatch.setattr(client, "HEALTH_TIMEOUT", 0)
+        is_silent.set()
+        await until(lambda: not current_pool().watches)
+        await asyncio.wait(tasks)
+        assert len(tasks) == 2
+        assert not (await kubelet.after(0)).trouble
+        assert cluster.seen[-1].path == "/api/v1/nodes/one"
+
+
+@pytest.mark.parametrize(("is_metered", "seconds"), [(False, "10"), (True, "60")])
+async def test_a_metered_node_renews_its_watch_less_often(kubelet, monkeypatch, is_metered, seconds):
+    watch = listener._ApiHandler._watch
+    asked = {}
+
+    def recording(handler):
+        asked[handler.path.partition("?")[0]] = handler.path.rpartition("timeoutSeconds=")[2]
+        watch(handler)
+
+    monkeypatch.setattr(listener._ApiHandler, "_watch", recording)
+    async with keep_connections(is_metered=is_metered):
+        await kubelet.settle()
+        await until(lambda: "/api/v1/nodes" in asked)
+    assert asked["/api/v1/nodes"] == seconds
+
+
+async def test_a_connection_is_not_used_after_the_certificate_of_its_server_has_expired(cluster, monkeypatch):
+    credentials = parse_kubeconfig(cluster.kubeconfig)
+    async with keep_connections():
+        for days in (0, 300, 400):
+            clocks = SimpleNamespace(monotonic=time.monotonic, time=lambda days=days: time.time() + days * 86400)
+            monkeypatch.setattr(connections, "time", clocks)
+            await ask_server(credentials, "/readyz")
+    first, second, third = (each.port for each in cluster.seen)
+    assert first == second != third
 
 
 async def test_renewed_credentials_are_used_at_the_next_poll(cluster, kubelet):

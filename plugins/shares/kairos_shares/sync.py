@@ -22,6 +22,12 @@ LABEL = "kairos.io/share=yes"
 RESYNC = 30.0
 """Seconds between full resyncs, while they depend on something that is not watched. Each costs three API requests."""
 
+RENEW_AFTER = 10
+"""Seconds after which the watch of the labelled Services is renewed, which shows that its connection works."""
+
+RENEW_OWNED_AFTER = 25
+"""The same for this plugin's objects. A dead connection then delays a repair by no more than `RESYNC`."""
+
 
 def _version_of_ours(item: Object) -> str | None:
     return item["metadata"]["resourceVersion"] if is_ours(item) else None
@@ -33,8 +39,10 @@ def _needed_parts(service: Object) -> Object:
     return {"kind": "Service", "metadata": metadata, "spec": service["spec"]}
 
 
-_LABELLED: Query[Any] = Query("Service", _needed_parts, selector=LABEL)
-_OWNED: list[Query[Any]] = [Query(kind, _version_of_ours, selector=f"{MANAGED_BY}={OWNER}") for kind in KINDS]
+_LABELLED: Query[Any] = Query("Service", _needed_parts, selector=LABEL, renew_after=RENEW_AFTER)
+_OWNED: list[Query[Any]] = [
+    Query(kind, _version_of_ours, selector=f"{MANAGED_BY}={OWNER}", renew_after=RENEW_OWNED_AFTER) for kind in KINDS
+]
 
 
 class ShareSync:

@@ -323,6 +323,34 @@ async def a_client_checks_the_issuer_the_dates_and_the_name(directory):
     assert handshake(directory / "valid", certificate(theirs, theirs, 9), LOOPBACK)
 
 
+@check
+async def a_client_sees_when_the_certificate_of_its_server_expires(directory):
+    ours = ec.generate_private_key(ec.SECP256R1())
+    key = ec.generate_private_key(ec.SECP256R1())
+    private = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    served = certificate(key, ours, 1)
+    (directory / "valid").write_bytes(served + private)
+    serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    serving.load_cert_chain(directory / "valid")
+    trusting = ssl.create_default_context(cadata=certificate(ours, ours, 9).decode())
+    trusting.verify_flags &= ~ssl.VERIFY_X509_STRICT
+
+    def accept(listener):
+        accepted = serving.wrap_socket(listener.accept()[0], server_side=True, do_handshake_on_connect=False)
+        accepted.do_handshake()
+        return accepted
+
+    with socket.create_server((LOOPBACK, 0)) as listener:
+        connecting = asyncio.open_connection(*listener.getsockname(), ssl=trusting)
+        accepted, (_, writer) = await asyncio.gather(asyncio.to_thread(accept, listener), connecting)
+    with accepted:
+        expiry = ssl.cert_time_to_seconds(writer.get_extra_info("peercert")["notAfter"])
+        writer.transport.abort()
+    assert expiry == x509.load_pem_x509_certificate(served).not_valid_after_utc.timestamp()
+
+
 async def on_a_machine(lab, name):
     machine = await lab.add("node-1")
     await machine.call(lambda: asyncio.run(CHECKS[name](Path("/root"))))

@@ -11,7 +11,7 @@ from kairos_testing.virtual.system import descriptors, internals
 from kairos_testing.virtual.system.clocks import hash_in_order
 from kairos_testing.virtual.system.kernel import BRIEF, TICK, Thread, kernel, replace, sleep, wait
 from kairos_testing.virtual.system.sockets import Socket
-from kairos_testing.virtual.system.tls import Context
+from kairos_testing.virtual.system.tls import Context, describe
 
 MAX_SPINS = 500
 """Iterations without a wait after which a loop takes a millisecond. A loop that never waits must not stop the clock."""
@@ -116,7 +116,9 @@ class Loop(internals.BaseLoop):
             self.remove_writer(connection)
             connection.close()
             raise
-        return await super().create_connection(factory, sock=connection)
+        transport, protocol = await super().create_connection(factory, sock=connection)
+        transport._extra["peercert"] = describe(answer)  # type: ignore[attr-defined]
+        return transport, protocol
 
 
 def install() -> None:

@@ -66,7 +66,7 @@ class Context:
         def accept() -> None:
             greeting = connection.recv(len(_NOBODY))
             connection.send(self.greeting)
-            connection.getpeercert = lambda: {} if self._problem(greeting, None) else _subject(greeting)
+            connection.getpeercert = lambda: {} if self._problem(greeting, None) else describe(greeting)
 
         if server_side:
             connection.do_handshake = accept
@@ -113,8 +113,15 @@ def _validity(digest: bytes, authority: bytes) -> _Validity | None:
 
 
 @cache
-def _subject(digest: bytes) -> dict[str, Any]:
-    return {"subject": [[(_NAMES.get(each.oid), each.value)] for each in _certificates[digest].subject]}
+def describe(digest: bytes) -> dict[str, Any]:
+    """Return some fields of `ssl.SSLSocket.getpeercert`, for the certificate with this hash."""
+    if digest not in _certificates:
+        return {}
+    certificate = _certificates[digest]
+    return {
+        "subject": [[(_NAMES.get(each.oid), each.value)] for each in certificate.subject],
+        "notAfter": certificate.not_valid_after_utc.strftime("%b %e %H:%M:%S %Y GMT"),
+    }
 
 
 def install() -> None:
