@@ -17,7 +17,7 @@ from typing import BinaryIO
 from kairos_core import Drop, Engine, ProtocolError
 from kairos_sdk.blobs.eviction import kubelet_reserve
 from kairos_sdk.errors import OperationError, disk_errors
-from kairos_sdk.host.files import commit, file_digest, make_directory, private
+from kairos_sdk.host.files import commit, file_digest, list_directory, make_directory, private
 from kairos_sdk.text import format_size
 
 __all__ = ["Blob", "BlobStore", "spare_space"]
@@ -243,7 +243,7 @@ class BlobStore:
         return self.directory / f"{blob.digest}.part"
 
     def _names(self) -> list[str]:
-        return os.listdir(self.directory) if self.directory.is_dir() else []
+        return list_directory(self.directory) if self.directory.is_dir() else []
 
     def _total(self) -> int:
         with disk_errors(f"use {self.directory}"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -16,6 +17,7 @@ __all__ = [
     "create_file",
     "damaged_path",
     "file_digest",
+    "list_directory",
     "make_directory",
     "private",
     "read_or_empty",
@@ -103,6 +105,23 @@ def read_or_empty(path: Path) -> str:
         return path.read_text(errors="replace")
     except OSError:
         return ""
+
+
+def list_directory(path: Path) -> list[str]:
+    """Like `os.listdir`, but without the write to the disk with which Linux updates the directory's access time.
+
+    Even with the mount option relatime, it does so at the first read after each change. Source: open(2), O_NOATIME.
+    """
+    if sys.platform != "linux":
+        return os.listdir(path)
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOATIME)
+    except PermissionError:  # only the owner may use this flag
+        return os.listdir(path)
+    try:
+        return os.listdir(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def file_digest(path: Path) -> str:

@@ -157,6 +157,15 @@ async def test_the_example_in_the_manual_copies_a_file(nodes):
         assert (await target.copy(blob, [one.peer])).read_bytes() == source.blobs.store.path(blob).read_bytes()
 
 
+async def test_a_sweep_leaves_the_access_time_of_the_directory_alone(nodes):
+    blobs = nodes[0].own("images")
+    blob = await put(blobs, 100)
+    os.utime(blobs.store.directory, (1, 2))  # read before its last change, so that Linux would update the time
+    blobs.store.sweep()
+    assert blobs.store.directory.stat().st_atime == 1
+    assert blobs.store.has(blob)
+
+
 async def test_each_sweep_waits_while_the_node_catches_up_but_not_for_a_whole_interval(nodes, monkeypatch):
     blobs = nodes[0].own("images")
     blob = await put(blobs, 100)

@@ -351,6 +351,14 @@ async def a_client_sees_when_the_certificate_of_its_server_expires(directory):
     assert expiry == x509.load_pem_x509_certificate(served).not_valid_after_utc.timestamp()
 
 
+@check
+async def a_directory_is_listed_by_its_descriptor(directory):
+    (directory / "listed/inner").mkdir(parents=True)
+    descriptor = os.open(directory / "listed", os.O_RDONLY | os.O_DIRECTORY | os.O_NOATIME)
+    assert os.listdir(descriptor) == ["inner"]
+    os.close(descriptor)
+
+
 async def on_a_machine(lab, name):
     machine = await lab.add("node-1")
     await machine.call(lambda: asyncio.run(CHECKS[name](Path("/root"))))

@@ -23,7 +23,7 @@ from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import in_thread
-from kairos_sdk.host.files import commit, file_digest, make_directory
+from kairos_sdk.host.files import commit, file_digest, list_directory, make_directory
 from kairos_sdk.peers.messages import Message, number
 from kairos_volumes.restic import release
 from kairos_volumes.settings import NAME
@@ -66,7 +66,7 @@ class Supply:
         self._parts = parts
         self._directory = parts.directory / "restic"
         store = _ReleaseStore(self._directory, 1 << 60, parts.host.engine)
-        store.pins.append(lambda: os.listdir(self._directory))
+        store.pins.append(lambda: list_directory(self._directory))
         self._blobs = Blobs(parts.host, store, service=NAME, may_read=lambda *_: True)
         parts.stores.append(self._blobs)
         self._lock = asyncio.Lock()
