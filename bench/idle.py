@@ -12,7 +12,7 @@ These networks idle at the same time, so that all see the same load. Their agent
     connections  from the same processes to an API server
     CPU time     of the agent, its children, the data plane and systemd, but not of Kubernetes
     memory       of the agent and the data plane, counting each page once: their PSS on a machine of their own
-    disk writes  of the agent, its children and the data plane. Log lines are counted separately
+    disk writes  of the agent, its children and the data plane. The second table names the changed files
 
 Of several nodes of one kind, the largest result counts. The backups are taken before the measurement, and the DHT is
 off. The results omit both, and other work that is done hourly or less often.

@@ -52,12 +52,14 @@ async def measure(machine: Machine, seconds: float) -> Figures:
     agent = await _agent(machine)
     began = time.monotonic()
     before = await _counters(machine)
-    events = await _trace(agent, machine.directory / "perf.data", seconds)
+    trace = await _trace(agent, machine.directory / "perf.data", seconds)
     elapsed = time.monotonic() - began
     after = await _counters(machine)
     if await _agent(machine) != agent:
         raise LabError(f"the agent of {machine.name} has restarted during the measurement")
     figures = {name: (value - before[name]) * DAY / elapsed for name, value in after.items()}
+    events = count_events(trace)
+    events.update(f"changed: {name}" for name in await _changed_files(machine, trace))
     figures |= {name: count * DAY / seconds for name, count in events.items()}
     figures["memory"] = distinct_bytes(_service(machine)) / MB
     return figures
@@ -70,6 +72,23 @@ def count_events(trace: str) -> Counter[str]:
     events["programs"] = len(programs)
     events["connections"] = trace.count("newstate=TCP_SYN_SENT")
     return events
+
+
+def changed_inodes(trace: str) -> set[str]:
+    """Return the numbers of the files that `perf script` shows as changed. A new access time is a change too."""
+    return set(re.findall(r"bdi (?!\(unknown\))\S+: ino=(\d+)", trace))  # a file in memory has no device
+
+
+async def _changed_files(machine: Machine, trace: str) -> list[str]:
+    """Name the changed files. Of a file that is deleted or belongs to the host, only the number is known."""
+    names = {number: f"inode {number}" for number in changed_inodes(trace)}
+    if names:
+        listed = await run(["find", str(machine.directory), "-xdev", "-printf", r"%i %P\n"], timeout=_TIMEOUT)
+        for line in listed.stdout.splitlines():
+            number, _, path = line.partition(" ")
+            if number in names:
+                names[number] = re.sub("^(disk|overlays/upper)", "", path)  # see machine.sh
+    return list(names.values())
 
 
 async def _agent(machine: Machine) -> Path:
@@ -117,14 +136,15 @@ def _status(process: Path) -> list[str]:
     return (process / "stat").read_text().rpartition(")")[2].split()
 
 
-async def _trace(agent: Path, file: Path, seconds: float) -> Counter[str]:
-    """Count the programs and API connections of an agent and its new children for some seconds."""
+async def _trace(agent: Path, file: Path, seconds: float) -> str:
+    """Record the programs, API connections and changed files of an agent and its new children for some seconds."""
     record = ["perf", "record", "--no-buildid", "--no-buildid-cache", "--no-bpf-event", "--synth=no"]
     record += [f"--output={file}", "--event=sched:sched_process_exec", "--event=sock:inet_sock_set_state"]
     record += [f"--filter=newstate == {_SYN_SENT} && dport == {API_PORT}"]
+    record += ["--event=writeback:writeback_dirty_inode"]
     record += [f"--pid={agent.name}", "--", "sleep", str(seconds)]
     await _perf(record, seconds + _TIMEOUT)
-    return count_events(await _perf(["perf", "script", f"--input={file}", "--fields=trace:trace"], _TIMEOUT))
+    return await _perf(["perf", "script", f"--input={file}", "--fields=trace:trace"], _TIMEOUT)
 
 
 async def _perf(command: list[str], timeout: float) -> str:

@@ -14,6 +14,9 @@ family=AF_INET protocol=IPPROTO_TCP sport=0 dport=6443 saddr=10.1.0.2 oldstate=T
 filename=/usr/bin/sh pid=26623 old_pid=26623
 filename=/usr/sbin/ip pid=26623 old_pid=26623
 filename=/usr/bin/systemctl pid=26663 old_pid=26663
+bdi 254:0: ino=1311 state=0x580000 flags=0x10
+bdi 254:0: ino=1311 state=0x480010 flags=0x70
+bdi (unknown): ino=7 state=0x0 flags=0x10
 """
 
 
@@ -29,6 +32,10 @@ def figures(value: float) -> dict[str, float]:
 def test_a_program_and_its_wrapper_count_once() -> None:
     events = import_module("idling.meter").count_events(TRACE)
     assert dict(events) == {"connections": 1, "programs": 2, "programs: ip": 1, "programs: systemctl": 1}
+
+
+def test_a_file_that_is_changed_twice_is_named_once() -> None:
+    assert import_module("idling.meter").changed_inodes(TRACE) == {"1311"}
 
 
 def test_a_metered_worker_is_compared_with_a_usual_one_and_a_missed_aim_is_bold() -> None:
