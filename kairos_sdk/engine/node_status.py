@@ -33,7 +33,7 @@ the load on the masters of a large cluster, and a lower one detects a deleted no
 
 RENEW_AFTER = 10
 """Seconds after which the watch of the Node is renewed. That finds a server that refuses this node, and a connection
-that has died behind a proxy. It costs about 15 MB a day."""
+that has died behind a proxy. It costs about 20 MB a day."""
 
 METERED_RENEW_AFTER = 60
 """The same on a metered link."""
