@@ -9,7 +9,6 @@ from kairos_testing.lab import Process
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.membership import ensure_workers, set_up_laptop, switch_off
 from kairos_testing.lifecycle.model import Violation
-from kairos_testing.lifecycle.stateless_pods import pod_of
 from kairos_testing.lifecycle.time_faults import OUTAGE, blackout, freeze, suspend, wrong_clock
 from kairos_testing.lifecycle.world import Disturbance, World
 
@@ -82,7 +81,7 @@ async def long_power_cut(world: World, command: Process | None, bystanders: list
     others = [each for each in world.live if each is not host]
     has_majority = 2 * len(others) > len(world.hosts)
     has_room = any(each.name not in world.model.contents.cordons for each in others)
-    pod = pod_of(world, host)
+    pod = world.pod_of(host)
     await switch_off(world, host)
     await asyncio.sleep(LONG_OUTAGE)
     if world.engine.reports_replaced_pods and world.lab.is_virtual and has_majority and has_room:

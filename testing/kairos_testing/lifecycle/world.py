@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_testing.agents import Network
-from kairos_testing.lab import Lab, Process
+from kairos_testing.lab import Lab, LabError, Process
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.key_files import authority_keys, files_with
@@ -32,11 +32,13 @@ from kairos_testing.lifecycle.observation import (
     members_of,
     nodes_by_machine,
 )
-from kairos_testing.lifecycle.stateless_pods import wrongly_deleted
 from kairos_testing.lifecycle.terminal import Terminal
 
 POLL = 1.0
 """Seconds between two looks at the cluster. A lower value ends steps sooner, and costs CPU time."""
+
+LOST_AFTER = 20.0
+"""The default of `p2p.failover.after`."""
 
 Disturbance = Callable[["World", Process | None, list[Host]], Awaitable[None]]
 """A fault. It gets the running command, if any, and the workers that the step does not need."""
@@ -111,6 +113,19 @@ class World:
             return set()
 
         return min(kept & await self.until("the API lists the Nodes", listed), default=host.name)
+
+    def pod_of(self, host: Host) -> str:
+        """Return the name of the pod that a machine must keep. It changes with each long outage of the machine."""
+        # In a real lab, a busy host may need any time to boot a machine.
+        shortest = LOST_AFTER if self.lab.is_virtual else 0.0
+        return f"stateless-{host.name}-{sum(seconds >= shortest for seconds in host.outages.lengths())}"
+
+    def _wrongly_evicted(self) -> frozenset[str]:
+        deleted: set[str] = set()
+        for host in self.live:
+            with suppress(LabError, OSError):  # it is rebooting
+                deleted.update(self.engine.replaced_pods(host.machine))
+        return frozenset(host.name for host in self.hosts.values() if self.pod_of(host) in deleted)
 
     async def members(self) -> list[Row]:
         return members_of(await self.laptop.get("status"))
@@ -194,7 +209,7 @@ class World:
             api=await self._read_api() if is_settled else "the machines are not ready",
             volumes=await self.volumes() if is_settled else {},
             images={each["name"]: each for each in images if each["state"] == "current"},
-            wrongly_evicted=wrongly_deleted(self),
+            wrongly_evicted=self._wrongly_evicted(),
             members=members,
             complaints=complaints_of(status),
             findings=status["findings"] if status else (),

@@ -12,7 +12,7 @@ from kairos_testing.k3s.kubeconfig import Administrator
 from kairos_testing.lifecycle import Move, membership
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.runner import play_in, play_move
-from kairos_testing.lifecycle.stateless_pods import pod_of, stored_pods
+from kairos_testing.lifecycle.stateless_pods import stored_pods
 from kairos_testing.lifecycle.virtual import new_world
 
 PODS = "/api/v1/namespaces/default/pods"
@@ -250,7 +250,7 @@ async def go_down_in_a_rollout(lab):
     settings = world.new_path("failover.yaml")
     settings.write_text("p2p: {failover: {enable: true, after: 15}}")
     await world.terminal.run("apply", str(settings), "--yes")
-    pod = pod_of(world, worker)
+    pod = world.pod_of(worker)
     starts = len(world.engine.starts(worker.machine))
     await world.terminal.run("restart", worker.name, "--engine", "--yes", "--no-wait")
     while len(world.engine.starts(worker.machine)) == starts:  # noqa: ASYNC110 - no event tells that
