@@ -11,6 +11,7 @@ from kairos_testing.agents import REST
 from kairos_testing.lifecycle.image_recovery import confirm_images, repair_images
 from kairos_testing.lifecycle.invariants import problems_of
 from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.notifications import add_destination, asks_for_senders
 from kairos_testing.lifecycle.stateless_pods import create_pods
 from kairos_testing.lifecycle.volume_recovery import confirm_volumes, repair_volumes
 from kairos_testing.lifecycle.world import POLL, World
@@ -24,8 +25,18 @@ MAX_REPAIRS = 3
 _TRACEBACK_LINES = 40
 _ADVICE = re.compile(" -> |To fix it: ")
 _COMMAND = re.compile(r"kairos [a-z](?:[\w+=/ -]|\.(?=\w))*")
-_NO_REPAIRS = ("status", "doctor", "logs", "rollout status", "rollout resume", "node remove", "volume", "image")
-"""Commands that only show something, need a fixed cause, give up a machine that is only off, or concern data."""
+_NO_REPAIRS = (
+    "status",
+    "doctor",
+    "logs",
+    "rollout status",
+    "rollout resume",
+    "node remove",
+    "volume",
+    "image",
+    "notify",
+)
+"""Commands that only show something, need a fixed cause, give up a machine that is only off, or need data or a URL."""
 
 
 async def check(world: World) -> None:
@@ -36,6 +47,7 @@ async def check(world: World) -> None:
     history: list[list[str]] = []
     repairs = MAX_REPAIRS if model.may_need_repair else 0
     volume_repairs = MAX_REPAIRS
+    has_chosen_senders = False
     while True:
         asked = time.monotonic()
         seen = await world.observe()
@@ -56,6 +68,11 @@ async def check(world: World) -> None:
         elif is_steady and any("the image " in each for each in problems) and await repair_images(world):
             history = []
             began = time.monotonic()
+        elif is_steady and not has_chosen_senders and asks_for_senders(seen.complaints):
+            world.terminal.note("  the status advises:")
+            await add_destination(world)
+            has_chosen_senders = True
+            history = []
         elif repairs and is_steady and is_idle and (advice := next(advised_commands(seen.complaints), None)):
             await _follow(world, advice)
             repairs = repairs - 1

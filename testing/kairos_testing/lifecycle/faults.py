@@ -9,6 +9,8 @@ from kairos_testing.lab import Process
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.membership import ensure_workers, set_up_laptop, switch_off
 from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.notifications import add_destination, live_senders
+from kairos_testing.lifecycle.reporting import DISK_TIME, LOSS_TIME
 from kairos_testing.lifecycle.time_faults import OUTAGE, blackout, freeze, suspend, wrong_clock
 from kairos_testing.lifecycle.world import Disturbance, World
 
@@ -26,11 +28,14 @@ async def power_cut(world: World, command: Process | None, bystanders: list[Host
 
 async def partition(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """One machine, or the laptop, is cut off from the others."""
+    await _cut_off(world, world.random.choice([world.laptop, *world.live]))
+
+
+async def _cut_off(world: World, alone: Host, seconds: float | None = None) -> None:
     hosts = [world.laptop, *world.live]
-    alone = world.random.choice(hosts)
     await world.lab.partition([alone.machine], [host.machine for host in hosts if host is not alone])
     alone.outages.begin()
-    await _last(world, f"{alone.name}: cut off")
+    await _last(world, f"{alone.name}: cut off", seconds)
     await asyncio.gather(*(host.machine.link.block(()) for host in hosts))
     alone.outages.end()
 
@@ -97,7 +102,38 @@ async def stopped_agent(world: World, command: Process | None, bystanders: list[
     await ensure_workers(world, max(1, 3 - len(await world.masters())))
     host = world.random.choice(world.live)
     world.terminal.note(f"  {host.name}: the agent is stopped for {LONG_OUTAGE:.0f} s")
+    host.agent_stops.begin()
     await host.stop_agent_for(LONG_OUTAGE)
+    host.agent_stops.end()
+
+
+async def lasting_power_cut(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """A machine is off for so long that the owner must get a message."""
+    host = await _watched_machine(world)
+    await host.power_off()
+    await _last(world, f"{host.name}: no power", LOSS_TIME + 1)
+    await host.power_on()
+
+
+async def lasting_partition(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """A machine is cut off for so long that the owner must get a message. Both sides reach the webhook."""
+    await _cut_off(world, await _watched_machine(world), LOSS_TIME + 1)
+
+
+async def lasting_full_disk(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """A disk is full for so long that the owner must get a message."""
+    host = await _watched_machine(world)
+    await host.fill_disk()
+    await _last(world, f"{host.name}: a full disk", DISK_TIME + 1)
+    await host.free_disk()
+
+
+async def _watched_machine(world: World) -> Host:
+    """Return any live machine, once two machines can send."""
+    await ensure_workers(world, 1)
+    if len(live_senders(world)) < 2:
+        await add_destination(world)
+    return world.random.choice(world.live)
 
 
 async def new_laptop(world: World, command: Process | None, bystanders: list[Host]) -> None:
@@ -105,8 +141,8 @@ async def new_laptop(world: World, command: Process | None, bystanders: list[Hos
     await set_up_laptop(world)
 
 
-async def _last(world: World, what: str) -> None:
-    seconds = world.random.uniform(*OUTAGE)
+async def _last(world: World, what: str, seconds: float | None = None) -> None:
+    seconds = seconds or world.random.uniform(*OUTAGE)
     world.terminal.note(f"  {what} for {seconds:.0f} s")
     await asyncio.sleep(seconds)
 
@@ -122,8 +158,14 @@ _ANY_TIME = {
     "wrong-clock": wrong_clock,
 }
 DURING: dict[str, Disturbance] = {**_ANY_TIME, "killed-command": killed_command}
+LASTING: dict[str, Disturbance] = {
+    "lasting-power-cut": lasting_power_cut,
+    "lasting-partition": lasting_partition,
+    "lasting-full-disk": lasting_full_disk,
+}
 BETWEEN: dict[str, Disturbance] = {
     **_ANY_TIME,
+    **LASTING,
     "long-absence": long_absence,
     "long-power-cut": long_power_cut,
     "stopped-agent": stopped_agent,

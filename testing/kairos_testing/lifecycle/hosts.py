@@ -18,6 +18,7 @@ from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lab import LabError, Machine
 from kairos_testing.lifecycle.adapter import processes
 from kairos_testing.lifecycle.archives import write_tree
+from kairos_testing.lifecycle.spans import Span
 from kairos_testing.lifecycle.stored_backups import StoredBackup, read_backups
 
 CLUSTER = "lab"
@@ -36,23 +37,27 @@ _STATE = "/var/lib/kairos"
 
 
 class Outages:
-    """The times in which a machine was off, stopped or cut off."""
+    """The times in which a machine had a certain kind of fault."""
 
     def __init__(self) -> None:
-        self._ended: list[float] = []
+        self._ended: list[Span] = []
         self._since: float | None = None
 
     def begin(self) -> None:
         if self._since is None:
-            self._since = time.monotonic()
+            self._since = time.time()
 
     def end(self) -> None:
-        self._ended = self.lengths()
+        self._ended = self.spans()
         self._since = None
 
+    def spans(self) -> list[Span]:
+        """Return each outage, including one that has not ended."""
+        return self._ended if self._since is None else [*self._ended, Span(self._since, time.time())]
+
     def lengths(self) -> list[float]:
-        """Return the seconds of each outage, including one that has not ended."""
-        return self._ended if self._since is None else [*self._ended, time.monotonic() - self._since]
+        """Return the seconds of each outage."""
+        return [each.seconds for each in self.spans()]
 
 
 class Host:
@@ -66,7 +71,10 @@ class Host:
         self.name = machine.name
         self._command = command
         self.is_on = False
-        self.outages = Outages()
+        self.outages = Outages()  # it was off, frozen or cut off
+        self.agent_stops = Outages()
+        self.full_disks = Outages()
+        self.lost_disks: list[float] = []  # Unix times
         self.installed_with = ""  # a version of Kubernetes
         self.offered: set[str] = set()  # the versions that upgrades have offered it since then
         self.checked_starts = 0  # of Kubernetes, from this disk
@@ -144,6 +152,9 @@ class Host:
         """Switch the machine off, and give it a blank disk."""
         await self.power_off()
         self._state.erase()
+        self.full_disks.end()
+        if self._service is not None:
+            self.lost_disks.append(time.time())
         self.checked_starts = 0
         self.offered.clear()
         for part in ("disk", "overlays"):
@@ -164,8 +175,10 @@ class Host:
 
     async def fill_disk(self) -> None:
         await self._state.fill()
+        self.full_disks.begin()
 
     async def free_disk(self) -> None:
+        self.full_disks.end()
         await self._state.free()
 
     async def get(self, route: str) -> Any:

@@ -114,6 +114,7 @@ async def forget(world: World, host: Host) -> None:
     if host in world.lost:  # a fault has struck it during the step that removes it
         world.lost.remove(host)
     await host.destroy()
+    host.outages.end()  # nobody misses it any more
 
 
 async def remove(world: World, host: Host) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 from random import Random
 
 from kairos_testing.lab import ForkServer, Lab, LabError
+from kairos_testing.lifecycle import notifications
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.archives import build_name
 from kairos_testing.lifecycle.checking import check
@@ -29,6 +30,9 @@ from kairos_testing.volumes import fetch_restic
 
 SERVICES_EVERY = 4
 """In every such seed the agents are services of systemd. Elsewhere they are forked, which takes less CPU time."""
+
+RESTARTING_STEPS = ("upgrade-kairos", "apply", "apply-bad", "interrupt", "undo", "during-rollout")
+"""The steps in which agents restart. A sender then counts anew for how long a problem has lasted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,6 +97,7 @@ async def play_in(
     try:
         await form_cluster(world)
         await check(world)
+        await notifications.start_notifications(world)
         for move in moves:
             played.append(move)
             await play_move(world, move)
@@ -145,6 +150,8 @@ async def play_move(world: World, move: Move) -> None:
     world.random = Random(move.variant)
     world.terminal.note(str(move))
     old_halt = model.halt
+    began = time.time()
+    is_broken = model.tolerates_halt
     if move.name in STEPS:
         await create_object(world)
         world.fault = DURING.get(move.fault)
@@ -157,15 +164,26 @@ async def play_move(world: World, move: Move) -> None:
         await BETWEEN[move.name](world, None, [])
     while world.lost:
         await replace_or_remove(world, world.lost.pop())
+    is_broken = is_broken or model.may_need_repair
     await check(world)
     if move.name in STEPS:
         world.absent = {name: steps - 1 for name, steps in world.absent.items()}
         await _catch_up(world, ends_halt=model.halt is old_halt)
+    is_troubled = is_broken or bool(move.fault) or move.name not in STEPS
+    restarts_agents = is_broken or move.name in RESTARTING_STEPS  # a repair is a rollout too
+    notifications.record_move(world, began, is_troubled=is_troubled, restarts_agents=restarts_agents)
+    notifications.require_reports(world)
+    if not notifications.live_senders(world):  # all are lost, and perhaps the destination with them
+        await notifications.add_destination(world)
 
 
 async def _finish(world: World) -> None:
+    began = time.time()
+    is_broken = world.model.tolerates_halt
     world.absent = dict.fromkeys(world.absent, 0)
     await _catch_up(world, ends_halt=True)
+    notifications.record_move(world, began, is_troubled=is_broken, restarts_agents=is_broken)
+    await notifications.require_ends(world)
 
 
 async def _catch_up(world: World, *, ends_halt: bool) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import count, islice, pairwise
 from random import Random
 
-from kairos_testing.lifecycle.faults import BETWEEN, DURING
+from kairos_testing.lifecycle.faults import BETWEEN, DURING, LASTING
 from kairos_testing.lifecycle.steps import STEPS
 
 FAULT_BEFORE = 0.25
@@ -42,15 +42,21 @@ class Move:
 
 
 def generate(seed: int, steps: int) -> list[Move]:
-    """Return the moves of a seed, which counts from 1. Each seed begins with the last step of the seed before."""
+    """Return the moves of a seed, which counts from 1. Each seed begins with the last step of the seed before.
+
+    It has one lasting fault, since that takes minutes. Later steps fill the wait for the message about its end.
+    """
     random = Random(seed)
     first = (seed - 1) * (steps - 1)
+    brief_faults = [name for name in BETWEEN if name not in LASTING]
     moves = []
     for name in islice(_endless_tour(), first, first + steps):
         if random.random() < FAULT_BEFORE:
-            moves.append(Move(random.choice(list(BETWEEN)), random.randrange(1000)))
+            moves.append(Move(random.choice(brief_faults), random.randrange(1000)))
         fault = random.choice(list(DURING)) if random.random() < FAULT_DURING else ""
         moves.append(Move(name, random.randrange(1000), fault))
+    lasting = Move(list(LASTING)[seed % len(LASTING)], random.randrange(1000))
+    moves.insert(random.randint(1, len(moves) // 2), lasting)
     return moves
 
 

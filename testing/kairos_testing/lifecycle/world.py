@@ -18,6 +18,7 @@ from kairos_testing.agents import Network
 from kairos_testing.lab import Lab, LabError, Process
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.inbox import Notifications
 from kairos_testing.lifecycle.key_files import authority_keys, files_with
 from kairos_testing.lifecycle.kubernetes_api import OBJECT_PREFIX, OBJECTS, ApiUnavailable, KubernetesApi
 from kairos_testing.lifecycle.model import Contents, Definition, Model, Violation, data_file
@@ -66,6 +67,7 @@ class World:
         self.absent: dict[str, int] = {}  # the steps for which a machine stays off
         self.lost: list[Host] = []  # those that have lost their disk during this step
         self.fault: Disturbance | None = None  # for the main command of this step
+        self.notifications = Notifications()
         self.restic = ""  # its path, if the run has steps for volumes
         self.settings: dict[str, Any] = {}  # of the section p2p, in every file
         self._numbers = count(1)

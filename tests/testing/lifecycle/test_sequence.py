@@ -7,24 +7,28 @@ from click.testing import CliRunner
 
 from kairos_testing.lifecycle import Move, Result, generate
 from kairos_testing.lifecycle.__main__ import main
-from kairos_testing.lifecycle.faults import BETWEEN, DURING
+from kairos_testing.lifecycle.faults import BETWEEN, DURING, LASTING
 from kairos_testing.lifecycle.runner import shrink
 from kairos_testing.lifecycle.sequence import pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
 
-SEEDS = [generate(seed, 12) for seed in range(1, 78)]
+SEEDS = [generate(seed, 12) for seed in range(1, 83)]
 
 
-def test_77_seeds_of_twelve_steps_make_every_step_follow_every_step():
+def test_82_seeds_of_twelve_steps_make_every_step_follow_every_step():
     assert {sum(move.name in STEPS for move in moves) for moves in SEEDS} == {12}
     assert set().union(*map(pairs_of, SEEDS)) == set(product(STEPS, STEPS))
 
 
-def test_77_seeds_have_every_fault_and_disturb_every_step():
+def test_82_seeds_have_every_fault_and_disturb_every_step():
     moves = [move for moves in SEEDS for move in moves]
     assert {move.name for move in moves} == {*STEPS, *BETWEEN}
     assert {move.fault for move in moves} == {"", *DURING}
     assert {move.name for move in moves if move.fault} == set(STEPS)
+
+
+def test_each_seed_has_one_lasting_fault():
+    assert {sum(move.name in LASTING for move in moves) for moves in SEEDS} == {1}
 
 
 def test_a_seed_always_has_the_same_moves_and_they_can_be_read_back():

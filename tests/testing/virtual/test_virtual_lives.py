@@ -1,5 +1,7 @@
 """Lives of a cluster in virtual time. `./run lifecycle --virtual` plays more."""
 
+from unittest import mock
+
 import pytest
 
 from kairos_testing.lifecycle import Move, generate
@@ -51,3 +53,13 @@ async def a_life_with_a_logged_traceback(lab):
 def test_a_traceback_in_the_log_of_an_agent_fails_a_life(runner):
     lines = runner.run(a_life_with_a_logged_traceback).result.failure.splitlines()
     assert lines[:3] == ["the agent of laptop has logged a traceback:", "E a job has failed", "KeyError: 'name'"]
+
+
+async def a_life_whose_senders_wait_too_long(lab):
+    with mock.patch("kairos_notify.problems.OPEN_AFTER", 600.0):
+        return await play_in(await new_world(lab, 1, is_verbose=False), 1, moves("lasting-power-cut:1"))
+
+
+def test_a_lasting_problem_without_a_message_fails_a_life(runner):
+    failure = runner.run(a_life_whose_senders_wait_too_long).result.failure
+    assert failure.startswith("lasting_problems_are_reported: node-0"), failure

@@ -14,6 +14,7 @@ from kairos_testing.lifecycle.steps import (
     images,
     machines,
     masters,
+    notifications,
     objects,
     overlaps,
     rollouts,
@@ -49,6 +50,7 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "volume-export": volumes.export,
     "volume-fetch": volumes.fetch,
     "image-push": images.push,
+    "notify": notifications.notify,
     "during-rollout": overlaps.during_rollout,
     "during-volume-move": overlaps.during_volume_move,
 }
