@@ -17,7 +17,7 @@ from kairos_notify.naming import NAME, destinations_key
 from kairos_notify.observer import Observer
 from kairos_notify.reports import Report, texts_in
 from kairos_notify.samples import sample_of
-from kairos_notify.senders import may_send, senders_of, topic_of
+from kairos_notify.senders import masters_of, may_send, senders_of, topic_of
 
 if TYPE_CHECKING:
     from kairos_notify.channel import Channel
@@ -90,7 +90,8 @@ class Notifier:
     async def _watch(self) -> None:
         values: object = None
         async for _ in self._host.changes():
-            if (current := self._host.signed_values(f"{NAME}/")) != values:
+            current = self._host.signed_values(f"{NAME}/"), masters_of(self._host)
+            if current != values:
                 values = current
                 self._changed.set()
             for channel, _task in self._channels.values():
@@ -152,13 +153,20 @@ class Notifier:
 
     def _publish(self) -> None:
         self._withdraw_records()
-        entry = self._report.entry([*self._channels, *self._closing])
+        entry = self._report.entry(self._in_use())
         if entry != (self._entry or None):
             with suppress(NetworkError):  # the node reports a full ledger
                 self._host.publish(NAME, entry)
 
+    def _in_use(self) -> list[str]:
+        """Return the IDs of the destinations for which this machine sends."""
+        ids = {*self._channels, *self._closing}
+        if self._host.cluster is None:  # an agent that has just started cannot tell yet whether it is still a master
+            ids |= {each.id for each in self._destinations}.intersection(texts_in(self._entry, "sends"))
+        return sorted(ids)
+
     def _withdraw_records(self) -> None:
         """Delete this machine's records of the destinations for which it has stopped sending."""
         for each in texts_in(self._entry, "sends"):
-            if each not in self._channels and each not in self._closing:
+            if each not in self._in_use():
                 self._host.publish(topic_of(each), None)
