@@ -21,9 +21,11 @@ from kairos_notify.destinations import Destination, Format, muted_at
 from kairos_notify.endpoint import Endpoint, network_time
 from kairos_notify.heartbeat import Heartbeat
 from kairos_notify.messages import message_of
+from kairos_notify.naming import NAME
 from kairos_notify.problems import FAILING, Key
 from kairos_notify.records import Failure, Record, Told, merge, read_failure, read_record, whole_number
 from kairos_notify.samples import Sample
+from kairos_notify.saved_record import SavedRecord
 from kairos_notify.senders import Sender, senders_of, topic_of
 from kairos_notify.tracker import Tracker
 
@@ -67,7 +69,8 @@ class Channel:
         self._observed = 0.0  # seconds without a gap
         self._sampled_at = -math.inf, -math.inf  # by the monotonic clock, and by the wall clock
         self._senders: list[Sender] = []
-        self._record = Record()
+        self._saved = SavedRecord(host.state_directory / NAME / f"{destination.id}.record")
+        self._record = self._saved.record
         self._missed: dict[Key, Told] = {}
         self._due_since: float | None = None
         self._reminded: float | None = None
@@ -156,6 +159,7 @@ class Channel:
         self._record = record
 
     def _publish(self) -> None:
+        self._saved.update(self._record)
         topic = topic_of(self.destination.id)
         published = self._host.published(topic).get(self._me, {})
         entry = self._record.to_entry()

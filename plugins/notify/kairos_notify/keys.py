@@ -36,11 +36,11 @@ class Keys:
         return key
 
     def keep_only(self, ids: Collection[str]) -> None:
-        """Forget the keys of all other destinations."""
+        """Forget the keys of all other destinations, and delete their files."""
         self._keys = {each: key for each, key in self._keys.items() if each in ids}
         self._next_attempt = {each: at for each, at in self._next_attempt.items() if each in ids}
         with suppress(OSError):
-            for path in self._directory.glob("*.key"):
+            for path in self._directory.glob("*"):
                 if path.stem not in ids:
                     path.unlink()
 
