@@ -291,14 +291,27 @@ class Failover:
 
         Gossip alone cannot tell a power cut from a stopped agent, or from this machine losing its own link.
         """
-        is_used = self._balancer.uses(lost) or (self._closes_all and await asyncio.to_thread(has_connections, lost))
+        is_used = self._balancer.uses(lost) or (self._closes_all and await asyncio.to_thread(_has_clients, lost))
         if not is_used or await _answers([lost]) or not await _answers(live):
             return
         closed = self._balancer.drop(lost)
         if self._closes_all:
-            closed = max(closed, await asyncio.to_thread(close_connections, lost))
+            closed = max(closed, await asyncio.to_thread(_close_clients, lost))
         if closed:
             logger.info("closed %d connections to the API server of a lost master, %s", closed, lost)
+
+
+def _has_clients(server: Address) -> bool:
+    from kairos_sdk.host.service_connections import find_redirected  # noqa: PLC0415 - only after a master's loss
+
+    return has_connections(server) or bool(find_redirected(server))
+
+
+def _close_clients(server: Address) -> int:
+    """Close the connections of pods too. An ingress controller would miss all changes of Services for 45 s."""
+    from kairos_sdk.host.service_connections import close_flows, find_redirected  # noqa: PLC0415
+
+    return close_connections(server) + close_flows(find_redirected(server))
 
 
 async def _answers(servers: Sequence[Address]) -> bool:

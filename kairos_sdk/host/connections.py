@@ -11,7 +11,7 @@ import logging
 import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
@@ -32,13 +32,14 @@ _SOCK_DESTROY = 21
 # NLM_F_* in linux/netlink.h.
 _REQUEST = 0x1
 _ACK = 0x4
-_DUMP = 0x300
+DUMP = 0x300
 
 _IN_USE = 1 << 1 | 1 << 2 | 1 << 8  # ESTABLISHED, SYN_SENT, CLOSE_WAIT: a process may be waiting on these
 
 _HEADER = struct.Struct("=IHHII")  # nlmsghdr: length, type, flags, sequence number, port id
 _QUERY = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, socket id
 _SOCKET_ID = struct.Struct("!2xH16x16s12x")  # inet_diag_sockid: remote port, remote address
+_LOCAL_END = struct.Struct("!H2x16s")  # its start: local port, local address
 _STATUS = struct.Struct("=i")
 
 
@@ -49,11 +50,17 @@ def close_connections(address: Address) -> int:
     This needs CAP_NET_ADMIN and a kernel with CONFIG_INET_DIAG_DESTROY. Without either, or for a host name, the reason
     is logged once and nothing is closed. The call blocks while the kernel lists its sockets, usually for milliseconds.
     """
+    return close_from(None, address)
+
+
+def close_from(sources: Container[Address] | None, address: Address) -> int:
+    """Like `close_connections`, but only those from some local addresses; with None, from all."""
     closed = 0
     try:
         with _open() as kernel:
             for family, socket_id in list(_find(kernel, address)):
-                closed += _destroy(kernel, family, socket_id)
+                if sources is None or _source_of(family, socket_id) in sources:
+                    closed += _destroy(kernel, family, socket_id)
     except ValueError:
         _warn_once(f"{address.host[:64]!a} is not an IP address")
     except OSError as error:
@@ -80,11 +87,17 @@ def _find(kernel: socket.socket, address: Address) -> Iterator[tuple[int, bytes]
     host = _unmapped(ip_address(address.host.partition("%")[0]))
     port = address.port
     for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):  # an IPv6 socket may have an IPv4 peer
-        for answer in _request(kernel, _SOCK_DIAG_BY_FAMILY, _DUMP, family, _SOCKET_ID.pack(port, b"")):
+        for answer in _request(kernel, _SOCK_DIAG_BY_FAMILY, DUMP, family, _SOCKET_ID.pack(port, b"")):
             socket_id = answer[4 : 4 + _SOCKET_ID.size]
             remote_port, remote = _SOCKET_ID.unpack(socket_id)
             if remote_port == port and _unmapped(ip_address(remote[:size])) == host:
                 yield family, socket_id
+
+
+def _source_of(family: int, socket_id: bytes) -> Address:
+    port, host = _LOCAL_END.unpack_from(socket_id)
+    packed = host[:4] if family == socket.AF_INET else host
+    return Address(str(_unmapped(ip_address(packed))), port)
 
 
 def _destroy(kernel: socket.socket, family: int, socket_id: bytes) -> bool:
@@ -99,10 +112,13 @@ def _destroy(kernel: socket.socket, family: int, socket_id: bytes) -> bool:
 
 
 def _request(kernel: socket.socket, kind: int, flags: int, family: int, socket_id: bytes) -> list[bytes]:
-    """Send one netlink request to the kernel, and return the payloads of the replies. Raises OSError."""
     query = _QUERY.pack(family, socket.IPPROTO_TCP, _IN_USE, socket_id)
+    return list(exchange(kernel, kind, flags, query))
+
+
+def exchange(kernel: socket.socket, kind: int, flags: int, query: bytes) -> Iterator[bytes]:
+    """Send one netlink request to the kernel, and yield the payloads of the replies. Raises OSError."""
     kernel.send(_HEADER.pack(_HEADER.size + len(query), kind, _REQUEST | flags, 0, 0) + query)
-    answers: list[bytes] = []
     while True:
         data = kernel.recv(1 << 16)
         while data:
@@ -110,11 +126,11 @@ def _request(kernel: socket.socket, kind: int, flags: int, family: int, socket_i
             payload = data[_HEADER.size : length]
             data = data[(length + 3) & ~3 :]
             if kind not in (_ERROR, _DONE):
-                answers.append(payload)
+                yield payload
             elif code := -_STATUS.unpack_from(payload)[0]:
                 raise OSError(code, os.strerror(code))
             else:
-                return answers
+                return
 
 
 def _unmapped(host: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:

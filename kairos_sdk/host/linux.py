@@ -3,7 +3,7 @@
 Python has a call only if the C headers had it when Python was built. conda-forge and uv build against old headers, so
 their Pythons lack calls that the running kernel has. All descriptors returned here are closed on exec.
 
-Sources: pidfd_open(2), pidfd_send_signal(2), tcp(7).
+Sources: pidfd_open(2), pidfd_send_signal(2), setns(2), tcp(7).
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ TCP_NOTSENT_LOWAT = 25
 _SYS_PIDFD_SEND_SIGNAL = 424
 _SYS_PIDFD_OPEN = 434
 
+_CLONE_NEWNET = 0x40000000  # linux/sched.h
+
 _DEFAULT_SIGNALS = (13, signal.SIGINT)  # 13 is SIGPIPE, a name that Windows lacks
 
 
@@ -44,6 +46,12 @@ def pidfd_send_signal(descriptor: int, number: int) -> None:
         signal.pidfd_send_signal(descriptor, number)
     else:
         _syscall(_SYS_PIDFD_SEND_SIGNAL, descriptor, number, 0, 0)
+
+
+def enter_network(descriptor: int) -> None:
+    """Move the calling thread into a network namespace. Raises OSError."""
+    if ctypes.CDLL(None, use_errno=True).setns(descriptor, _CLONE_NEWNET):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def spawn_in_session(command: Sequence[str], environment: Mapping[str, str], output: int) -> int:
