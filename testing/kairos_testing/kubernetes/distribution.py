@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -60,6 +61,7 @@ class Distribution:
     images: bytes = field(repr=False)
     version: str = f"v{VERSION}"
     older: Path | None = field(default=None, kw_only=True)  # the programs of OLDER, if machines start with those
+    mounts: Mapping[str, Path] = field(default_factory=dict, kw_only=True)  # more files for every container
 
     async def install(self, machine: Machine) -> None:
         """Install kubeadm, the kubelet, kubectl, the CNI plugins and the images, and start containerd.
@@ -79,8 +81,10 @@ class Distribution:
         if self.older:  # an API server that is replaced would wait for its watches for 30 s
             patch = {"spec": {"terminationGracePeriodSeconds": 2}}
             machine.path(f"{PATCHES}/kube-apiserver+strategic.json").write_text(json.dumps(patch))
-        mounts = {f"/programs/{OLDER}": self.older, f"/programs/{VERSION}": self.prefix / "bin"} if self.older else None
-        configure_containerd(machine, self.prefix / "bin", mounts)
+        mounts = {"/usr/local/bin": self.prefix / "bin"}
+        if self.older:
+            mounts = {f"/programs/{OLDER}": self.older, f"/programs/{VERSION}": self.prefix / "bin"}
+        configure_containerd(machine, self.prefix / "bin", {**mounts, **self.mounts})
         await enable_containerd(machine)
         archive = "/run/tmp/images.tar"
         for images in (self.images, *([_images(OLDER)] if self.older else [])):

@@ -51,14 +51,14 @@ sleep 2147483647 & wait
 
 
 @asynccontextmanager
-async def service_lb(kubectl: Kubectl) -> AsyncIterator[None]:
+async def service_lb(kubectl: Kubectl, *, interval: float = INTERVAL, cleans_up: bool = True) -> AsyncIterator[None]:
     """Serve every LoadBalancer Service without a class while the context is open. Raises LabError.
 
     Kairos leaves the Services alone meanwhile. Errors of the API server are logged, and the step is repeated.
-    The DaemonSets are deleted at the end, unless the block has raised an exception.
+    With `cleans_up`, the DaemonSets are deleted at the end, unless the block has raised an exception.
     """
     await kubectl.apply(*_account())
-    controller = asyncio.create_task(_run(kubectl))
+    controller = asyncio.create_task(_run(kubectl, interval))
     try:
         yield
     finally:
@@ -66,8 +66,9 @@ async def service_lb(kubectl: Kubectl) -> AsyncIterator[None]:
         await asyncio.wait([controller])
         if not controller.cancelled():
             controller.result()
-    await kubectl.run("delete", "daemonsets", f"--namespace={_NAMESPACE}", f"--selector={_NAME_LABEL}")
-    await kubectl.run("delete", f"--namespace={_NAMESPACE}", "clusterrolebinding,serviceaccount", _ACCOUNT)
+    if cleans_up:
+        await kubectl.run("delete", "daemonsets", f"--namespace={_NAMESPACE}", f"--selector={_NAME_LABEL}")
+        await kubectl.run("delete", f"--namespace={_NAMESPACE}", "clusterrolebinding,serviceaccount", _ACCOUNT)
 
 
 async def has_service_lb(kubectl: Kubectl) -> bool:
@@ -125,13 +126,13 @@ def addresses_of(service: Object, objects: Sequence[Object]) -> list[str]:
     return []
 
 
-async def _run(kubectl: Kubectl) -> NoReturn:
+async def _run(kubectl: Kubectl, interval: float) -> NoReturn:
     while True:
         try:
             await _reconcile(kubectl)
         except LabError as error:
             logger.warning("ServiceLB tries again: %s", error)
-        await asyncio.sleep(INTERVAL)
+        await asyncio.sleep(interval)
 
 
 async def _reconcile(kubectl: Kubectl) -> None:

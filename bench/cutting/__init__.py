@@ -1,0 +1,7 @@
+"""The parts of `./run bench power_cuts`.
+
+cluster   starts three masters with an application, and moves its pods
+clients   requests the application from two laptops
+gaps      computes the gaps in these requests
+phone     reads the messages from ntfy
+"""
