@@ -28,6 +28,8 @@ SAME_WORD = {
     "cli/bridge.py": {"dht", "vpn"},  # EdgeVPN's flags, written as a Kairos file
     "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
     "cli/local_agent.py": {"vpn"},  # a section of the configuration
+    "cli/run_node.py": {"failover"},  # the agent's choice of a live API server
+    "control/agent_control.py": {"failover"},
     "cli/version.py": {"sqlite"},  # the library
     "datastore/files.py": {"sqlite"},  # the format of a Kubernetes datastore
     "service/shown_values.py": {"sqlite"},  # the scheme of a datastore's URL
