@@ -63,6 +63,7 @@ CLEARED_BY = {
     "kairos role spare": "test_remedies_cluster.py::test_doctor_advice_marks_a_worker_as_the_replacement_for_a_lost_master",  # noqa: E501
     "kairos rotate": "test_remedies_cluster.py::test_doctor_advice_fixes_conflicting_secret_rotations_and_a_revoked_machine",  # noqa: E501
     "kubectl delete": "test_health_summary.py::test_the_health_summary_ignores_a_deleted_worker_but_not_a_lost_master",
+    "kairos cluster grow": "test_failover_advice.py::test_the_advice_makes_an_upgraded_cluster_survive_the_loss_of_any_machine",  # noqa: E501
     "kubectl uncordon": "test_restore.py::test_the_advice_for_the_cordon_of_an_abandoned_removal_clears_the_finding",
     "kairos node remove": "test_node_remove.py::test_a_master_removes_an_offline_worker_which_leaves_on_its_return_and_can_rejoin",  # noqa: E501
     "systemctl enable": "test_remedies_services.py::test_doctor_advice_starts_a_stopped_containerd",

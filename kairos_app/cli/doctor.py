@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -40,6 +41,7 @@ _EXAMPLES = examples(
     help="Write a support bundle (tar.gz) with logs and diagnostics, without secrets.",
 )
 @click.option("--machine-only", is_flag=True, help="Check only whether this machine can be a node; ask no agent.")
+@click.option("--no-loss-risks", is_flag=True, hidden=True)  # `kairos doctor NODE` gets them once, from a master
 @api_option
 @json_option
 def doctor(  # noqa: PLR0913 - the options of the command
@@ -51,6 +53,7 @@ def doctor(  # noqa: PLR0913 - the options of the command
     node: str | None = None,
     all_nodes: bool = False,
     machine_only: bool = False,
+    no_loss_risks: bool = False,
 ) -> None:
     """Check this node and its network, and suggest fixes.
 
@@ -75,6 +78,8 @@ def doctor(  # noqa: PLR0913 - the options of the command
     # The agent repeats these findings for a network that it could not start.
     own = set(map(_text_of, machine))
     findings = [*machine, *(finding for finding in agent if _text_of(finding) not in own)]
+    if has_agent and not (machine_only or no_loss_risks):
+        findings += _loss_risks(api)
     if bundle is not None:
         _write(bundle, paths, findings, api)
     _report(findings, as_json=as_json, is_local=True)
@@ -110,12 +115,14 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
         raise ControlError("no installed plugin can check other machines. Run: kairos plugins install --official fleet")
     found = click.get_current_context().invoke(offer.create(), node=node, bundle=bundle, api=api)
     if node is not None:
-        _report(*found.values(), as_json=as_json)
+        [(name, findings)] = found.items()
+        _report([*findings, *_loss_risks(api, name)], as_json=as_json)
         return
     if as_json:
         print_json(found)
     else:
-        for name, findings in found.items():
+        risks = _loss_risks(api)
+        for name, findings in (*found.items(), *([("the cluster", risks)] if risks else ())):
             problems = [finding for finding in _without_repeats(findings) if finding["verdict"] != "ok"]
             lines = (f"  {line}" for finding in problems for line in _lines(finding))
             heading = f"{printable(name)}:" if problems else f"{printable(name)}: ok"
@@ -200,6 +207,15 @@ def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
         verdict = Severity.NOTE if isinstance(error, LeftError) else Severity.WRONG
         command = sudo_command(error) or (error.remedy if isinstance(error, AgentError) else "kairos start")
         return Finding("agent", verdict, str(error), Command(command), code="agent-unavailable")
+
+
+def _loss_risks(api: str | None, machine: str = "") -> list[dict[str, Any]]:
+    """Return what the loss of a machine would stop. A master works that out on request, so `doctor` lacks it."""
+    try:
+        findings: list[dict[str, Any]] = json.loads(ApiClient(api).text("loss-risks", query={"machine": machine}))
+    except (ControlError, ValueError):  # the agent is older, or lacks the plugin
+        return []
+    return findings
 
 
 def _document(finding: Finding) -> dict[str, Any]:

@@ -55,7 +55,7 @@ SIGNS = {
     "engine_k0s": Signs(words="k0s"),
     "engine_k3s": Signs(commands="k3s", words="k3s", is_default=True),
     "engine_kubeadm": Signs(words="kubeadm"),
-    "failover": Signs(words="failover kairos.io/lost"),
+    "failover": Signs(words="failover v1/loss-risks #losses kairos.io/replicas kairos.io/lost"),
     "fleet": Signs(
         commands="apply backup upgrade rollout restart logs restore move-master definition defragment grow "
         "--all --bundle",

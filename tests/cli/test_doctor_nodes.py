@@ -1,5 +1,6 @@
 """`kairos doctor NODE` and `--all`: the core prints what a plugin's command has fetched."""
 
+from pathlib import Path
 from types import SimpleNamespace
 
 import click
@@ -19,11 +20,11 @@ def test_without_a_plugin_the_command_names_the_plugin_to_install(monkeypatch: p
 
 
 def test_doctor_for_all_nodes_shows_only_problems_and_escapes_control_characters(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     command = click.Command("nodes", callback=lambda **_: {"node-1": [HEALTHY], "node-2": [HEALTHY, HOSTILE]})
     monkeypatch.setattr(plugin_commands, "find_plugin_command", lambda _: SimpleNamespace(create=lambda: command))
-    result = CliRunner().invoke(kairos, ["doctor", "--all"])
+    result = CliRunner().invoke(kairos, ["doctor", "--all", "--api", f"unix://{tmp_path}/no-agent"])
     lines = ["node-1: ok", "node-2:", r"  WRONG  disk: \x1b[2Jfull\nnode-3: ok", "         -> free some"]
     assert (result.exit_code, result.output.splitlines()) == (1, lines)
 

@@ -25,8 +25,9 @@ async def configured(lab: Lab, cloud_config: str) -> Machine:
 
 
 async def findings(machine: Machine) -> list[dict[str, str]]:
+    """Return the findings about the present. Even a healthy cluster has notes on what a loss would stop."""
     found: list[dict[str, str]] = json.loads((await machine.run("kairos", "doctor", "--json", check=False)).stdout)
-    return found
+    return [each for each in found if each["check"] != "machine loss"]
 
 
 async def complaints(machine: Machine) -> list[str]:

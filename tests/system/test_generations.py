@@ -31,6 +31,7 @@ async def test_a_new_cluster_generation_replaces_a_permanently_lost_master(lab: 
     before = await until(agents, all_ready, FORMED, "a cluster")
     await until(agents, lambda seen: all(each["verdict"]["verdict"] == "ok" for each in seen), FORMED, "all know it")
     code, verdicts = await doctor(agents[0])
+    assert verdicts.pop("machine loss") == "note"  # it has only one master
     verdicts.pop("kernel modules", None)  # a note if the host has no list of its modules
     assert (code, {check for check, verdict in verdicts.items() if verdict != "ok"}) == (0, set())
 

@@ -10,6 +10,7 @@ from kairos_failover.enabling import Switch
 from kairos_failover.node_monitor import NodeMonitor
 from kairos_failover.settings import FailoverSettings
 from kairos_failover.spreader import Spreader
+from kairos_failover.survey import Surveyor
 
 
 class Master:
@@ -22,6 +23,7 @@ class Master:
         self._switch = Switch(host, settings, started)
         self._spreader = Spreader(host, self._switch)
         self._monitor = NodeMonitor(host, self._switch, settings.after)
+        self.surveyor = Surveyor(host, self._switch, self._spreader.obstacles)
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -29,6 +31,7 @@ class Master:
             tasks.create_task(self._switch.run())
             tasks.create_task(self._spreader.run())
             tasks.create_task(self._monitor.run())
+            tasks.create_task(self.surveyor.run())
 
     def examine(self) -> Sequence[Finding]:
         """Return the findings of all parts."""

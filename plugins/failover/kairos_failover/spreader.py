@@ -111,7 +111,7 @@ class Spreader:
             api = connect(self._host)
             if deployment := await api.get(DEPLOYMENT, NAMESPACE, name):
                 self.obstacles[name] = await self._step(api, deployment, nodes)
-        except (EngineError, ValueError) as error:
+        except (EngineError, ValueError, LookupError) as error:
             logger.debug("cannot spread the pods of %s: %s", name, error)
             self.obstacles[name] = clean(str(error), 300)
             self._again_in(RETRY)

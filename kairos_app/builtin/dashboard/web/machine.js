@@ -3,6 +3,7 @@ import { button, buttons, open } from "./dialog.js";
 import { definitions, h, meter, render } from "./dom.js";
 import { bytes, describeState, describePath, duration, joinNames, percent, plural, toneOf } from "./format.js";
 import { openLogs } from "./logs.js";
+import { showLossOf } from "./losses.js";
 import { openRemove, openReplace, openRestart, openRevoke, openRole } from "./machine-actions.js";
 import { usageOf } from "./usage.js";
 
@@ -17,6 +18,7 @@ export function openMachine(overview, peer) {
   const signal = open(machine.label, body, buttons(replace, action("Logs", openLogs), action("Restart…", openRestart), action("Set role…", openRole),
     action("Remove…", openRemove, "danger"), action("Revoke…", openRevoke, "danger")));
   shown = { machine, body, signal, replace, parts: ["p", "div", "dl", "div"].map((tag) => body.appendChild(h(tag))) };
+  if (machine.alive && machine.role) showLossOf(machine, body.appendChild(h("div")));
   updateMachine(overview);
 }
 

@@ -9,6 +9,7 @@ import { askToken, close } from "./dialog.js";
 import { $ } from "./dom.js";
 import { clock } from "./format.js";
 import { openKubeconfig } from "./kubeconfig.js";
+import { showLosses } from "./losses.js";
 import { openAddMachine } from "./machine-actions.js";
 import { openMachine, openPeer, updateMachine } from "./machine.js";
 import { showNetwork } from "./network.js";
@@ -41,6 +42,7 @@ function onEvent(changed, isFirst) {
   showRollout(overview);
   refreshUsage();
   showApplications(overview);
+  showLosses(overview);
   showBackups(overview);
   showNetwork(overview);
 }

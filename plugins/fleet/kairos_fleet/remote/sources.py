@@ -67,7 +67,7 @@ async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, 
         bundle = Path(directory, "bundle.tar.gz")
         options = [f"--api=unix://{host.api_socket}", *(f"--config={path}" for path in host.config_paths)]
         options += [f"--bundle={bundle}"] * with_bundle
-        command = (sys.executable, "-m", "kairos_core.cli", "doctor", "--json", *options)
+        command = (sys.executable, "-m", "kairos_core.cli", "doctor", "--json", "--no-loss-risks", *options)
         _, output, errors = await complete_program(*command, timeout=DOCTOR_TIMEOUT)
         try:
             findings = json.loads(output)
