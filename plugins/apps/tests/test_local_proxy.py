@@ -43,6 +43,8 @@ class Cluster(Connector):
         self.applications = [SHOP, TEAMS]
         self.fixed: dict[int, bytes] = {}
         self.dead: set[str] = set()
+        self.online: dict[str, bool] = {}
+        self.dialed: list[str] = []
         self.requests: list[str] = []
         self.stream_ended = asyncio.Event()
         self.root = Authority.root(Identity(bytes(range(32))))
@@ -91,10 +93,11 @@ class Cluster(Connector):
         return json.dumps([each.to_json() for each in self.applications])
 
     async def find(self, host: str) -> Report | None:
-        self.network = Network(applications=tuple(self.applications), cluster_id=str(self.directory))
+        self.network = Network(applications=tuple(self.applications), vpn=self.online, cluster_id=str(self.directory))
         return self.network.find(host)
 
     async def _dial(self, address: Address) -> Streams:
+        self.dialed.append(address.host)
         if self.dead & {address.host, str(address)}:
             raise ConnectionRefusedError("it is switched off")
         return await asyncio.open_connection("127.0.0.1", self.ports[address.port])
@@ -354,3 +357,21 @@ async def test_an_application_keeps_its_local_port_unless_that_is_taken(cluster)
     with socket.create_server(("127.0.0.1", ports[0])):
         async with proxy.serving():
             assert ports[0] == ports[1] != proxy.port
+
+
+async def test_a_node_that_returns_is_used_only_when_the_others_fail(cluster: Cluster) -> None:
+    cluster.applications = [replace(SHOP, addresses=("10.1.0.1", "10.1.0.2"))]
+
+    async def dialed() -> list[str]:
+        cluster.dialed.clear()
+        _, writer = await cluster.connect(SHOP.host, 80)
+        writer.close()
+        await writer.wait_closed()
+        return cluster.dialed
+
+    cluster.online["10.1.0.1"] = False
+    assert await dialed() == ["10.1.0.2"]
+    cluster.online["10.1.0.1"] = True
+    assert await dialed() == ["10.1.0.2"]
+    cluster.dead.add("10.1.0.2")
+    assert await dialed() == ["10.1.0.2", "10.1.0.1"]

@@ -180,6 +180,9 @@ class Connector:
         if host in self.bypassed:
             return await self._connect_to_service(application)
         problem = "no ingress controller has given it an address"
+        # A node that returns is online before its ports work, and a forward reports a refusal too late for a retry.
+        for offline in (each for each in application.addresses if not self.network.vpn.get(each, True)):
+            self._failed_at[str(Address(offline, port))] = time.monotonic()
         for address in self._ranked(application, port)[:MAX_ATTEMPTS]:
             try:
                 return await self._dial(address)
