@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from pathlib import Path
 
 import pytest
@@ -43,9 +44,17 @@ class Story:
         for name in names:
             await play_move(self.world, Move(name, 1))
 
+    async def wait(self, seconds):
+        """Let time pass. After the machines have noticed a change, most of it is skipped, which saves CPU time."""
+        end = time.monotonic() + seconds
+        await asyncio.sleep(min(seconds, 15))
+        while (left := end - time.monotonic()) > 0:
+            await self.world.lab.skip(min(left, 14))
+            await asyncio.sleep(1)
+
     async def news(self, minutes):
         """Wait, and return the new messages."""
-        await asyncio.sleep(minutes * MINUTE)
+        await self.wait(minutes * MINUTE)
         messages = self.webhook.messages()[self._read :]
         self._read += len(messages)
         return messages
@@ -126,7 +135,7 @@ async def planned_work(lab):
     await story.none(3)
     for host in story.hosts:
         await host.power_off()
-        await asyncio.sleep(80)
+        await story.wait(80)
         await host.power_on()
         await story.none(3)
     await story.play("restore-in-place")
@@ -162,18 +171,18 @@ async def partitions(lab):
     assert states(await story.one(9)) == ended
 
     # The first sender stops just before its message is due, and continues with an outdated record.
-    first.machine.set_clock_error(3 * DAY)
-    await story.none(3)
+    first.machine.set_clock_error(30 * MINUTE)
+    assert states(await story.one(4)) == [("clock-skew", "", "open")]
     for stop, host in ((first.machine.freeze, second), (first.machine.suspend, third)):
         await host.power_off()
-        await asyncio.sleep(110)
+        await story.wait(110)
         await stop()
         before = [row for each in await story.news(5) for row in states(each)]
         await first.machine.resume()
         await host.power_on()
         after = [row for each in await story.news(18) for row in states(each)]
         assert before
-        assert sorted(after) == sorted((code, subject, "resolved") for code, subject, _ in before)
+        assert sorted(after) == sorted((code, subject, "resolved") for code, subject, _ in before), (before, after)
 
 
 @pytest.mark.thorough
@@ -198,13 +207,12 @@ async def bad_destination(lab):
     assert not any(each.target == "/moved" for each in other.requests())
 
     webhook.answer(429, {"Retry-After": "600"})
-    while webhook.requests()[-1].status != 429:  # noqa: ASYNC110
-        await asyncio.sleep(1)
-    count = len(webhook.requests())
+    while webhook.requests()[-1].status != 429:
+        await lab.pass_time(10, jump=10)
     webhook.answer(200)
-    await asyncio.sleep(590)
-    assert len(webhook.requests()) == count
-    assert states(await story.one(5)) == [("machine-offline", third.name, "open")]
+    assert states(await story.one(14)) == [("machine-offline", third.name, "open")]
+    refused, delivered = webhook.requests()[-2:]
+    assert (refused.status, delivered.time - refused.time > 598) == (429, True), webhook.requests()
     assert await story.findings() == {}
 
     await first.machine.link.block([webhook.machine.link.host])
@@ -238,12 +246,15 @@ async def changing_senders(lab):
 
     await master.power_off()
     await new.restart_agent()  # its key must be on its own disk now
-    assert states(await story.one(5)) == [("machine-offline", master.name, "open")]
+    lost = await story.one(5)
+    assert states(lost)[0] == ("machine-offline", master.name, "open"), lost
     await lab.pass_time(DAY + 3600, jump=DAY / 4)
-    assert states(await story.one(13)) == [("machine-offline", master.name, "ongoing")]
+    reminder = await story.one(13)
+    assert ("machine-offline", master.name, "ongoing") in states(reminder), reminder
     assert master.name not in [each["name"] for each in await new.get("machines")]
     await story.kairos("node", "remove", master.name, "--yes")
-    assert (await story.one(7))["problems"][0]["text"] == f"{master.name} was removed from the cluster"
+    ended = await story.one(7)
+    assert f"{master.name} was removed from the cluster" in ended["text"], ended
     assert story.files_with_secrets() == []
 
 
@@ -293,14 +304,17 @@ async def one_sender(lab):
     master, worker = story.hosts
     await membership.remove(world, worker)
     await story.kairos("notify", "add", f"{story.webhook.url}/beat", "--format", "heartbeat")
-    await story.none(3)
-    assert await story.findings() == {}
+    await world.laptop.power_off()
+    await asyncio.sleep(150)  # the node saves the list of members
+    assert await story.findings(master) == {}
     activity = Activity(master.machine)
     before = len(story.webhook.requests())
-    await story.none(15)
-    assert [(each.method, each.target) for each in story.webhook.requests()[before:]] == [("GET", "/beat")] * 3
-    assert activity.written() == []
+    await asyncio.sleep(302)  # without skips, after which the node would renew its entries
+    assert [(each.method, each.target) for each in story.webhook.requests()[before:]] == [("GET", "/beat")]
+    assert activity.written() == [], activity.written()
     assert not any(each in line for line in activity.programs() for each in (*SECRETS, "/beat"))
+    await world.laptop.power_on()
+    await asyncio.sleep(10)
 
     # Like an agent of 0.3.0, this one refuses the plugin's requests.
     old = await membership.new_host(world)

@@ -69,9 +69,7 @@ _INDEPENDENT = frozenset(
 """Findings that neither a lost machine nor maintenance explains."""
 
 _LATE_EFFECTS = frozenset(
-    """
-    backup-no-copy backup-too-old machine-not-ready volume-backup-late volume-copy-failed volume-one-copy
-    """.split()  # noqa: SIM905 - as above
+    ("backup-no-copy", "backup-too-old", "volume-backup-late", "volume-copy-failed", "volume-one-copy")
 )
 """Findings that a lost machine can cause hours after its loss."""
 
