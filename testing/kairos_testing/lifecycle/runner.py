@@ -173,7 +173,7 @@ async def play_move(world: World, move: Move) -> None:
     restarts_agents = is_broken or move.name in RESTARTING_STEPS  # a repair is a rollout too
     notifications.record_move(world, began, is_troubled=is_troubled, restarts_agents=restarts_agents)
     notifications.require_reports(world)
-    if not notifications.live_senders(world):  # all are lost, and perhaps the destination with them
+    if world.notifications.server and not notifications.live_senders(world):  # the destination may be lost too
         await notifications.add_destination(world)
 
 
