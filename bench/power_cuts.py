@@ -5,7 +5,7 @@ and looks up a name in the cluster's DNS for each request. Before a cut, its pod
 moved to the machine. No command follows the cut. The machine returns once the application works and ntfy has reported
 the loss. In the end, all machines lose power. A second cluster beside it has failover turned off.
 
-A run takes about 35 minutes, because messages have their normal delays; only the one about silence comes sooner. The
+A run takes half an hour, because messages have their normal delays; only the one about silence comes sooner. The
 benchmark fails if a gap is longer than 45 s, or if a cut does not give exactly two messages.
 """
 
