@@ -188,10 +188,11 @@ async def test_a_full_disk_is_reported_and_nothing_is_lost_once_space_is_freed(l
     await full.run("sh", "-c", "cat /dev/zero >/var/lib/kairos/filler || true")
     for number in range(20):
         await agents[0].machine.run("kairos", "ledger", "set", "values", f"note-{number}", "x" * 10_000)
-    [poor] = await until([agents[2]], lambda seen: bool(seen[0]["warnings"]), 15, "the full disk is reported")
-    [warning] = poor["warnings"]
-    assert "full" in warning
-    assert "Free some space" in warning
+    [poor] = await until([agents[2]], lambda seen: len(seen[0]["warnings"]) > 1, 15, "the full disk is reported")
+    [of_disk, of_ledger] = sorted(poor["warnings"], key=lambda warning: "Free some space" in warning)
+    assert "/var/lib/kairos of node-3 is nearly full" in of_disk
+    assert "is full" in of_ledger
+    assert "Free some space" in of_ledger
     await eventually(lambda: agree(agents), 15)  # the node still synchronizes
     assert len(ledger_of(agents[2])["values"]) == 20
     assert characters(await until(agents, is_whole, 10, "all go on")) == characters(before)
