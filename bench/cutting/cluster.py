@@ -28,7 +28,7 @@ STEADY = 20
 """Requests in a row that each client must get answered, for the cluster to count as recovered."""
 
 LOAD_BALANCER_INTERVAL = 10.0
-"""Seconds between two updates by the stand-in for ServiceLB. k3s is faster, but more polls would load the cluster."""
+"""Seconds between two updates by the fake ServiceLB. k3s is faster, but more polls would load the cluster."""
 
 _OF_NEW_CLUSTERS = {"network_id": "kairos", "dns": True, "vpn": {"firewall": True}}
 """The settings that `kairos create-config` adds to the defaults."""

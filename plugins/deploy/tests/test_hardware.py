@@ -54,7 +54,7 @@ def test_a_machine_sold_with_4_gb_fits_although_it_reports_less(memory_kb: int, 
     ("writes", "obstacle"),
     [
         ("50 50 50 0", ""),
-        ("50 90 50 60", ""),  # a slow processor, which needs 12 ms to start dd
+        ("50 90 50 60", ""),  # a slow CPU, which needs 12 ms to start dd
         ("50 4 50 9", ""),
         ("50 130 50 5", "its disk takes 25.0 ms for a write, and etcd needs at most 10 ms"),
         ("1 745 1 0", "its disk takes 7450.0 ms for a write, and etcd needs at most 10 ms"),

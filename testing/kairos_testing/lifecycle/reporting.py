@@ -59,7 +59,7 @@ class Notice:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MachineHistory:
-    """What the test has done to a machine."""
+    """The faults that the test has caused on a machine."""
 
     outages: Sequence[Span] = ()  # it was off, cut off or frozen
     stops: Sequence[Span] = ()  # only its agent was stopped
@@ -74,7 +74,7 @@ class History:
 
     notices: Sequence[Notice] = ()
     machines: Mapping[str, MachineHistory] = field(default_factory=dict)
-    restarts: Sequence[Span] = ()  # the steps in which agents may have restarted, and begun to count anew
+    restarts: Sequence[Span] = ()  # the steps in which agents may have restarted, and begun to count again
     troubles: Sequence[Span] = ()  # the moves with a fault, or in which the operator has left something broken
     last_reset: float = 0.0  # when the last machine was lost that knew what had been reported
 
