@@ -27,6 +27,9 @@ logger = logging.getLogger(__name__)
 INTERVAL = 30.0
 """Seconds between two checks."""
 
+MAX_FAILED_CHECKS = 3
+"""Checks in a row that may fail unreported. The agent's API refuses them while it starts or stops."""
+
 MACHINES_PER_INTERVAL = 100
 """A check costs more in a larger cluster. So machines that do not send wait INTERVAL for each this many members."""
 
@@ -44,6 +47,7 @@ class Notifier:
         self._channels: dict[str, tuple[Channel, asyncio.Task[None]]] = {}
         self._closing: set[str] = set()
         self._changed = asyncio.Event()
+        self._failed_checks = 0
 
     @property
     def _entry(self) -> Mapping[str, Any]:
@@ -133,10 +137,14 @@ class Notifier:
             summary, problems = await self._observer.check()
             senders = self._live_senders()
             self._report.observe(problems, self._seen_by_earlier_senders(senders), time.monotonic())
-            if not channels:
-                return
-            view = await self._observer.view(summary, senders, told.values())
-        except ControlError:  # the agent is starting or stopping
+            view = await self._observer.view(summary, senders, told.values()) if channels else None
+        except ControlError:
+            self._failed_checks += 1
+            if self._failed_checks > MAX_FAILED_CHECKS:
+                raise  # the status shows a job's error. Otherwise nothing would say why no message comes
+            return
+        self._failed_checks = 0
+        if view is None:
             return
         sample = sample_of(replace(view, problems=problems))
         for channel in channels:

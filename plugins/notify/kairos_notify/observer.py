@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from kairos_app.api.client import ApiClient, NotFoundError
-from kairos_core import JobHost, PeerId, safe_name, unique_names
+from kairos_app.api.client import ApiClient
+from kairos_core import ControlError, JobHost, PeerId, safe_name, unique_names
 from kairos_notify.naming import NAME
 from kairos_notify.problems import Problem, problem_of
 from kairos_notify.samples import Machine, View
@@ -96,7 +96,7 @@ class Observer:
             removal = await self._get("machines", problem.peer, "removal")
         except ValueError:
             return False
-        except NotFoundError:  # it is revoked, or this agent has yet to learn of it
+        except ControlError:  # it is revoked, or this agent has yet to learn of it
             return self._host.is_catching_up
         cluster = self._host.cluster
         was_master = cluster is not None and peer in cluster.former_masters
