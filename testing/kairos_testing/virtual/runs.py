@@ -82,10 +82,11 @@ class VirtualRunner:
 
     def _stop(self) -> None:
         self._worker.terminate()
-        self._worker.wait()
+        # The worker also ends when its pipes close. Python drops the signal's exception if it arrives during a fork.
+        self._answers.close()
         with suppress(BrokenPipeError):  # a request may be half written
             self._requests.close()
-        self._answers.close()
+        self._worker.wait()
 
     def run(
         self, scenario: Callable[..., Awaitable[_T]], *arguments: Any, seed: int = 1, keep: Path | None = None
