@@ -29,8 +29,12 @@ from kairos_notify.saved_record import SavedRecord
 from kairos_notify.senders import Sender, senders_of, topic_of
 from kairos_notify.tracker import Tracker
 
-TAKE_OVER = 90.0
-"""Seconds that a sender gives each earlier one. That covers the offset between their checks, and a slow delivery."""
+TAKE_OVER = 97.0
+"""Seconds that a sender gives each earlier one. That covers the offset between their checks, and a slow delivery.
+
+It is no multiple of the time between checks. Senders that have restarted together check at the same moments, and one
+would take over just as the other delivers.
+"""
 
 WARM_UP = 60.0
 """Seconds after a start or a freeze in which a sender only listens, since its record may be outdated."""

@@ -65,3 +65,14 @@ async def a_life_whose_senders_wait_too_long(lab):
 def test_a_lasting_problem_without_a_message_fails_a_life(runner):
     failure = runner.run(a_life_whose_senders_wait_too_long).result.failure
     assert failure.startswith("lasting_problems_are_reported: node-0"), failure
+
+
+@pytest.mark.thorough
+def test_senders_that_have_restarted_together_do_not_send_the_same_message(runner):
+    life = (
+        "volume-export:685 apply:236 lasting-power-cut:309 apply:334 interrupt:872 during-volume-move:24+partition "
+        "replace:994 add:786+wrong-clock image-push:256 undo:370 notify:711+lost-disk restore-elsewhere:601+suspend "
+        "full-disk:727"
+    )
+    result = play_virtual(runner, 1053, moves(life))
+    assert not result.failure, result.describe()
