@@ -59,7 +59,7 @@ SIGNS = {
     "fleet": Signs(
         commands="apply backup upgrade rollout restart logs restore move-master definition defragment grow "
         "--all --bundle",
-        words="fleet backup backups rollout rollouts move-master defragment key-holders "
+        words="fleet backup backups rollout rollouts move-master defragment key-holders p2p.offsite "
         "v1/blobs v1/inventory v1/remote v1/usage",
         keys="inventory",
     ),

@@ -13,6 +13,7 @@ from kairos_core import Job, PeerService, Register, hookimpl
 from kairos_fleet.job import FleetJob, FleetService
 from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
+from kairos_sdk.offsite_settings import SECTION, OffsiteSettings
 
 if TYPE_CHECKING:
     import click
@@ -20,7 +21,8 @@ if TYPE_CHECKING:
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    register(NAME, FleetJob, settings={"p2p.fleet": FleetSettings, "p2p.backup": BackupSettings}, needs_root=False)
+    settings = {"p2p.fleet": FleetSettings, "p2p.backup": BackupSettings, SECTION: OffsiteSettings}
+    register(NAME, FleetJob, settings=settings, needs_root=False)
     register("fleet-restore", RestoreJob, needs_root=False)
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from kairos_core import EngineState, Finding, Job, JobHost, Metric, NodePlan, PeerService, Role, Severity, Stream
 from kairos_fleet.errors import FleetError
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
+from kairos_sdk.offsite_settings import OffsiteSettings
 
 if TYPE_CHECKING:
     from kairos_app.control.interface import Control
@@ -32,9 +33,10 @@ _NO_BACKUPS = Finding(
 class FleetJob(Job):
     """Publishes this machine's inventory, takes backups on a master, and keeps copies of other masters' backups."""
 
-    def __init__(self, settings: FleetSettings, backup: BackupSettings) -> None:
+    def __init__(self, settings: FleetSettings, backup: BackupSettings, offsite: OffsiteSettings | None = None) -> None:
         self._settings = settings
         self._backup = backup
+        self._offsite = offsite or OffsiteSettings()
         self._host: JobHost | None = None
         self._fleet: Fleet | None = None
         self._opened = asyncio.Event()
