@@ -5,8 +5,8 @@ import re
 
 import pytest
 from kairos_volumes.backup.copies import rank_holders
+from kairos_volumes.catalog.backups import Backup
 from kairos_volumes.cli.choices import choose_backup, choose_node
-from kairos_volumes.cli.client import Backup
 from kairos_volumes.cluster.groups import taken_paths
 from kairos_volumes.places import place_of
 from kairos_volumes.record import Record

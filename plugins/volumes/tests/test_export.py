@@ -4,7 +4,7 @@ import hashlib
 from types import SimpleNamespace
 
 import pytest
-from kairos_volumes.cli.client import Backup
+from kairos_volumes.catalog.backups import Backup
 from kairos_volumes.cli.export import _export, exported_backups
 from kairos_volumes.record import format_files
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from kairos_volumes.catalog.backups import Backup
 from kairos_volumes.cli import commands, export
-from kairos_volumes.cli.client import Backup
 from kairos_volumes.volume import Volume
 
 from kairos_core import ControlError

@@ -7,8 +7,8 @@ import subprocess
 from types import SimpleNamespace
 
 import pytest
+from kairos_volumes.catalog.origins import Origins
 from kairos_volumes.cli.fetching import _select, choose_for_reading
-from kairos_volumes.cli.origins import Origins
 from kairos_volumes.record import format_files
 from kairos_volumes.single_files import encryption, saving, snapshot
 from kairos_volumes.single_files.saving import save

@@ -11,7 +11,8 @@ from kairos_app.api.client import NotFoundError
 from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import ask, yes_option
 from kairos_core import ControlError, KairosError
-from kairos_volumes.cli.client import Document, VolumeClient, say
+from kairos_volumes.catalog.backups import Document
+from kairos_volumes.cli.client import VolumeClient, say
 from kairos_volumes.cli.directing import carry_out, wait_for_pods, wait_until_scheduled
 from kairos_volumes.cli.plans import Plan
 from kairos_volumes.cli.restoring import Source, choose_plan, explain, warn_of_offline_holders, warn_of_other_work

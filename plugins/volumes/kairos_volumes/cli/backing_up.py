@@ -11,8 +11,9 @@ import click
 from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import confirm, duration_option, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError
+from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.cli.choices import owner_of
-from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
+from kairos_volumes.cli.client import VolumeClient, parse_claim, say
 from kairos_volumes.orders import BackupOrder, PlannedMove
 from kairos_volumes.topics import report_key
 

@@ -15,8 +15,9 @@ from kairos_app.cli.progress import no_wait_option, timeout_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError
 from kairos_volumes import orders
+from kairos_volumes.catalog.backups import Document
 from kairos_volumes.cli.backing_up import claim_argument
-from kairos_volumes.cli.client import Document, VolumeClient, say
+from kairos_volumes.cli.client import VolumeClient, say
 from kairos_volumes.cli.directing import wait_until_ready
 from kairos_volumes.orders import PlannedMove, Restore
 

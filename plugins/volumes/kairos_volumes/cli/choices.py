@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Collection, Mapping, Sequence
 
 from kairos_core import ControlError, unknown_name_message
-from kairos_volumes.cli.client import Backup, Document, format_time
+from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.places import Place
 from kairos_volumes.record import has_shrunk
 

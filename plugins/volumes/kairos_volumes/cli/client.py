@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any
 
 import click
 
@@ -18,27 +17,14 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, ProtocolError, keep_old_names, unseal
-from kairos_sdk.text import format_size
 from kairos_volumes import orders
+from kairos_volumes.catalog.backups import Backup, Document, read_backups
 from kairos_volumes.record import CLAIM, PASSWORD_CONTEXT, Record
 
 keep_old_names(__name__)
 
-Document: TypeAlias = Mapping[str, Any]
-
 JOIN_TIME = 150.0
 """Seconds to wait for a joining node. The masters may take 120 to give a restored Node to its new machine."""
-
-
-class Backup(NamedTuple):
-    """A backup, and the names of the machines that hold it, by peer ID."""
-
-    record: Record
-    holders: Mapping[str, str]
-
-    def __str__(self) -> str:
-        record = self.record
-        return f"{record.id} ({format_time(record.time)}, {format_size(record.size)}, from {record.machine})"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,11 +55,6 @@ class Application:
             volume,
             *(each for each in self.volumes if group and each is not volume and each["freeze_group"] == group),
         ]
-
-
-def format_time(unix_time: float) -> str:
-    """Format a time for people."""
-    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(unix_time))
 
 
 def say(line: str) -> None:
@@ -171,8 +152,7 @@ class VolumeClient:
             self.offline = found["offline"]
             self.masters = found.get("masters", [])
             found = found["backups"]
-        backups = (Backup(Record.from_json(each["record"]), each["holders"]) for each in found)
-        return sorted(backups, key=lambda each: -each.record.time)
+        return read_backups(found)
 
     def _warn_of(self, silent: Sequence[str]) -> None:
         if new := [name for name in silent if name not in self.silent]:

@@ -13,14 +13,16 @@ from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_sdk.text import format_size
 from kairos_volumes import orders
+from kairos_volumes.catalog.backups import Backup, Document, format_time
+from kairos_volumes.catalog.origins import Origins, by_claim
 from kairos_volumes.cli.backing_up import backup, disable, enable, forget
 from kairos_volumes.cli.cancelling import cancel
-from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
+from kairos_volumes.cli.client import VolumeClient, parse_claim, say
 from kairos_volumes.cli.export import export, password
 from kairos_volumes.cli.fetch_restic import fetch_restic
 from kairos_volumes.cli.fetching import fetch, files
-from kairos_volumes.cli.origins import Origins, by_claim, survey
 from kairos_volumes.cli.restoring import move, restore
+from kairos_volumes.cli.survey import survey
 from kairos_volumes.record import Record
 
 _EXAMPLES = examples(

@@ -16,8 +16,9 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, ask
 from kairos_core import ControlError, PeerId, seal_for
 from kairos_volumes import orders
+from kairos_volumes.catalog.backups import Document
 from kairos_volumes.cli.choices import is_on
-from kairos_volumes.cli.client import Application, Document, VolumeClient, password_of, say, transfers_of
+from kairos_volumes.cli.client import Application, VolumeClient, password_of, say, transfers_of
 from kairos_volumes.cli.plans import Item, Plan
 from kairos_volumes.orders import Restore
 from kairos_volumes.places import Place

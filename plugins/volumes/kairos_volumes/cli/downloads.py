@@ -7,7 +7,8 @@ from collections.abc import Iterator
 
 from kairos_core import ControlError
 from kairos_sdk.blobs.store import Blob
-from kairos_volumes.cli.client import Backup, VolumeClient
+from kairos_volumes.catalog.backups import Backup
+from kairos_volumes.cli.client import VolumeClient
 
 
 def download(client: VolumeClient, backup: Backup, blob: Blob) -> Iterator[bytes]:

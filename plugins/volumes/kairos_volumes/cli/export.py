@@ -1,8 +1,5 @@
 """Writes backups to a directory as plain restic repositories, and reads them from there.
 
-DIRECTORY/NAMESPACE/CLAIM/REPOSITORY/       a restic repository
-    kairos/DIGEST.json, kairos/DIGEST.list  the record of each exported backup, and its list of files
-
 An export only adds files, so each run adds a snapshot, and an interrupted run damages nothing.
 """
 
@@ -24,17 +21,17 @@ from kairos_core import ControlError, KairosError, ProtocolError
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.files import commit, file_digest, make_directory, private, write_file
-from kairos_volumes.cli.client import Backup, Document, VolumeClient, parse_claim, password_of, say
+from kairos_volumes.catalog.backups import Backup, Document
+from kairos_volumes.catalog.export_plan import gap_of, reason_for_no_backup, wanted_ids, warnings_of
+from kairos_volumes.catalog.layout import list_of, placed, record_of, repository_of
+from kairos_volumes.catalog.origins import Origins, by_claim, has_name
+from kairos_volumes.cli.client import VolumeClient, parse_claim, password_of, say
 from kairos_volumes.cli.downloads import download, route_of
-from kairos_volumes.cli.export_plan import gap_of, reason_for_no_backup, wanted_ids, warnings_of
-from kairos_volumes.cli.origins import Origins, by_claim, has_name, survey
+from kairos_volumes.cli.survey import survey
 from kairos_volumes.record import Record, parse_files
 
 PIECE = 750_000
 """Bytes per upload request. In base64, they must fit into the 1 MiB that the route accepts."""
-
-_ORDER = ("config", "keys", "data", "index", "snapshots")
-"""restic needs each kind of file to be complete before the next. Source: its manual, "Read and Write Ordering"."""
 
 
 @click.command()
@@ -146,7 +143,7 @@ class _Export:
     def _copy(self, backup: Backup) -> bool:
         """Export a backup, and print the result. Return True on success."""
         record = backup.record
-        repository = self._directory / record.claim / f"{record.author.short}-{record.repository}"
+        repository = self._directory / repository_of(record)
         try:
             with disk_errors(f"write to {repository}"):
                 _export(self._client, backup, repository)
@@ -174,16 +171,16 @@ def password(repository: Path) -> None:
 def _export(client: VolumeClient, backup: Backup, repository: Path) -> None:
     record = backup.record
     progress = Progress()
-    listed = _list_of(repository, record)
+    listed = repository / list_of(record)
     _download(client, backup, record.files, listed)
-    files = sorted(parse_files(listed.read_bytes()).items(), key=lambda each: _rank(each[0]))
+    files = placed(parse_files(listed.read_bytes()))
     config = repository / "config"  # the only file whose name is not its hash
-    if config.exists() and file_digest(config) != dict(files).get("config", record.files).digest:
+    if config.exists() and file_digest(config) != files.get("config", record.files).digest:
         raise ControlError(f"{config} is damaged, or the backup is forged. Export to another directory")
-    for done, (path, blob) in enumerate(files):
+    for done, (path, blob) in enumerate(files.items()):
         progress.report(f"{record.claim}: {done * 10 // len(files) * 10} % of {len(files)} files")
-        _download(client, backup, blob, _place(repository, path))
-    write_file(listed.with_suffix(".json"), json.dumps(record.to_json()).encode())
+        _download(client, backup, blob, repository / path)
+    write_file(repository / record_of(record), json.dumps(record.to_json()).encode())
 
 
 def _download(client: VolumeClient, backup: Backup, blob: Blob, file: Path) -> None:
@@ -214,14 +211,14 @@ def exported_backups(directory: Path, claim: str) -> dict[Record, Path]:
 @contextmanager
 def uploaded(client: VolumeClient, record: Record, repository: Path) -> Iterator[None]:
     """Let the agent or bridge serve the files of an exported backup. They stay for a day if the block fails."""
-    listed = _list_of(repository, record)
+    listed = repository / list_of(record)
     progress = Progress()
     with disk_errors(f"read the export {repository}"):
         _upload(client, record.files, listed)
-        files = parse_files(listed.read_bytes())
+        files = placed(parse_files(listed.read_bytes()))
         for done, (path, blob) in enumerate(files.items()):
             progress.report(f"Uploading: {done * 10 // len(files) * 10} % of {len(files)} files")
-            _upload(client, blob, _place(repository, path))
+            _upload(client, blob, repository / path)
     yield
     with suppress(ControlError):
         for blob in (record.files, *files.values()):
@@ -246,17 +243,3 @@ def _records(repository: Path) -> Iterator[Record]:
     for file in sorted(repository.glob("kairos/*.json")):
         with suppress(OSError, ValueError, ProtocolError):
             yield Record.from_json(json.loads(file.read_bytes()))
-
-
-def _rank(path: str) -> int:
-    kind = path.partition("/")[0]
-    return _ORDER.index(kind) if kind in _ORDER else 0
-
-
-def _place(repository: Path, path: str) -> Path:
-    kind, _, name = path.partition("/")
-    return repository / (f"data/{name[:2]}/{name}" if kind == "data" else path)
-
-
-def _list_of(repository: Path, record: Record) -> Path:
-    return repository / f"kairos/{record.digest[:8]}.list"  # where 0.3.0 looks for it, which knows no groups

@@ -14,11 +14,13 @@ from kairos_app.cli.output import print_json, printable
 from kairos_app.cli.progress import Progress
 from kairos_core import ControlError
 from kairos_sdk.text import format_size
+from kairos_volumes.catalog.backups import Backup, format_time
+from kairos_volumes.catalog.origins import Origins
 from kairos_volumes.cli.backing_up import claim_argument
 from kairos_volumes.cli.choices import Doubt, choose_backup
-from kairos_volumes.cli.client import Backup, VolumeClient, format_time, password_of, say
+from kairos_volumes.cli.client import VolumeClient, password_of, say
 from kairos_volumes.cli.downloads import download
-from kairos_volumes.cli.origins import Origins, survey
+from kairos_volumes.cli.survey import survey
 
 if TYPE_CHECKING:
     from kairos_volumes.single_files.snapshot import Entry, Snapshot

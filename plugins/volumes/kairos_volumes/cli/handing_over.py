@@ -15,7 +15,8 @@ from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
 from kairos_volumes import orders
-from kairos_volumes.cli.client import Document, say, transfers_of
+from kairos_volumes.catalog.backups import Document
+from kairos_volumes.cli.client import say, transfers_of
 
 PLAN_TIME = 120.0
 """Seconds to wait for the plan. It needs a few requests for each claim."""

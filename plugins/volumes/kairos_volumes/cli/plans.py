@@ -9,8 +9,9 @@ from typing import NamedTuple
 
 from kairos_core import ControlError
 from kairos_volumes import orders
+from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.cli.choices import choose_backup, choose_backups, choose_node, is_named, is_on, machines_of
-from kairos_volumes.cli.client import Application, Backup, Document
+from kairos_volumes.cli.client import Application
 
 
 class Item(NamedTuple):

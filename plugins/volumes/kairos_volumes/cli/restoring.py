@@ -15,10 +15,11 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, keep_old_names
 from kairos_volumes import orders
+from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.cli.backing_up import claim_argument, require_not_cancelled, take_backups
 from kairos_volumes.cli.cancelling import announced
 from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_on
-from kairos_volumes.cli.client import Application, Backup, Document, VolumeClient, parse_claim, password_of, say
+from kairos_volumes.cli.client import Application, VolumeClient, parse_claim, password_of, say
 from kairos_volumes.cli.directing import can_ask, carry_out, start, wait_for_pods
 from kairos_volumes.cli.export import exported_backups, uploaded
 from kairos_volumes.cli.new_claims import provide_claim

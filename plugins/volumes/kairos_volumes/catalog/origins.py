@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from kairos_app.api.client import NotFoundError
 from kairos_core import ControlError
-from kairos_volumes.cli.client import Backup, Document, VolumeClient
+from kairos_volumes.catalog.backups import Backup, Document
 
 
 class Origins:
@@ -76,27 +75,6 @@ class Origins:
             choices = ", ".join(f"{each.record.digest[:24]} for {self.describe(each)}" for each in found[:3])
             raise ControlError(f"several backups are named {name!a}. Use a longer name: {choices}")
         return found
-
-
-def survey(client: VolumeClient, claim: str) -> tuple[Origins, list[Backup], str]:
-    """Return the volumes, the result of `client.backups`, and why no master has listed the volumes, or "".
-
-    Raises ControlError if there is neither a list nor a backup.
-    """
-    failure = None
-    try:
-        # First, so that it names no backup that is too new to be found. For one claim, a fresh list would make the
-        # master choose nodes for a restore.
-        volumes = client.listing(claim, is_fresh=not claim)["volumes"]
-    except NotFoundError:  # the agent lacks the plugin
-        raise
-    except ControlError as error:
-        volumes = []
-        failure = error
-    backups = client.backups(claim)
-    if failure and not backups:
-        raise failure
-    return Origins(volumes, client.masters, backups), backups, str(failure or "")
 
 
 def has_name(backup: Backup, name: str) -> bool:

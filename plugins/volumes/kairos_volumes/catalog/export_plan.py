@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from kairos_volumes.cli.client import Backup, Document, format_time
-from kairos_volumes.cli.origins import Origins
+from kairos_volumes.catalog.backups import Backup, Document, format_time
+from kairos_volumes.catalog.origins import Origins
 
 
 def wanted_ids(origins: Origins, latest: Mapping[str, Sequence[Backup]]) -> dict[str, set[str]]:

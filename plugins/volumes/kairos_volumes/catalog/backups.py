@@ -1,0 +1,34 @@
+"""A backup with its holders, as a search of the cluster finds it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple, TypeAlias
+
+from kairos_sdk.text import format_size
+from kairos_volumes.record import Record
+
+Document: TypeAlias = Mapping[str, Any]
+
+
+class Backup(NamedTuple):
+    """A backup, and the names of the machines that hold it, by peer ID."""
+
+    record: Record
+    holders: Mapping[str, str]
+
+    def __str__(self) -> str:
+        record = self.record
+        return f"{record.id} ({format_time(record.time)}, {format_size(record.size)}, from {record.machine})"
+
+
+def read_backups(found: Iterable[Document]) -> list[Backup]:
+    """Parse the backups that a search has found. The newest comes first. Raises ProtocolError."""
+    backups = (Backup(Record.from_json(each["record"]), each["holders"]) for each in found)
+    return sorted(backups, key=lambda each: -each.record.time)
+
+
+def format_time(unix_time: float) -> str:
+    """Format a time for people."""
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(unix_time))
