@@ -1,6 +1,13 @@
 """The section `p2p.offsite`, which the plugins that write the copy outside the cluster share.
 
 Every agent loads this module to read its configuration, so it imports nothing that does the copying.
+
+Plugins may share a section if they register the same class, so none has to ask another for the destination:
+
+    register(NAME, MyJob, settings={"p2p.mine": MySettings, SECTION: OffsiteSettings})
+
+A job that finds `destination` set imports `kairos_sdk.offsite`, and calls `Destination.from_settings` and
+`IndexKey.from_settings`.
 """
 
 from __future__ import annotations
@@ -24,6 +31,7 @@ class OffsiteSettings(Settings):
     region: str = setting(default="", description="The region of the bucket, if the S3 service needs one.")
     access_key: SecretStr | None = setting(default=None, description="The ID of the S3 access key.")
     secret_key: SecretStr | None = setting(default=None, description="The secret of the S3 access key.")
+    ca: str = setting(default="", description="The certificate of the S3 service's private CA, as PEM text.")
     salt: str = setting(
         default="", pattern=r"^([0-9a-f]{2})*$", description="With the operator key, this gives index_key. Hexadecimal."
     )

@@ -30,7 +30,7 @@ LAYERS = {
     "kairos_core": "errors version deprecation settings model older_agents yaml net crypto ledger gossip trust "
     "config interfaces hookspecs cluster health node system host kubernetes registry runtime agent",
     "kairos_sdk": "errors text findings offsite_settings system host peers kernel firewall overlay service "
-    "blobs datastore kubernetes engine",
+    "blobs offsite datastore kubernetes engine",
     "kairos_app": "health kubeconfig load_balancer doctor install control api cli builtin",
 }
 """From the lowest to the highest. A package may import those before it."""

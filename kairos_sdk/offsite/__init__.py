@@ -1,0 +1,1 @@
+"""Keeps a copy of backups outside the cluster, in a directory or an S3 bucket."""

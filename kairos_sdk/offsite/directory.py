@@ -1,0 +1,117 @@
+"""Keeps the files of a store in a directory, often on a NAS or a USB disk. These functions block."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.host.files import commit, file_digest, make_directory, private, read_or_empty
+from kairos_sdk.offsite.backend import CHUNK, Source
+
+__all__ = ["require_mounted"]
+
+FSTAB = Path("/etc/fstab")
+
+_DRAFT = ".draft-"
+
+
+class Directory:
+    """The backend for a directory. The directory itself is never created, since its disk may be missing."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._swept: set[Path] = set()
+
+    def put(self, name: str, source: Source) -> None:
+        with disk_errors(f"write to {self._root}"):
+            file = self._path(name)
+            make_directory(file.parent)
+            self._delete_drafts(file.parent)
+            # Two machines may write to one NAS, so each draft has its own name.
+            draft = file.with_name(_DRAFT + os.urandom(8).hex())
+            try:
+                with open(draft, "xb", opener=private) as copy:
+                    copy.writelines(iter(lambda: source.read(CHUNK), b""))
+                if file_digest(draft) != source.digest():
+                    raise OperationError(f"the copy in {file.parent} does not match its hash. Check that disk")
+                commit(draft, file)
+            finally:
+                draft.unlink(missing_ok=True)
+
+    def get(self, name: str) -> Iterator[bytes]:
+        with disk_errors(f"read {name} in {self._root}"):
+            path = self._path(name)
+            if path.is_file():  # opening a named pipe would block
+                with path.open("rb") as file:
+                    yield from iter(lambda: file.read(CHUNK), b"")
+                return
+        raise FileNotFoundError(name)
+
+    def files(self, directory: str) -> Iterator[tuple[str, int]]:
+        with disk_errors(f"read {self._root}"):
+            pending = [(directory, self._path(directory))]
+            while pending:
+                prefix, path = pending.pop()
+                for entry in _entries(path):
+                    if entry.is_dir(follow_symlinks=False):
+                        pending.append((f"{prefix}{entry.name}/", Path(entry.path)))
+                    elif entry.is_file(follow_symlinks=False) and not entry.name.startswith(_DRAFT):
+                        yield prefix + entry.name, entry.stat().st_size
+
+    def directories(self, directory: str) -> Iterator[str]:
+        with disk_errors(f"read {self._root}"):
+            yield from (each.name for each in _entries(self._path(directory)) if each.is_dir(follow_symlinks=False))
+
+    def delete(self, name: str) -> None:
+        with disk_errors(f"delete {name} in {self._root}"):
+            self._path(name).unlink(missing_ok=True)
+
+    def _path(self, name: str) -> Path:
+        """Return the path of a name. The mount is checked each time, because a disk can be unplugged at any time."""
+        require_mounted(self._root)
+        path = self._root
+        for part in filter(None, name.split("/")):
+            path /= part
+            # Whoever can write to the NAS must not make root write or delete elsewhere on this machine.
+            if path.is_symlink():
+                raise OperationError(f"{path} is a symbolic link, which Kairos does not follow. Remove it")
+        return path
+
+    def _delete_drafts(self, directory: Path) -> None:
+        """Delete what a power cut has left. Another writer whose draft is deleted fails, and damages nothing."""
+        if directory not in self._swept:
+            self._swept.add(directory)
+            for draft in directory.glob(f"{_DRAFT}*"):
+                with suppress(OSError):
+                    draft.unlink()
+
+
+def require_mounted(directory: Path) -> None:
+    """Raise OperationError if a directory is missing, or if a copy would land on the disk below a missing mount."""
+    exists = directory.is_dir()  # this triggers an automount, so it comes before the check of the mounts
+    lines = [line.split() for line in read_or_empty(FSTAB).splitlines()]
+    points = (Path(each[1].replace("\\040", " ")) for each in lines if len(each) > 1 and not each[0].startswith("#"))
+    for point in points:
+        if directory.resolve().is_relative_to(point) and not _is_mounted(point):
+            raise OperationError(f"{point} is not mounted. Mount it")
+    if not exists:
+        raise OperationError(f"the directory {directory} does not exist. Mount or create it")
+
+
+def _is_mounted(point: Path) -> bool:
+    """Unlike `os.path.ismount`, this also knows a bind mount within one file system."""
+    mounts = read_or_empty(Path("/proc/self/mounts")).splitlines()
+    if not mounts:  # macOS
+        return os.path.ismount(point)
+    return os.path.realpath(point).replace(" ", "\\040") in (line.split()[1] for line in mounts)
+
+
+def _entries(directory: Path) -> list[os.DirEntry[str]]:
+    try:
+        with os.scandir(directory) as entries:
+            return list(entries)
+    except FileNotFoundError:
+        return []

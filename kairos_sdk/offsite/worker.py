@@ -1,0 +1,159 @@
+"""The child process of a store. A NAS may hang, and an S3 client is large, so neither belongs in the agent.
+
+A message is a line of JSON, followed by as many bytes as its key `length` says. The first one on stdin has the
+destination. Each further one is a request, and gets one answer on stdout, with `result` or `error`. An empty message
+before the answer shows progress.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import json
+import os
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import IO, Any, TypeVar
+
+from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.host.files import commit, make_directory, private
+from kairos_sdk.offsite.backend import Backend
+from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.directory import Directory
+from kairos_sdk.offsite.pacing import Pacer
+
+MAX_LISTED = 1_000_000
+"""Names in one listing. With restic's files of 16 MB, that is 16 TB. It bounds the memory for an endless listing."""
+
+T = TypeVar("T")
+
+
+class _Source:
+    """Reads a file, and withholds its last bytes if the hash is wrong, so that no backend completes a damaged copy."""
+
+    def __init__(self, file: IO[bytes], name: str, expected: str, pacer: Pacer | None) -> None:
+        self.size = file.seek(0, os.SEEK_END)
+        file.seek(0)
+        self._file = file
+        self._name = name
+        self._expected = expected
+        self._pacer = pacer
+        self._remaining = self.size
+        self._hash = hashlib.sha256()
+
+    def read(self, size: int, /) -> bytes:
+        wanted = min(size, self._remaining)
+        with disk_errors(f"read the original of {self._name}"):
+            data = self._file.read(wanted)
+        self._hash.update(data)
+        self._remaining -= wanted
+        is_wrong = not self._remaining and self._expected not in ("", self.digest())
+        if is_wrong or len(data) < wanted:
+            raise OperationError(f"the original of {self._name} does not match its hash. Check this machine's disk")
+        if self._pacer:
+            self._pacer.sent(len(data))
+        return data
+
+    def digest(self) -> str:
+        return self._hash.hexdigest()
+
+
+class Worker:
+    """Carries out the requests of `Store`, whose methods describe them."""
+
+    def __init__(self, destination: Destination, pacer: Pacer) -> None:
+        self._destination = destination
+        self._pacer = pacer
+        self._backend: Backend = Directory(Path(destination.url))
+
+    def answer(self, request: Mapping[str, Any], data: bytes) -> tuple[Any, bytes]:  # noqa: PLR0911
+        """Return the result of a request, and the bytes that follow it. Raises OperationError."""
+        name = request["name"]
+        match request["action"]:
+            case "put":
+                with disk_errors(f"read {request['path']}"), open(request["path"], "rb") as file:
+                    return self._put(name, file, request["sha256"]), b""
+            case "write":
+                return self._put(name, io.BytesIO(data), ""), b""
+            case "get":
+                return self._get(name, Path(request["path"]), request["size"], request["sha256"]), b""
+            case "verify":
+                return self._download(name, None, request["size"], request["sha256"]), b""
+            case "read":
+                content = io.BytesIO()
+                return self._download(name, content, request["size"], ""), content.getvalue()
+            case "files":
+                return None, json.dumps(dict(self._bounded(self._backend.files(name)))).encode()
+            case "directories":
+                return None, json.dumps(list(self._bounded(self._backend.directories(name)))).encode()
+            case _:
+                assert request["action"] == "delete"
+                self._backend.delete(name)
+                return None, b""
+
+    def _put(self, name: str, file: IO[bytes], expected: str) -> tuple[int, str]:
+        source = _Source(file, name, expected, self._pacer)
+        self._backend.put(name, source)
+        return source.size, source.digest()
+
+    def _get(self, name: str, path: Path, size: int, digest: str) -> str:
+        draft = path.with_name(f".{path.name}.draft")
+        with disk_errors(f"write {path}"):
+            make_directory(path.parent)
+            try:
+                with open(draft, "wb", opener=private) as file:
+                    fault = self._download(name, file, size, digest)
+                if not fault:
+                    commit(draft, path)
+                return fault
+            finally:
+                draft.unlink(missing_ok=True)
+
+    def _download(self, name: str, target: IO[bytes] | None, limit: int, digest: str) -> str:
+        """Read at most `limit` bytes. Return "missing" or "damaged", or "" if the file is good."""
+        size = 0
+        found = hashlib.sha256()
+        try:
+            for chunk in self._backend.get(name):
+                size += len(chunk)
+                if size > limit:
+                    return "damaged"
+                found.update(chunk)
+                if target:
+                    target.write(chunk)
+                self._pacer.advanced()
+        except FileNotFoundError:
+            return "missing"
+        return "" if digest in ("", found.hexdigest()) else "damaged"
+
+    def _bounded(self, entries: Iterable[T]) -> Iterator[T]:
+        for count, entry in enumerate(entries):
+            if count == MAX_LISTED:
+                raise OperationError(f"{self._destination} has more than {MAX_LISTED} files. Use an empty prefix")
+            self._pacer.advanced()
+            yield entry
+
+
+def _send(message: Mapping[str, Any], data: bytes = b"") -> None:
+    sys.stdout.buffer.write(json.dumps({**message, "length": len(data)}).encode() + b"\n")
+    sys.stdout.buffer.write(data)
+    sys.stdout.buffer.flush()
+
+
+def main() -> None:
+    """Answer requests until stdin ends."""
+    start = json.loads(sys.stdin.buffer.readline())
+    worker = Worker(Destination(**start["destination"]), Pacer(start["rate"], lambda: _send({})))
+    while line := sys.stdin.buffer.readline():
+        request = json.loads(line)
+        try:
+            result, data = worker.answer(request, sys.stdin.buffer.read(request["length"]))
+        except OperationError as error:
+            _send({"error": str(error)})
+        else:
+            _send({"result": result}, data)
+
+
+if __name__ == "__main__":
+    main()
