@@ -10,6 +10,7 @@ doctor` check other machines. Each `before-loss.NAME` runs before a command give
 
 from __future__ import annotations
 
+import inspect
 import re
 from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder
@@ -24,6 +25,7 @@ from kairos_core.errors import KairosError
 
 if TYPE_CHECKING:
     from kairos_core.registry.providers import Provider
+    from kairos_sdk.offsite.destination import Destination
 
 __all__ = ["run_after_loss"]
 
@@ -88,11 +90,18 @@ def warn_of_losses(api: str | None, peer: str) -> None:
             click.echo(printable(f"Warning: the plugin {name} cannot say what is lost: {error}"), err=True)
 
 
-def run_after_loss(api: str | None, *, yes: bool) -> None:
-    """Let plugins deal with what was on a machine that the current command has removed or replaced."""
+def run_after_loss(api: str | None, *, yes: bool, destination: Destination | None = None) -> None:
+    """Let plugins deal with what was on a machine that the current command has removed or replaced.
+
+    `destination` is a copy outside the cluster, with its credentials. Commands with such a parameter restore from it.
+    """
     for name in plugin_command_names("after-loss"):
         if offer := find_plugin_command(f"after-loss.{name}"):
-            click.get_current_context().invoke(offer.create(), api=api, yes=yes)
+            command = offer.create()
+            arguments: dict[str, object] = {"api": api, "yes": yes}
+            if destination is not None and "destination" in inspect.signature(command.callback).parameters:
+                arguments["destination"] = destination
+            click.get_current_context().invoke(command, **arguments)
 
 
 def undeclared_commands() -> dict[str, Provider]:

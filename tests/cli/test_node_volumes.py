@@ -119,3 +119,15 @@ def test_no_wait_returns_after_the_request_and_recovers_nothing(removal, monkeyp
 def test_no_wait_does_not_skip_what_plugins_must_save_first(calls):
     CliRunner().invoke(node.remove, ["two", "--yes", "--no-wait", "--timeout=1m"])
     assert calls == ["plan", "save peer within 60 s"]
+
+
+def test_only_a_plugin_with_the_parameter_gets_the_copy_outside_the_cluster(monkeypatch):
+    calls = []
+    older = click.command("older")(lambda api, yes: calls.append("older"))
+    newer = click.command("newer")(lambda api, yes, destination=None: calls.append(destination))
+    offers = {f"after-loss.{each.name}": SimpleNamespace(create=lambda each=each: each) for each in (older, newer)}
+    monkeypatch.setattr(plugin_commands, "plugin_command_names", lambda group: ["older", "newer"])
+    monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
+    with click.Context(older):
+        plugin_commands.run_after_loss(None, yes=True, destination="/mnt/nas")
+    assert calls == ["older", "/mnt/nas"]
