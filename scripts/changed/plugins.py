@@ -76,7 +76,7 @@ SIGNS = {
     "transport_tls": Signs(words="p2p.transport", keys="tls", is_default=True),
     "volumes": Signs(
         commands="volume leave remove replace restore",  # the last four call it before or after a machine is lost
-        words="volume volumes restic PersistentVolumeClaim",
+        words="volume volumes restic PersistentVolumeClaim p2p.offsite",
     ),
 }
 """The signs of each plugin, by its directory. A test compares them with what the plugins register."""

@@ -7,6 +7,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from kairos_core import Job, PeerService, Register, hookimpl
+from kairos_sdk.offsite_settings import SECTION, OffsiteSettings
 from kairos_volumes.job import VolumesJob, VolumesService
 from kairos_volumes.settings import NAME, VolumeSettings
 
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    register(NAME, VolumesJob, settings=VolumeSettings, section="p2p.volumes", needs_root=False)
+    register(NAME, VolumesJob, settings={"p2p.volumes": VolumeSettings, SECTION: OffsiteSettings}, needs_root=False)
 
 
 @hookimpl

@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
 from kairos_core.model import Command
+from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_volumes.settings import LOCAL_PATH, NAME, VolumeSettings
-from kairos_volumes.topics import HEALTH, HOLDERS, RESTORES, has_volumes, of_master, publish_entry
+from kairos_volumes.topics import HEALTH, HOLDERS, OFFSITE, RESTORES, has_volumes, of_master, publish_entry
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.job import Activity
@@ -27,8 +28,9 @@ DEFAULT_STATE = Path("/var/lib/kairos")
 class VolumesJob(Job):
     """Backs up this node's volumes, holds the backups of other nodes, and on a master directs both."""
 
-    def __init__(self, settings: VolumeSettings | None = None) -> None:
+    def __init__(self, settings: VolumeSettings | None = None, offsite: OffsiteSettings | None = None) -> None:
         self._settings = settings or VolumeSettings()
+        self._offsite = offsite or OffsiteSettings()
         self._unix_started = time.time()
         self._running: tuple[JobHost, asyncio.TaskGroup] | None = None
         self._parts: Parts | None = None
@@ -50,8 +52,16 @@ class VolumesJob(Job):
                     is_provisioned = host.engine is not None and host.engine.needs_storage_class
                     if is_provisioned and (has_local_path or has_volumes(host, host.me.peer)):
                         self.parts().start("directories")
+                    self._follow_offsite(host)
         finally:
             self._running = self._parts = None
+
+    def _follow_offsite(self, host: JobHost) -> None:
+        if self._offsite.destination and self._offsite.volumes and not host.is_bridge:
+            if self._count("count"):
+                self.parts().copy_offsite(self._offsite)
+        elif (entries := host.published(OFFSITE)) and host.me.peer in entries:  # from before a restart
+            publish_entry(host, OFFSITE, None)
 
     def parts(self) -> Parts:
         """Return the parts of the plugin on this machine. Raises ControlError unless the job is running."""
@@ -70,6 +80,10 @@ class VolumesJob(Job):
             findings.append(Finding("volumes", Severity.NOTE, message, _LIST, code="more-volume-problems"))
         if self._parts is not None:
             findings += self._parts.findings.values()
+        if self._running and self._running[0].published(OFFSITE) and self._count("count"):
+            from kairos_volumes.offsite.report import offsite_findings  # noqa: PLC0415 - most agents never need it
+
+            findings += offsite_findings(self._running[0])
         return findings or [Finding(check, Severity.OK, text) for check, text in self.facts().items()]
 
     def facts(self) -> Mapping[str, str]:

@@ -15,6 +15,7 @@ from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.shared_parts import PartName, SharedParts
 
 if TYPE_CHECKING:
+    from kairos_sdk.offsite_settings import OffsiteSettings
     from kairos_volumes.backup.dump_commands import Commands
     from kairos_volumes.backup.owner import Owner
     from kairos_volumes.cluster.master import Master
@@ -68,6 +69,7 @@ class Parts(SharedParts):
     def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, settings: VolumeSettings, unix_started: float) -> None:
         super().__init__(host, settings, unix_started)
         self._tasks = tasks
+        self._is_copying_offsite = False
 
     @cached_property
     def master(self) -> Master:
@@ -138,6 +140,14 @@ class Parts(SharedParts):
         from kairos_volumes.backup.dump_commands import Commands  # noqa: PLC0415
 
         return self._run(Commands(self))
+
+    def copy_offsite(self, settings: OffsiteSettings) -> None:
+        """Keep the copy outside the cluster up to date from now on."""
+        if not self._is_copying_offsite:
+            from kairos_volumes.offsite.writer import Writer  # noqa: PLC0415
+
+            self._is_copying_offsite = True
+            self._run(Writer(self, settings))
 
     def start(self, name: PartName) -> object:
         return getattr(self, name)

@@ -12,6 +12,7 @@ volume-holders  a holder: {"short": [[claim, kind of shortage, reason], …], "o
                 other machine has, "more": the number of shortages that do not fit}
 volume-restores a master: for each restore or move that it directs, by the ID of its first order, {"step",
                 "is_swapping", "is_waiting"}
+volume-offsite  a machine with `p2p.offsite`: the state of the copy outside the cluster; see `offsite/report.py`
 
 The list of volumes itself could exceed a ledger entry, so nodes ask the master for it.
 """
@@ -31,6 +32,7 @@ HEALTH = "volume-health"
 REPORTS = "volume-backups"
 HOLDERS = "volume-holders"
 RESTORES = "volume-restores"
+OFFSITE = "volume-offsite"
 
 OWNERS = tuple(f"volume-owners-{number}" for number in range(16))
 """The buckets for the versions of many owners. Together, they have room for about 10,000."""

@@ -147,6 +147,7 @@ class Site:
         self.directory = directory
         self.now = START
         self.serial = 0
+        self.uid = "one"
         self.machines = {}
         self.volumes = {}
         self.orders = {}
@@ -190,7 +191,7 @@ class Site:
         if "claims" in request and not self.master.is_old:
             volumes = [each for each in volumes if each["claim"] in request["claims"]]
             return {"volumes": volumes, "is_enabled": True, "is_selection": True}
-        return {"volumes": volumes, "is_enabled": True}
+        return {"volumes": volumes, "is_enabled": True, "cluster_uid": self.uid}
 
     async def settle(self, seconds=0):
         """Let some time pass, and then let each online holder do its regular work."""

@@ -31,7 +31,7 @@ def test_a_volume_is_restored_only_if_it_is_stranded_after_its_order_is_repeated
         wait=lambda claim, is_done, doing, seconds: next(filter(is_done, states)),
     )
     monkeypatch.setattr(after_loss, "VolumeClient", lambda api: client)
-    monkeypatch.setattr(after_loss, "_offer", lambda client, volume, yes: offered.append(volume))
+    monkeypatch.setattr(after_loss, "_offer", lambda client, volume, source, yes: offered.append(volume))
     result = CliRunner().invoke(after_loss.restore_stranded, ["--yes"])
     assert (result.exit_code, len(offered)) == (0, offers)
     assert words in result.output

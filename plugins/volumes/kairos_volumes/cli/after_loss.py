@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import replace
 
 import click
 
 from kairos_app.api.client import NotFoundError
 from kairos_app.cli.options import api_option
-from kairos_app.cli.progress import ask, yes_option
+from kairos_app.cli.progress import Progress, ask, yes_option
 from kairos_core import ControlError, KairosError
+from kairos_sdk.offsite.destination import Destination
 from kairos_volumes.catalog.backups import Document
-from kairos_volumes.cli.client import VolumeClient, say
+from kairos_volumes.cli.choices import Doubt
+from kairos_volumes.cli.client import JOIN_TIME, VolumeClient, say
 from kairos_volumes.cli.directing import carry_out, wait_for_pods, wait_until_scheduled
+from kairos_volumes.cli.outside_copy import OutsideCopy
 from kairos_volumes.cli.plans import Plan
-from kairos_volumes.cli.restoring import Source, choose_plan, explain, warn_of_offline_holders, warn_of_other_work
+from kairos_volumes.cli.restoring import choose_plan, explain, warn_of_offline_holders, warn_of_other_work
+from kairos_volumes.cli.sources import OutsideSource, Source
 from kairos_volumes.places import Place
 
 WAIT = 6 * 3600
@@ -28,22 +35,33 @@ REPEAT_TIME = 300
 @click.command()
 @yes_option()
 @api_option
-def restore_stranded(yes: bool, api: str | None) -> None:
+def restore_stranded(yes: bool, api: str | None, destination: Destination | None = None) -> None:
     """Offer to restore the volumes of lost machines."""
     client = VolumeClient(api)
+    if destination is None:
+        _restore_all(client, _volumes(client), Source(client), yes=yes)
+    elif (volumes := _wait_for_volumes(client)) is not None:
+        copy = OutsideCopy(destination)
+        source = OutsideSource(client, copy, asks_holders=True)
+        for claim in sorted(copy.claims - {each["claim"] for each in volumes}):
+            say(f"The cluster has no claim {claim}. For its backup: {_command(claim, source)} --into NEW_CLAIM")
+        _restore_all(client, volumes, source, yes=yes)
+
+
+def _restore_all(client: VolumeClient, volumes: Sequence[Document], source: Source, *, yes: bool) -> None:
     handled: set[str] = set()
     plans = []
     failed = []
-    for listed in sorted(_volumes(client), key=lambda each: each["mode"] == "no"):
+    for listed in sorted(volumes, key=lambda each: each["mode"] == "no"):
         claim = listed["claim"]
         if (listed.get("group") or claim) in handled:
             continue
         try:
             volume = _after_repeated_order(client, listed) if listed["is_stranded"] else listed
-            if volume is None or not _announce(volume, yes=yes):
+            if volume is None or not _announce(volume, source, yes=yes):
                 continue
             handled.add(volume.get("group") or claim)
-            if plan := _offer(client, volume, yes=yes):
+            if plan := _offer(client, volume, source, yes=yes):
                 plans.append(plan)
         except KairosError as error:
             _say_error(error)
@@ -51,9 +69,31 @@ def restore_stranded(yes: bool, api: str | None) -> None:
     # One application may need another, so none is waited for until all have their data.
     unready = [plan.claims for plan in plans if not _becomes_ready(client, plan)]
     if failed:
-        raise ControlError(f"not restored: {', '.join(failed)}. To try again: kairos volume restore {failed[0]}")
+        raise ControlError(f"not restored: {', '.join(failed)}. To try again: {_command(failed[0], source)}")
     if unready:
         raise ControlError(f"the volumes are restored, but the pods of {', '.join(unready)} are not ready")
+
+
+def _command(claim: str, source: Source) -> str:
+    return shlex.join(["kairos", "volume", "restore", claim, *source.options])
+
+
+def _wait_for_volumes(client: VolumeClient) -> Sequence[Document] | None:
+    """Wait until a restored master lists the volumes. Return None if the agent lacks the plugin."""
+    progress = Progress(JOIN_TIME)
+    while True:
+        try:
+            return list(client.listing()["volumes"])
+        except NotFoundError:
+            return None
+        except ControlError as error:
+            if progress.is_over:
+                raise ControlError(
+                    f"no volume was restored: {str(error).rstrip('.')}. When `kairos volume list` works, run for each "
+                    "application: kairos volume restore CLAIM --from DESTINATION"
+                ) from None
+            progress.report(f"Waiting for the list of volumes: {error}")
+            progress.pause(2)
 
 
 def _volumes(client: VolumeClient) -> Sequence[Document]:
@@ -92,7 +132,7 @@ def _after_repeated_order(client: VolumeClient, volume: Document) -> Document | 
     return None
 
 
-def _announce(volume: Document, *, yes: bool) -> bool:
+def _announce(volume: Document, source: Source, *, yes: bool) -> bool:
     """Say what has happened to a volume, if anything. Return True if a restore should be offered."""
     claim = volume["claim"]
     if volume["progress"]:
@@ -104,27 +144,33 @@ def _announce(volume: Document, *, yes: bool) -> bool:
         return False
     say(f"The volume {claim} is on {volume['node']}, which is offline.")  # such as the master before a restore
     if yes:  # it may return with newer data, so only a person decides
-        say(f"If that machine is lost: kairos volume restore {claim}")
+        say(f"If that machine is lost: {_command(claim, source)}")
     return not yes
 
 
-def _offer(client: VolumeClient, volume: Document, *, yes: bool) -> Plan | None:
+def _offer(client: VolumeClient, volume: Document, source: Source, *, yes: bool) -> Plan | None:
     """Restore a volume with its group if the operator agrees, and return the plan. Raises KairosError."""
     claim = volume["claim"]
     client.wait_for_nodes(claim, None)
     application = client.application(claim)
     is_needed_empty = volume["mode"] == "no" and application.expects_pods
-    if not (is_needed_empty or any(client.backups(each["claim"]) for each in application.volumes)):
+    if not (is_needed_empty or any(source.of(application).values())):
+        if volume["mode"] != "no" and (reason := source.explain_absence(claim)):
+            raise ControlError(reason)
         say("No online machine has a backup of it.")
         return None
-    plan = choose_plan(application, Source(client), (), None, yes=yes)
+    try:
+        plan = replace(choose_plan(application, source, (), None, yes=yes), options=source.options)
+    except Doubt as doubt:
+        raise ControlError(doubt.advice(["kairos", "volume", "restore", claim], source.options)) from None
     explain(plan)
     warn_of_offline_holders(client, plan)
     warn_of_other_work(client, application, plan.target)
     if not (yes or ask(f"Restore {plan.claims}?", default=volume["is_stranded"])):
-        say(f"To restore it later: kairos volume restore {claim}")
+        say(f"To restore it later: {_command(claim, source)}")
         return None
-    carry_out(client, plan, WAIT, yes=yes)
+    with ExitStack() as stack:
+        carry_out(client, source.serve(plan, stack), WAIT, yes=yes)
     wait_until_scheduled(client, plan)
     return plan
 

@@ -12,9 +12,13 @@ from kairos_volumes.record import has_shrunk
 
 
 class Doubt(ControlError):
-    """The newest backup is not a safe choice. The operator must choose one of `candidates`; the first is the safer."""
+    """The newest backup is not a safe choice. The operator must choose one of `candidates`; the first is the safer.
 
-    def __init__(self, claim: str, reason: str, candidates: Mapping[str, Backup]) -> None:
+    If the only doubt is that the claims of a pod have different newest backups, `common` is the newest that all have.
+    """
+
+    def __init__(self, claim: str, reason: str, candidates: Mapping[str, Backup], common: Backup | None = None) -> None:
+        self.common = common
         self.reason = reason
         self.candidates = candidates
         super().__init__(self.advice(["kairos", "volume", "restore", claim]))
@@ -48,7 +52,7 @@ def choose_backups(
             reason = (
                 f"the newest backups of {' and '.join(claims)} are from different moments, and may not fit together"
             )
-            raise Doubt(claims[0], reason, {"The newest of all claims": whole})
+            raise Doubt(claims[0], reason, {"The newest of all claims": whole}, common=whole)
     return chosen
 
 

@@ -214,18 +214,24 @@ def uploaded(client: VolumeClient, record: Record, repository: Path) -> Iterator
     listed = repository / list_of(record)
     progress = Progress()
     with disk_errors(f"read the export {repository}"):
-        _upload(client, record.files, listed)
+        upload(client, record.files, listed)
         files = placed(parse_files(listed.read_bytes()))
         for done, (path, blob) in enumerate(files.items()):
             progress.report(f"Uploading: {done * 10 // len(files) * 10} % of {len(files)} files")
-            _upload(client, blob, repository / path)
+            upload(client, blob, repository / path)
     yield
     with suppress(ControlError):
         for blob in (record.files, *files.values()):
             client.api.delete(*route_of(blob))
 
 
-def _upload(client: VolumeClient, blob: Blob, path: Path) -> None:
+def is_uploaded(client: VolumeClient, blob: Blob) -> bool:
+    """Return True if the agent or bridge has a file from an earlier upload."""
+    return bool(client.api.put({"offset": 0, "data": ""}, *route_of(blob))["offset"] >= blob.size)
+
+
+def upload(client: VolumeClient, blob: Blob, path: Path) -> None:
+    """Pass a file of a backup to the agent or bridge. Raises KairosError or OSError."""
     if not path.is_file() or file_digest(path) != blob.digest:
         raise ControlError(f"{path} is missing or damaged. Use another backup, or another copy of the export")
     offset = 0

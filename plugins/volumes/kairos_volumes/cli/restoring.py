@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
 import click
 
 from kairos_app.cli.activities import warn_of_activities
+from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
@@ -21,8 +22,8 @@ from kairos_volumes.cli.cancelling import announced
 from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_on
 from kairos_volumes.cli.client import Application, VolumeClient, parse_claim, password_of, say
 from kairos_volumes.cli.directing import can_ask, carry_out, start, wait_for_pods
-from kairos_volumes.cli.export import exported_backups, uploaded
 from kairos_volumes.cli.new_claims import provide_claim
+from kairos_volumes.cli.outside_copy import OutsideCopy, is_outside_copy
 from kairos_volumes.cli.plans import (
     Item,
     Plan,
@@ -33,7 +34,7 @@ from kairos_volumes.cli.plans import (
     newest_of,
     plan_restore,
 )
-from kairos_volumes.record import Record
+from kairos_volumes.cli.sources import ExportSource, OutsideSource, Source
 
 _timeout_option = timeout_option("6h", "How long to wait. The work continues afterwards.", parameter="wait")
 _replace_option = click.option(
@@ -53,9 +54,11 @@ _replace_option = click.option(
 @click.option(
     "--from",
     "directory",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Use a backup in a directory that `kairos volume export` has written.",
+    metavar="DESTINATION",
+    type=click.Path(file_okay=False),
+    help="Use a backup in a directory or bucket that `kairos volume export` or `kairos backup mirror` has written.",
 )
+@service_options
 @click.option("--into", metavar="CLAIM", callback=parse_claim, help="Restore into this claim, and create it if needed.")
 @click.option("--only", is_flag=True, help="Do not take the other claims of its pods back too.")
 @click.option("--keep-existing", is_flag=True, help="Use the files that are on the node, and not the backup.")
@@ -69,7 +72,7 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     backup: str | None,
     *,
     node: str | None,
-    directory: Path | None,
+    directory: Path | str | None,
     yes: bool,
     wait: float,
     api: str | None,
@@ -79,6 +82,7 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     keep_existing: bool = False,
     replace_existing: bool = False,
     no_wait: bool = False,
+    **service: str,
 ) -> None:
     """Restore a volume with the other claims of its pods, and wait until the pods are ready.
 
@@ -91,16 +95,15 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     if no_wait and directory:
         raise click.UsageError("--no-wait cannot be used with --from, because this command serves the files")
     client = VolumeClient(api)
-    client.orders("restore a volume")  # a missing key is the first error
-    source = Source(client, directory)
+    source = _open_source(client, directory, service)
     client.wait_for_nodes(into or claim, node)
     names = [each for each in (backup, *more) if each is not None]
-    options = _options(directory=directory, into=into, only=only)
+    options = _options(source, into=into, only=only)
     try:
         if into is None or into == claim:
             plan = choose_plan(client.application(claim), source, names, node, yes=yes, only=only)
         else:
-            chosen = _backup_for_a_copy(client, claim, source.backups(claim), backup)
+            chosen = _backup_for_a_copy(client, claim, _require_backups(source, claim), backup)
             application = _destination(client, into, chosen, node, yes=yes)
             plan = complete_plan(application, {into: chosen}, source.of(application), node)
     except Doubt as doubt:
@@ -123,53 +126,35 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     wait_for_pods(client, plan, wait)
 
 
-def _options(*, directory: Path | None, into: str | None, only: bool) -> list[str]:
+def _open_source(client: VolumeClient, place: Path | str | None, service: Mapping[str, str]) -> Source:
+    is_bucket = str(place).lower().startswith("s3://")
+    if any(service.values()) and not is_bucket:
+        raise click.UsageError("--endpoint, --region and --ca need --from s3://BUCKET/PREFIX")
+    if place is not None and not is_bucket and not Path(place).is_dir():
+        raise click.BadParameter(f"Directory {str(place)!r} does not exist.", param_hint="'--from'")
+    client.orders("restore a volume")  # a missing key comes before any question
+    if place is None:
+        return Source(client)
+    if is_bucket:
+        return OutsideSource(client, OutsideCopy(ask_destination(str(place), **service)))
+    if is_outside_copy(Path(place)):
+        return OutsideSource(client, OutsideCopy(ask_destination(str(Path(place).resolve()))))
+    return ExportSource(client, Path(place))
+
+
+def _require_backups(source: Source, claim: str) -> list[Backup]:
+    if not (backups := source.backups(claim)) and (reason := source.explain_absence(claim)):
+        raise ControlError(reason)
+    return backups
+
+
+def _options(source: Source, *, into: str | None, only: bool) -> list[str]:
     """Return the options that advice must repeat. Without --into, it would replace the volume that is in use."""
     options = ["--only"] if only else []
-    if directory:
-        options += ["--from", str(directory)]
+    options += source.options
     if into:
         options += ["--into", into]
     return options
-
-
-class Source:
-    """The backups on the holders, or those in an export."""
-
-    def __init__(self, client: VolumeClient, directory: Path | None = None) -> None:
-        self._client = client
-        self._directory = directory
-        self._repositories: dict[Record, Path] = {}
-
-    def backups(self, claim: str) -> list[Backup]:
-        """Return the backups of a claim."""
-        if self._directory is None:
-            return self._client.backups(claim)
-        found = exported_backups(self._directory, claim)
-        self._repositories |= found
-        return [Backup(record, {}) for record in found]
-
-    def of(self, application: Application) -> dict[str, list[Backup]]:
-        """Return the backups of each claim of an application."""
-        found: dict[str, list[Backup]] = {each["claim"]: [] for each in application.volumes}
-        for claim in found:
-            with suppress(*((ControlError,) if self._directory else ())):
-                found[claim] = self.backups(claim)
-        return found
-
-    def serve(self, plan: Plan, stack: ExitStack) -> Plan:
-        """Upload the exported backups of a plan, and return a plan whose target fetches them from there."""
-        if self._directory is None:
-            return plan
-        items = []
-        for item in plan.items:
-            if item.backup is None:
-                items.append(item)
-            else:
-                record = item.backup.record
-                stack.enter_context(uploaded(self._client, record, self._repositories[record]))
-                items.append(item._replace(backup=Backup(record, {self._client.status["me"]["peer"]: ""})))
-        return replace(plan, items=items)
 
 
 def choose_plan(  # noqa: PLR0913 - the options of the command
@@ -179,14 +164,19 @@ def choose_plan(  # noqa: PLR0913 - the options of the command
     volume = application.volume
     backups = source.of(application)
     if not backups[volume["claim"]] and volume["mode"] != "no":
-        source.backups(volume["claim"])  # an export says what it lacks
+        _require_backups(source, volume["claim"])
     while True:
         try:
             return plan_restore(application, backups, names, node, only=only)
         except Doubt as doubt:
-            if not can_ask(yes=yes):
+            if doubt.common and isinstance(source, OutsideSource) and doubt.common.record.id not in names:
+                # The last run of the copy has missed one claim. A database needs all of them from one moment.
+                say(f"The newest backup that the copy has of all claims of the pod is {doubt.common}.")
+                names = [*names, doubt.common.record.id]
+            elif can_ask(yes=yes):
+                names = [*names, _ask_which(doubt)]
+            else:
                 raise
-            names = [*names, _ask_which(doubt)]
 
 
 def _ask_which(doubt: Doubt) -> str:

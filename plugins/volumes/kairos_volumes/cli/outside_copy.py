@@ -1,0 +1,126 @@
+"""Reads the backups of volumes from a copy outside the cluster. It accepts only files that a valid index names."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import click
+
+from kairos_app.cli.operator_key import read_operator_keys
+from kairos_app.cli.output import printable
+from kairos_app.cli.progress import Progress
+from kairos_core import ControlError
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.index import Index, list_clusters, read_index
+from kairos_sdk.offsite.store import Store, StoredFile
+from kairos_sdk.text import format_age
+from kairos_volumes.catalog.layout import list_of, placed
+from kairos_volumes.cli.client import VolumeClient, say
+from kairos_volumes.cli.downloads import route_of
+from kairos_volumes.cli.export import is_uploaded, upload
+from kairos_volumes.offsite.contents import KIND, Contents, repository_in
+from kairos_volumes.record import Record, parse_files
+
+
+def is_outside_copy(directory: Path) -> bool:
+    """Return True if `kairos backup mirror` writes to a directory, so that it must not be read as an export."""
+    return any(directory.glob(f"cluster-*/{KIND}/*/*/*/kairos")) or any(directory.glob("cluster-*/indexes/*/*.json"))
+
+
+class OutsideCopy:
+    """The backups that any cluster of this operator has copied to a destination. All methods raise KairosError."""
+
+    def __init__(self, destination: Destination) -> None:
+        self.destination = destination
+        self._indexes: dict[Record, Index] = {}
+        self._has_invalid_index = False
+        asyncio.run(self._read_indexes())
+
+    @property
+    def options(self) -> list[str]:
+        """The options of `kairos volume restore` that name this copy."""
+        options = ["--from", self.destination.url]
+        if self.destination.endpoint:
+            options += ["--endpoint", self.destination.endpoint]
+        if self.destination.region:
+            options += ["--region", self.destination.region]
+        if self.destination.ca:
+            options += ["--ca", "FILE"]
+        return options
+
+    @property
+    def claims(self) -> set[str]:
+        """The claims that have a backup."""
+        return {record.claim for record in self._indexes}
+
+    def records(self, claim: str) -> list[Record]:
+        """Return the backups of a claim."""
+        return [record for record in self._indexes if record.claim == claim]
+
+    def explain_absence(self, claim: str) -> str:
+        """Say why there is no backup of a claim."""
+        message = f"{self.destination} has no complete backup of {claim}"
+        if self._has_invalid_index:
+            message += ". If it was written for an earlier operator key, name that key's file in $KAIROS_OPERATOR_KEY"
+        return message
+
+    @contextmanager
+    def uploaded(self, client: VolumeClient, record: Record) -> Iterator[None]:
+        """Let the agent or bridge serve the files of a backup. They stay for a day if the block fails."""
+        with disk_errors("use a temporary file"), tempfile.TemporaryDirectory(prefix="kairos-") as directory:
+            blobs = asyncio.run(self._pass_on(client, record, Path(directory) / "file"))
+        yield
+        with suppress(ControlError):
+            for blob in blobs:
+                client.api.delete(*route_of(blob))
+
+    async def _read_indexes(self) -> None:
+        keys = read_operator_keys()
+        async with Store(self.destination) as store:
+            for uid in await list_clusters(store):
+                search = await read_index(store, uid, KIND, keys)
+                if search.refused:
+                    self._has_invalid_index = True
+                    warning = f"Warning: {search.refused[0]} is ignored. It is damaged, forged, or for another key."
+                    click.echo(printable(warning), err=True)
+                if index := search.index:
+                    age = format_age(time.time() - index.time)
+                    say(f"The volumes of the cluster {uid} in {self.destination} were last updated {age}.")
+                    self._indexes |= {each.record: index for each in Contents.of(index).backups}
+
+    async def _pass_on(self, client: VolumeClient, record: Record, file: Path) -> list[Blob]:
+        """Download each file of a backup into `file`, and upload it from there. Return all of them."""
+        progress = Progress()
+        async with Store(self.destination) as store:
+            await self._download(store, record, list_of(record), record.files, file)
+            files = placed(parse_files(await asyncio.to_thread(file.read_bytes)))
+            upload(client, record.files, file)
+            for done, (path, blob) in enumerate(files.items()):
+                progress.report(f"{record.claim}: downloading: {done * 10 // len(files) * 10} % of {len(files)} files")
+                if not is_uploaded(client, blob):  # a repeated command continues
+                    await self._download(store, record, path, blob, file)
+                    upload(client, blob, file)
+        return [record.files, *files.values()]
+
+    async def _download(self, store: Store, record: Record, path: str, blob: Blob, file: Path) -> None:
+        index = self._indexes[record]
+        name = f"{repository_in(index.cluster_uid, record)}/{path}"
+        expected = StoredFile(blob.size, blob.digest)
+        try:
+            if index.files.get(name) != expected:
+                raise OperationError(f"the index does not name {name}")
+            await store.get(name, file, expected)
+        except OperationError as error:
+            message = f"cannot read the backup {record.id} of {record.claim}: {str(error).rstrip('.')}"
+            if earlier := [each for each in self.records(record.claim) if each.time < record.time]:
+                words = ["kairos", "volume", "restore", record.claim, max(earlier, key=lambda each: each.time).id]
+                message += f". To use the backup before it: {shlex.join([*words, *self.options])}"
+            raise ControlError(message) from None

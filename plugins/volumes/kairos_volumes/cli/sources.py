@@ -1,0 +1,101 @@
+"""The places from which a restore takes its backups: the holders, an export, or the copy outside the cluster."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
+
+from kairos_core import ControlError
+from kairos_volumes.catalog.backups import Backup
+from kairos_volumes.cli.client import Application, VolumeClient
+from kairos_volumes.cli.export import exported_backups, uploaded
+from kairos_volumes.cli.outside_copy import OutsideCopy
+from kairos_volumes.cli.plans import Plan
+from kairos_volumes.record import Record
+
+
+class Source:
+    """The backups on the holders. All methods raise KairosError."""
+
+    def __init__(self, client: VolumeClient) -> None:
+        self._client = client
+
+    @property
+    def options(self) -> list[str]:
+        """The options of `kairos volume restore` that advice must repeat."""
+        return []
+
+    def backups(self, claim: str) -> list[Backup]:
+        """Return the backups of a claim. Those that this command must serve have no holders."""
+        return self._client.backups(claim)
+
+    def explain_absence(self, claim: str) -> str:
+        """Say why there is no backup of a claim, if that is not because its holders are offline."""
+        return ""
+
+    def of(self, application: Application) -> dict[str, list[Backup]]:
+        """Return the backups of each claim of an application."""
+        return {each["claim"]: self.backups(each["claim"]) for each in application.volumes}
+
+    def serve(self, plan: Plan, stack: ExitStack) -> Plan:
+        """Upload the backups that no machine holds, and return a plan whose target fetches them from there."""
+        items = []
+        for item in plan.items:
+            if item.backup is None or item.backup.holders:
+                items.append(item)
+            else:
+                self._upload(item.backup.record, stack)
+                items.append(item._replace(backup=Backup(item.backup.record, {self._client.status["me"]["peer"]: ""})))
+        return replace(plan, items=items)
+
+    def _upload(self, record: Record, stack: ExitStack) -> None:
+        raise ControlError(f"no online machine has the backup {record.id}")
+
+
+class ExportSource(Source):
+    """The backups in a directory that `kairos volume export` has written."""
+
+    def __init__(self, client: VolumeClient, directory: Path) -> None:
+        super().__init__(client)
+        self._directory = directory
+        self._repositories: dict[Record, Path] = {}
+
+    @property
+    def options(self) -> list[str]:
+        return ["--from", str(self._directory)]
+
+    def backups(self, claim: str) -> list[Backup]:
+        with suppress(ControlError):
+            self._repositories |= exported_backups(self._directory, claim)
+        return [Backup(record, {}) for record in self._repositories if record.claim == claim]
+
+    def explain_absence(self, claim: str) -> str:
+        return f"{self._directory} has no complete backup of {claim}. Name the directory of: kairos volume export"
+
+    def _upload(self, record: Record, stack: ExitStack) -> None:
+        stack.enter_context(uploaded(self._client, record, self._repositories[record]))
+
+
+class OutsideSource(Source):
+    """The backups in the copy outside the cluster. With `asks_holders`, also those that machines still have."""
+
+    def __init__(self, client: VolumeClient, copy: OutsideCopy, *, asks_holders: bool = False) -> None:
+        super().__init__(client)
+        self._copy = copy
+        self._asks_holders = asks_holders
+
+    @property
+    def options(self) -> list[str]:
+        return self._copy.options
+
+    def backups(self, claim: str) -> list[Backup]:
+        held = super().backups(claim) if self._asks_holders else []
+        records = {each.record for each in held}
+        return [*held, *(Backup(record, {}) for record in self._copy.records(claim) if record not in records)]
+
+    def explain_absence(self, claim: str) -> str:
+        return self._copy.explain_absence(claim)
+
+    def _upload(self, record: Record, stack: ExitStack) -> None:
+        stack.enter_context(self._copy.uploaded(self._client, record))

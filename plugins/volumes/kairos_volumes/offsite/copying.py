@@ -1,0 +1,287 @@
+"""One run of the copy: uploads what is missing, writes a new index, and only then deletes what has expired."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import secrets
+import shutil
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path, PurePosixPath
+
+from kairos_core import KairosError, PeerId
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.blobs.transfer import Blobs
+from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.offsite.index import Index, IndexKey, IndexSearch, delete_old_indexes, read_index, write_index
+from kairos_sdk.offsite.store import Store, StoredFile
+from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_volumes.catalog.backups import Backup, Document, format_time, read_backups
+from kairos_volumes.catalog.export_plan import wanted_ids
+from kairos_volumes.catalog.layout import list_of, placed, record_of
+from kairos_volumes.catalog.origins import Origins, by_claim
+from kairos_volumes.cluster.listing import ask_master
+from kairos_volumes.offsite.contents import (
+    KIND,
+    Contents,
+    Copied,
+    claim_of,
+    count_unused,
+    deletable,
+    kept_backups,
+    repository_in,
+    volumes_directory,
+)
+from kairos_volumes.record import Record, parse_files
+from kairos_volumes.shared_parts import SharedParts
+
+_SPOOL = "offsite-spool"
+
+
+@dataclass(slots=True, kw_only=True)
+class Outcome:
+    """The observations of one run. All mappings are by claim."""
+
+    failed: dict[str, str] = field(default_factory=dict)
+    """Why the copy lacks a backup that the cluster has."""
+    copied: dict[str, int] = field(default_factory=dict)
+    """When the last backup was added."""
+    damaged: dict[str, int] = field(default_factory=dict)
+    """The number of missing or damaged files that no holder could replace."""
+    invalid_index: str = ""
+    """An index that is not authentic, and that sorts after the newest valid one."""
+    undeleted: str = ""
+    """Why expired files are still there."""
+
+
+def network_time(parts: SharedParts) -> float:
+    """Return the Unix time on which the machines agree. S3 refuses requests from a wrong clock."""
+    return time.time() + parts.host.clock_offset
+
+
+async def copy_volumes(parts: SharedParts, settings: OffsiteSettings, store: Store, *, check: bool) -> Outcome:
+    """Bring the copy up to date. With `check`, first download one random file. Raises KairosError."""
+    key = IndexKey.from_settings(settings)
+    # First, so that it names no backup that is too new to be found.
+    listing = await ask_master(parts, is_fresh=True, with_uid=True)
+    if not listing["volumes"]:
+        return Outcome()
+    if not isinstance(uid := listing.get("cluster_uid"), str):
+        raise OperationError("the master runs an older Kairos, which does not say which cluster it has. Upgrade it")
+    search = await read_index(store, uid, KIND, key)
+    async with _open_spool(parts) as spool:
+        run = _Run(parts, store, spool, uid, search)
+        await run.survey(check=check)
+        await run.add_newest(listing["volumes"])
+    await run.finish(key, keep_all=settings.keep_all)
+    return run.outcome
+
+
+@asynccontextmanager
+async def _open_spool(parts: SharedParts) -> AsyncIterator[Blobs]:
+    directory = parts.directory / _SPOOL
+    await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)  # a power cut may have left a file
+    spool = parts.open_store(directory)
+    spool.client = parts.client
+    spool.store.is_durable = False
+    try:
+        async with parts.client.keep_open():
+            yield spool
+    finally:
+        parts.stores.remove(spool)
+        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+
+
+class _Run:
+    """`_files` and `_backups` become the next index. `_stored` has the sizes of the files that are in the store."""
+
+    def __init__(self, parts: SharedParts, store: Store, spool: Blobs, uid: str, search: IndexSearch) -> None:
+        self.outcome = Outcome()
+        self._parts = parts
+        self._store = store
+        self._spool = spool
+        self._uid = uid
+        self._search = search
+        self._before = Contents.of(search.index)
+        self._backups = list(self._before.backups)
+        self._files = dict(search.index.files) if search.index else {}
+        self._damaged = set(self._before.damaged)
+        self._protected = set(self._before.protected)
+        self._stored: dict[str, int] = {}
+        self._wanted: set[tuple[str, str]] = set()
+        self._unfinished_files: set[str] = set()
+
+    async def survey(self, *, check: bool) -> None:
+        """Find out which files the store has."""
+        self._stored = await self._store.files(volumes_directory(self._uid))
+        if self._search.refused:
+            self._protected |= self._stored.keys() - self._files.keys()
+        # The operator may have put a damaged file back.
+        suspects = sorted(self._damaged & self._stored.keys() & self._files.keys())
+        if check and self._files:
+            for name in dict.fromkeys((*suspects, secrets.choice(list(self._files)))):
+                if await self._store.verify(name, self._files[name]):
+                    self._damaged.discard(name)
+                else:
+                    self._damaged.add(name)
+
+    async def add_newest(self, volumes: Sequence[Document]) -> None:
+        """Copy the backups that a restore of these volumes would want, and repair earlier ones."""
+        found = read_backups(await self._parts.transfers.backups(""))
+        cluster = self._parts.host.cluster
+        origins = Origins(volumes, [str(peer) for peer in cluster.masters] if cluster else (), found)
+        latest = by_claim(found)
+        wanted = wanted_ids(origins, latest)
+        damaged = self._count_damage()
+        for claim, volume in sorted(origins.volumes.items()):
+            if volume["mode"] == "no":
+                continue
+            ids = wanted.get(claim, set())
+            self._wanted.update((claim, name) for name in ids)
+            held = list(filter(origins.is_credible, latest.get(claim, ())))
+            known = {each.record.id for each in self._backups if each.record.claim == claim}
+            known.update(each.record.id for each in held)
+            if claim in damaged or not ids <= known:
+                held = list(filter(origins.is_credible, read_backups(await self._parts.transfers.backups(claim))))
+            await self._add_claim(volume, held, ids, is_damaged=claim in damaged)
+
+    async def _add_claim(
+        self, volume: Document, held: Sequence[Backup], ids: Collection[str], *, is_damaged: bool
+    ) -> None:
+        claim = volume["claim"]
+        copied = {each.record for each in self._backups if each.record.claim == claim}
+        for backup in reversed(held):
+            record = backup.record
+            if record in copied and is_damaged:
+                with suppress(KairosError):  # the damage is reported
+                    await self._upload(backup)
+            elif record not in copied and record.id in ids:
+                try:
+                    await self._upload(backup)
+                except KairosError as error:
+                    self.outcome.failed[claim] = str(error)
+                    await self._store.directories()  # ends the run if the destination is gone
+                else:
+                    self._backups.insert(0, Copied(record, int(network_time(self._parts))))
+                    copied.add(record)
+        reported = (volume.get("report") or {}).get("time", 0)
+        if reported > max((each.time for each in copied if each.uid == volume["uid"]), default=0):
+            self.outcome.failed.setdefault(claim, f"no online machine has its backup of {format_time(reported)}")
+
+    async def _upload(self, backup: Backup) -> None:
+        """Upload the missing files of a backup, and then add all of them to the index. Raises KairosError."""
+        record = backup.record
+        sources = [PeerId.parse(each) for each in backup.holders]
+        async with self._fetched(record.files, sources) as path:
+            with disk_errors(f"read {path}"):
+                listed = await asyncio.to_thread(path.read_bytes)
+        blobs = await asyncio.to_thread(self._blobs_of, record, listed)
+        files = {name: StoredFile(blob.size, blob.digest) for name, blob in blobs.items()}
+        # Only `config` and the lists have names that other bytes can have too.
+        if name := next((name for name, file in files.items() if self._files.get(name, file) != file), None):
+            raise OperationError(f"the backup {record.id} would replace {name}, which earlier backups need")
+        self._unfinished_files.update(files)
+        for name, blob in blobs.items():
+            if not self._has(name, blob.size):
+                async with self._fetched(blob, sources) as path:
+                    self._note(name, await self._store.put(name, path, sha256=blob.digest))
+        name = f"{repository_in(self._uid, record)}/{record_of(record)}"
+        if name not in self._files or not self._has(name, self._files[name].size):
+            files[name] = await self._store.write(name, json.dumps(record.to_json()).encode())
+            self._note(name, files[name])
+        self._files |= files
+        self._unfinished_files.difference_update(files)
+
+    def _blobs_of(self, record: Record, listed: bytes) -> dict[str, Blob]:
+        """Return the files of a backup and its list, by their names in the store. Raises ProtocolError."""
+        repository = repository_in(self._uid, record)
+        blobs = placed(parse_files(listed)) | {list_of(record): record.files}
+        return {f"{repository}/{path}": blob for path, blob in blobs.items()}
+
+    @asynccontextmanager
+    async def _fetched(self, blob: Blob, sources: Sequence[PeerId]) -> AsyncIterator[Path]:
+        """Provide a verified file. This machine may run from a memory card, so it keeps only one at a time."""
+        for each in tuple(self._parts.stores):  # this machine may be a holder
+            if await each.store.is_intact(blob):
+                yield each.store.path(blob)
+                return
+        try:
+            yield await self._spool.fetch(blob, sources)
+        finally:
+            self._spool.store.remove(blob)
+
+    def _has(self, name: str, size: int) -> bool:
+        return self._stored.get(name) == size and name not in self._damaged
+
+    def _note(self, name: str, file: StoredFile) -> None:
+        self._stored[name] = file.size
+        self._damaged.discard(name)
+
+    def _count_damage(self) -> Counter[str]:
+        return Counter(claim_of(name) for name, file in self._files.items() if not self._has(name, file.size))
+
+    async def finish(self, key: IndexKey, *, keep_all: bool) -> None:
+        """Write the index if anything has changed, and then delete the files that no retained index names."""
+        unused: Mapping[str, int] = {}
+        if not keep_all:
+            await self._expire()
+            unnamed = self._stored.keys() - self._files.keys() - self._protected - self._unfinished_files
+            unused = count_unused(sorted(unnamed), self._before.unused, self.outcome.failed)
+        contents = Contents(
+            backups=self._backups,
+            unused=unused,
+            protected=self._protected & self._stored.keys(),
+            damaged=self._damaged & self._files.keys(),
+        )
+        self.outcome.copied = {each.record.claim: each.time for each in reversed(self._backups)}
+        self.outcome.damaged = dict(self._count_damage())
+        index = self._search.index
+        content = contents.to_json()
+        if self._search.refused or content != self._before.to_json():
+            now = network_time(self._parts)
+            draft = Index(cluster_uid=self._uid, kind=KIND, time=now, files=self._files, content=content)
+            index = await write_index(self._store, draft, key, index)
+        if index is None:
+            return
+        later = (name for name in self._search.refused if int(PurePosixPath(name).stem) > index.number)
+        self.outcome.invalid_index = next(later, "")
+        if not (keep_all or self._search.refused):
+            await self._delete(index, deletable(unused))
+
+    async def _expire(self) -> None:
+        """Drop the expired backups, and the files that only they need."""
+        kept = kept_backups(self._backups, self._wanted)
+        expired = set(self._backups).difference(kept)
+        self._backups = kept
+        for repository in {repository_in(self._uid, each.record) for each in expired}:
+            remaining = [each.record for each in kept if repository_in(self._uid, each.record) == repository]
+            if (needed := await self._needed_by(remaining)) is not None:
+                for name in [name for name in self._files if name.startswith(f"{repository}/") and name not in needed]:
+                    del self._files[name]
+
+    async def _needed_by(self, records: Sequence[Record]) -> set[str] | None:
+        """Return the files of some backups in the copy, or None if a list of files is missing or damaged."""
+        needed: set[str] = set()
+        for record in records:
+            repository = repository_in(self._uid, record)
+            name = f"{repository}/{list_of(record)}"
+            listed = await self._store.read(name, record.files.size) or b""
+            if hashlib.sha256(listed).hexdigest() != record.files.digest:
+                self._damaged.add(name)
+                return None
+            needed.update(await asyncio.to_thread(self._blobs_of, record, listed))
+            needed.add(f"{repository}/{record_of(record)}")
+        return needed
+
+    async def _delete(self, index: Index, names: Sequence[str]) -> None:
+        try:
+            await delete_old_indexes(self._store, index)
+            for name in names:
+                await self._store.delete(name)
+        except OperationError as error:  # the copy is complete all the same
+            self.outcome.undeleted = str(error)

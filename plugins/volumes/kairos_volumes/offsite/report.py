@@ -1,0 +1,118 @@
+"""The ledger topic `volume-offsite`, from which every machine derives the findings about the copy of the volumes.
+
+Each machine with `p2p.offsite` has an entry with its "place", which is the same for the same destination. A writer adds
+the result of its last run: {"time", "complete", "error", "undeleted", "invalid_index", "failed": [[claim, when it was
+last copied, reason], …], "damaged": [[claim, files], …], "more"}. Times are network time, and 0 means never.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from kairos_core import Finding, JobHost, PeerId, Severity, safe_name
+from kairos_core.model import Command, Remedy
+from kairos_sdk.text import clean, format_age
+from kairos_volumes.record import CLAIM
+from kairos_volumes.topics import OFFSITE, is_node, is_online
+
+INTERVAL = 6 * 3600
+"""Seconds between two runs of the copy."""
+
+LATE = 2 * INTERVAL + 3600
+"""Seconds after which a copy is late: it has missed two runs, and the second has had an hour to upload."""
+
+MAX_ROWS = 10
+"""Claims of each kind of problem in an entry. Many claims usually have the same cause."""
+
+MAX_TEXT = 300
+"""Characters of each reason in an entry."""
+
+_CHECK = "outside copy"
+_SET_UP = Command("kairos backup mirror")
+
+
+def candidates(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
+    """Return the entries that count. If a master has one, no worker can contradict it, or take over its work."""
+    entries = {peer: entry for peer, entry in host.published(OFFSITE).items() if is_node(host, peer)}
+    masters = host.cluster.masters if host.cluster else frozenset()
+    return {peer: entry for peer, entry in entries.items() if peer in masters} or entries
+
+
+def is_writer(host: JobHost, place: str) -> bool:
+    """Return True unless another online machine with the same destination comes first."""
+    rivals = (peer for peer, entry in candidates(host).items() if entry.get("place") == place and is_online(host, peer))
+    return min(rivals, default=host.me.peer) == host.me.peer
+
+
+def offsite_findings(host: JobHost) -> list[Finding]:
+    """Return the problems of the last run, whichever machine has made it."""
+    if not (entries := candidates(host)):
+        return []
+    peer = max(entries, key=lambda peer: (_number(entries[peer].get("time")), is_online(host, peer), peer))
+    name = safe_name(next((each.name for each in host.members() if each.peer == peer), ""), peer)
+    now = time.time() + host.clock_offset
+    return list(findings_of(entries[peer], name, now, is_catching_up=host.is_catching_up))
+
+
+def findings_of(
+    entry: Mapping[str, Any], writer: str, now: float, *, is_catching_up: bool = False
+) -> Iterator[Finding]:
+    """Yield the findings for a writer's entry. A failure is only a note while the copy is still recent."""
+    complete = _number(entry.get("complete"))
+    if error := clean(entry.get("error"), MAX_TEXT):
+        message = f"{writer} cannot copy the volumes out of the cluster: {error}"
+        remedy = Remedy(f"fix the cause; {writer} keeps trying. To change the access key or the place: ", _SET_UP)
+        yield Finding(_CHECK, _severity(complete, now), message, remedy, code="volume-offsite-failing", subject=writer)
+    elif now - (complete or _number(entry.get("since")) or now) > LATE and not is_catching_up:
+        message = f"the copy of the volumes outside the cluster is late: {_last_copy(complete, now)}"
+        remedy = Remedy(f"check that {writer} is online, and how fast it can upload: ", Command("kairos status"))
+        yield Finding(_CHECK, Severity.WRONG, message, remedy, code="volume-offsite-late")
+    for claim, copied, reason in _rows(entry.get("failed"), 3):
+        last = _last_copy(_number(copied), now)
+        message = f"the copy outside the cluster lacks a backup of {claim} ({last}): {clean(reason, MAX_TEXT)}"
+        remedy = Remedy(f"fix the cause; {writer} keeps trying. See: ", Command(f"kairos volume list {claim}"))
+        severity = _severity(_number(copied), now)
+        yield Finding(_CHECK, severity, message, remedy, code="volume-offsite-late", subject=claim)
+    yield from _damage(entry)
+    if reason := clean(entry.get("undeleted"), MAX_TEXT):
+        message = f"{writer} cannot delete expired backups of volumes from the copy outside the cluster: {reason}"
+        remedy = Remedy("allow it to delete, or add --keep-all to: ", _SET_UP)
+        yield Finding(_CHECK, Severity.NOTE, message, remedy, code="volume-offsite-not-expired", subject=writer)
+    if more := _number(entry.get("more")):
+        message = f"the copies of {more} more volumes are late or damaged"
+        advice = "fix the problems of the volumes that are listed; the others then appear"
+        yield Finding(_CHECK, Severity.NOTE, message, advice, code="more-volume-offsite-problems")
+
+
+def _damage(entry: Mapping[str, Any]) -> Iterator[Finding]:
+    for claim, count in _rows(entry.get("damaged"), 2):
+        message = (
+            f"the copy of {claim} outside the cluster has missing or damaged files that no online machine can "
+            f"replace: {_number(count)}"
+        )
+        remedy = "check that storage, and who can write to it. This ends when the backups with those files expire"
+        yield Finding(_CHECK, Severity.WRONG, message, remedy, code="volume-offsite-damaged", subject=claim)
+    if name := clean(entry.get("invalid_index"), MAX_TEXT):
+        message = f"the copy outside the cluster has an index that is damaged or forged: {name}"
+        remedy = "check who can write to that storage, and delete the file. Until then, no backup of a volume expires"
+        yield Finding(_CHECK, Severity.WRONG, message, remedy, code="volume-offsite-damaged")
+
+
+def _severity(copied: int, now: float) -> Severity:
+    return Severity.WRONG if not copied or now - copied > LATE else Severity.NOTE
+
+
+def _last_copy(copied: int, now: float) -> str:
+    return f"last copied {format_age(now - copied)}" if copied else "never copied"
+
+
+def _rows(rows: object, length: int) -> Iterator[list[Any]]:
+    for row in rows[:MAX_ROWS] if isinstance(rows, list) else ():
+        if isinstance(row, list) and len(row) >= length and isinstance(row[0], str) and CLAIM.fullmatch(row[0]):
+            yield row[:length]
+
+
+def _number(value: object) -> int:
+    return value if type(value) is int and 0 <= value < 1 << 35 else 0

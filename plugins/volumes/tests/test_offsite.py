@@ -1,0 +1,253 @@
+"""Copies backups from real holders into a real directory, and reads them back as a restore does."""
+
+import asyncio
+import hashlib
+from base64 import b64decode
+from contextlib import AsyncExitStack
+from types import SimpleNamespace
+
+import pytest
+from kairos_volumes.cli import outside_copy
+from kairos_volumes.cli.outside_copy import OutsideCopy, is_outside_copy
+from kairos_volumes.holding.retention import DAY, HOUR
+from kairos_volumes.offsite import copying
+from kairos_volumes.offsite.contents import KIND, Contents
+from kairos_volumes.offsite.copying import Outcome, copy_volumes
+
+from kairos_core import ControlError, SecretStr
+from kairos_sdk.errors import OperationError
+from kairos_sdk.offsite.destination import parse_destination
+from kairos_sdk.offsite.index import IndexKey, read_index
+from kairos_sdk.offsite.store import Store
+from kairos_sdk.offsite_settings import OffsiteSettings
+from plugins.volumes.tests.holders import open_site
+from plugins.volumes.tests.records import identity
+
+KEY = IndexKey.derive(identity(0), b"s" * 16)
+
+
+class WatchedStore(Store):
+    """Notes each upload, and refuses the files that a test names."""
+
+    def __init__(self, directory, spool):
+        super().__init__(parse_destination(str(directory)))
+        self.uploads = []
+        self.refused = ()
+        self.spool = spool
+
+    async def put(self, name, source, *, sha256=""):
+        assert len(list(self.spool.iterdir())) == 1, "the writer holds one file at a time"
+        if source.read_bytes() in self.refused:
+            raise OperationError("the bucket is full")
+        if "/data/" in name:
+            self.uploads.append(source.read_bytes())
+        return await super().put(name, source, sha256=sha256)
+
+
+class World:
+    """A site with the claim default/db on `node`, whose backups `holder` has. The master copies them to `nas`."""
+
+    def __init__(self, site, nas):
+        self.site = site
+        self.nas = nas
+        self.node = site.add()
+        self.holder = site.add()
+        self.store = WatchedStore(nas, site.master.parts.directory / "offsite-spool")
+        self.assign("db")
+
+    def assign(self, name, **fields):
+        self.site.assign(self.node, name)
+        self.site.volumes[f"default/{name}"] |= {"mode": "", **fields}
+
+    async def back_up(self, *contents, after=HOUR, **fields):
+        self.site.now += after
+        digest = await self.node.back_up([self.holder], *contents, **fields)
+        self.site.volumes[f"default/{fields.get('name', 'db')}"]["report"]["time"] = int(self.site.now)
+        return digest
+
+    async def copy(self, *, key=KEY, check=False, **settings):
+        secret = SecretStr(key.secret.hex())
+        settings = OffsiteSettings(destination=str(self.nas), salt=key.salt.hex(), index_key=secret, **settings)
+        self.store.uploads.clear()
+        return await copy_volumes(self.site.master.parts, settings, self.store, check=check)
+
+    async def replace_often(self, **options):
+        """Copy enough backups of one day that the files of those before them are deleted."""
+        for _ in range(3):
+            await self.back_up(after=60)
+            await self.copy(**options)
+
+    async def copied(self):
+        index = (await read_index(self.store, self.site.uid, KIND, KEY)).index
+        return [each.record.digest for each in Contents.of(index).backups]
+
+    def packs(self):
+        return {file.read_bytes() for file in self.nas.glob("*/volumes/*/*/*/data/*/*")}
+
+    def file(self, content):
+        [file] = self.nas.rglob(hashlib.sha256(content).hexdigest())
+        return file
+
+    def indexes(self):
+        return sorted(self.nas.glob("*/indexes/volumes/*"))
+
+
+@pytest.fixture
+async def world(tmp_path, monkeypatch):
+    (tmp_path / "nas").mkdir()
+    async with AsyncExitStack() as stack:
+        site = await stack.enter_async_context(open_site(tmp_path, monkeypatch))
+        monkeypatch.setattr(copying, "time", SimpleNamespace(time=lambda: site.now))
+        monkeypatch.setattr(outside_copy, "read_operator_keys", lambda: [identity(0)])
+        world = World(site, tmp_path / "nas")
+        await stack.enter_async_context(world.store)
+        yield world
+
+
+async def test_only_missing_files_are_uploaded_also_after_a_failed_run(world):
+    first = await world.back_up(b"a", b"b")
+    await world.copy()
+    assert sorted(world.store.uploads) == [b"a", b"b"]
+    indexes = world.indexes()
+    assert await world.copy() == Outcome(copied={"default/db": world.site.now})
+    assert (world.store.uploads, world.indexes()) == ([], indexes)
+
+    second = await world.back_up(b"a", b"c", b"d", after=DAY)
+    world.store.refused = [max(b"c", b"d", key=lambda each: hashlib.sha256(each).digest())]
+    for _ in range(4):
+        assert (await world.copy()).failed == {"default/db": "the bucket is full"}
+    assert await world.copied() == [first]
+    world.store.refused, refused = (), world.store.refused
+    assert not (await world.copy()).failed
+    assert (world.store.uploads, await world.copied()) == (refused, [second, first])
+
+
+async def test_a_file_is_deleted_only_when_no_retained_index_names_it(world):
+    await world.back_up(b"shared", b"old")
+    await world.copy()
+    note = world.file(b"old").with_name("note.txt")
+    note.write_text("not from Kairos")
+    newest = await world.back_up(b"shared", b"new")
+    for _ in range(3):
+        assert b"old" in world.packs()
+        await world.copy()
+    assert world.packs() == {b"shared", b"new", b"not from Kairos"}
+    assert await world.copied() == [newest]
+    assert len(world.indexes()) == 3
+
+
+async def test_nothing_is_deleted_with_keep_all(world):
+    await world.back_up(b"old")
+    await world.copy(keep_all=True)
+    await world.replace_often(keep_all=True)
+    assert b"old" in world.packs()
+    assert len(await world.copied()) == len(world.indexes()) == 4
+
+
+async def test_a_new_cluster_with_the_same_file_leaves_the_copy_of_the_lost_one_alone(world):
+    await world.back_up(b"old")
+    await world.copy()
+    before = set(world.nas.rglob("*"))
+    world.site.uid = "another"
+    await world.replace_often()
+    assert {file for file in world.nas.rglob("*") if "cluster-one" in file.parts} == before
+
+
+async def test_a_deleted_claim_and_an_offline_holder_delete_nothing(world):
+    world.assign("other")
+    digests = {await world.back_up(b"db"), await world.back_up(b"other", name="other")}
+    await world.copy()
+    world.site.delete("other")
+    await world.back_up(b"new", after=100 * DAY)
+    world.holder.set_online(False)
+    for _ in range(4):
+        assert "no online machine has its backup" in (await world.copy()).failed["default/db"]
+    assert (set(await world.copied()), world.packs()) == (digests, {b"db", b"other"})
+
+
+async def test_an_excluded_claim_is_not_copied(world):
+    await world.back_up()
+    world.site.volumes["default/db"]["mode"] = "no"
+    assert await world.copy() == Outcome()
+    assert not list(world.nas.iterdir())
+
+
+async def test_the_files_of_an_index_with_another_key_are_never_deleted(world):
+    await world.back_up(b"old")
+    await world.copy(key=IndexKey.derive(identity(9), b"t" * 16))
+    await world.replace_often()
+    await world.replace_often()
+    assert b"old" in world.packs()
+    assert len(await world.copied()) == 1
+
+
+async def test_a_forged_index_is_reported_and_stops_all_deletion(world):
+    await world.back_up(b"old")
+    await world.copy()
+    forged = world.indexes()[0].with_name("999999999999.json")
+    forged.write_bytes(world.indexes()[0].read_bytes())
+    await world.replace_often()
+    assert (await world.copy()).invalid_index.endswith(forged.name)
+    assert b"old" in world.packs()
+
+
+async def test_damage_is_repaired_while_a_holder_has_the_file_and_is_reported_otherwise(world, monkeypatch):
+    await world.back_up(b"a", b"b")
+    await world.copy()
+    monkeypatch.setattr(copying.secrets, "choice", lambda names: next(it for it in names if it.endswith(rotten.name)))
+    rotten = world.file(b"a")
+    rotten.write_bytes(b"x")
+    world.file(b"b").unlink()
+    world.holder.set_online(False)
+    assert (await world.copy(check=True)).damaged == {"default/db": 2}
+    world.holder.set_online(True)
+    assert not (await world.copy()).damaged
+    assert world.packs() == {b"a", b"b"}
+
+
+async def test_the_claims_of_a_pod_keep_a_common_freeze_while_one_of_them_fails(world):
+    for name in ("db", "log"):
+        world.assign(name, freeze_group="pod")
+    common = {await world.back_up(name=name, group="first") for name in ("db", "log")}
+    await world.copy()
+    newer = await world.back_up(name="db", group="second")
+    await world.back_up(b"large", name="log", group="second")
+    world.store.refused = [b"large"]
+    assert list((await world.copy()).failed) == ["default/log"]
+    assert set(await world.copied()) == {*common, newer}
+
+
+def read_back(nas):
+    """Return the content of the files that a restore of default/db passes to the bridge."""
+    received = {}
+
+    def put(body, route, digest, size):
+        received[digest] = received.get(digest, b"") + b64decode(body["data"])
+        return {"offset": len(received[digest])}
+
+    copy = OutsideCopy(parse_destination(str(nas)))
+    if not (records := copy.records("default/db")):
+        raise ControlError(copy.explain_absence("default/db"))
+    with copy.uploaded(SimpleNamespace(api=SimpleNamespace(put=put, delete=lambda *_: None)), records[0]):
+        return set(received.values())
+
+
+async def test_a_restore_accepts_only_files_that_a_valid_index_names(world):
+    await world.back_up(b"old", after=DAY)
+    await world.copy()
+    await world.back_up(b"new", after=DAY)
+    await world.copy()
+    assert b"new" in await asyncio.to_thread(read_back, world.nas)
+
+    world.file(b"new").write_bytes(b"bad")
+    with pytest.raises(
+        ControlError, match=r"is damaged\. To use the backup before it: kairos volume restore .* --from"
+    ):
+        await asyncio.to_thread(read_back, world.nas)
+
+    for file in world.indexes():
+        file.unlink()
+    assert is_outside_copy(world.nas), "it must not pass for an export, which has no index"
+    await world.copy(key=IndexKey.derive(identity(9), KEY.salt))
+    with pytest.raises(ControlError, match="has no complete backup of default/db"):
+        await asyncio.to_thread(read_back, world.nas)

@@ -1,0 +1,79 @@
+"""The retention of the copy outside the cluster, the choice of its writer, and its findings."""
+
+from types import SimpleNamespace
+
+import pytest
+from kairos_volumes.holding.retention import DAY
+from kairos_volumes.offsite.contents import Copied, deletable, kept_backups
+from kairos_volumes.offsite.report import LATE, findings_of, is_writer
+
+from kairos_core import Severity
+from plugins.volumes.tests.records import identity, signed_record
+
+NOW = 3000 * 7 * DAY - 1
+
+
+def copied(age, **fields):
+    return Copied(signed_record(**{"time": NOW - age, **fields}), NOW - age)
+
+
+def test_seven_daily_and_four_weekly_backups_stay_whatever_their_records_say():
+    backups = [copied(days * DAY, time=days) for days in range(40)]
+    assert [(NOW - each.time) // DAY for each in kept_backups(backups, ())] == [0, 1, 2, 3, 4, 5, 6, 7, 14, 21]
+
+
+def test_the_last_good_backup_the_one_before_a_break_and_that_of_an_earlier_claim_stay():
+    expired, before_break, earlier_claim = copied(4), copied(5), copied(6, uid="earlier")
+    newest = copied(1, missing="a file", before_break=before_break.record.id)
+    backups = [newest, copied(3), expired, before_break, earlier_claim]
+    assert kept_backups(backups, ()) == [each for each in backups if each != expired]
+
+
+def test_snapshots_are_deleted_before_the_files_that_they_need():
+    paths = [f"data/00/{'0' * 64}", f"snapshots/{'0' * 64}", f"index/{'0' * 64}"]
+    names = deletable({f"cluster-one/volumes/default/db/repository/{path}": 3 for path in paths})
+    assert [name.split("/")[5] for name in names] == ["snapshots", "index", "data"]
+
+
+def test_the_first_online_master_with_the_destination_writes_and_no_worker_displaces_it():
+    worker, first, second = sorted(identity(number).peer_id for number in (1, 2, 3))
+    online = {worker, first, second}
+    entries = {peer: {"place": "here"} for peer in online}
+
+    def writes(peer):
+        host = SimpleNamespace(
+            me=SimpleNamespace(peer=peer),
+            identity=SimpleNamespace(peer_id=peer),
+            cluster=SimpleNamespace(masters={first, second}),
+            published=lambda topic: entries,
+            has_join_token=lambda peer: True,
+            is_member=lambda peer: True,
+            is_alive=online.__contains__,
+        )
+        return is_writer(host, "here")
+
+    assert list(filter(writes, entries)) == [first]
+    online.remove(first)
+    assert list(filter(writes, online)) == [second]
+
+
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        ({"complete": NOW - LATE}, []),
+        ({"since": NOW}, []),
+        ({"since": NOW - LATE - 1}, [("volume-offsite-late", Severity.WRONG)]),
+        ({"complete": NOW - LATE - 1}, [("volume-offsite-late", Severity.WRONG)]),
+        ({"complete": NOW, "error": "no answer"}, [("volume-offsite-failing", Severity.NOTE)]),
+        ({"error": "no answer"}, [("volume-offsite-failing", Severity.WRONG)]),
+        ({"failed": [["shop/db", NOW, "full"]]}, [("volume-offsite-late", Severity.NOTE)]),
+        ({"failed": [["shop/db", NOW - LATE - 1, "full"]]}, [("volume-offsite-late", Severity.WRONG)]),
+        ({"damaged": [["shop/db", 1]]}, [("volume-offsite-damaged", Severity.WRONG)]),
+        ({"invalid_index": "9.json"}, [("volume-offsite-damaged", Severity.WRONG)]),
+        ({"undeleted": "denied"}, [("volume-offsite-not-expired", Severity.NOTE)]),
+        ({"more": 2}, [("more-volume-offsite-problems", Severity.NOTE)]),
+        ({"complete": "x", "error": 1, "failed": [["a; b", 0, ""], [], 3], "damaged": {}, "more": -1}, []),
+    ],
+)
+def test_a_failure_becomes_wrong_when_the_copy_is_late(entry, expected):
+    assert [(each.code, each.verdict) for each in findings_of(entry, "node-1", NOW)] == expected
