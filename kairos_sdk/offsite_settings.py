@@ -36,6 +36,7 @@ class OffsiteSettings(Settings):
         default="", pattern=r"^([0-9a-f]{2})*$", description="With the operator key, this gives index_key. Hexadecimal."
     )
     index_key: SecretStr | None = setting(default=None, description="Authenticates the copy's indexes. Hexadecimal.")
+    cluster_file: SecretStr | None = setting(default=None, description="The cluster's file, signed and encrypted.")
     keep_all: bool = setting(default=False, description="Never delete anything from the copy.")
     volumes: bool = setting(default=True, description="Also copy the backups of the volumes.")
     limit_mbit: int = setting(default=0, ge=0, description="Megabits per second for uploads; 0 means no limit.")

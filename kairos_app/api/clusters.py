@@ -21,7 +21,7 @@ from pathlib import Path
 from kairos_core.errors import ConfigError
 from kairos_sdk.system import directories
 
-__all__ = ["Cluster", "new_cluster_file", "remember_cluster"]
+__all__ = ["Cluster", "new_cluster_file", "remember_cluster", "selected_cluster"]
 
 VARIABLE = "KAIROS_CLUSTER"
 DEFAULT = "kairos"

@@ -5,7 +5,7 @@ The optional SECTION is a key of `command_table.SECTIONS`; `[SECTION, linux]` ma
 `[SECTION, everyday]` one that `kairos --help` lists. The module implements `register_commands`, and is imported only
 when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos
 doctor` check other machines. Each `before-loss.NAME` runs before a command gives up a machine, and each
-`after-loss.NAME` afterwards.
+`after-loss.NAME` afterwards. `init.from` returns the cluster's file for `kairos init --from`.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING
 import click
 
 from kairos_app.cli.command_table import ALIASES, COMMANDS, FOR_NODES, SECTIONS
-from kairos_core.errors import KairosError
+from kairos_core.errors import KairosError, PluginError
 
 if TYPE_CHECKING:
     from kairos_core.registry.providers import Provider
     from kairos_sdk.offsite.destination import Destination
 
-__all__ = ["run_after_loss"]
+__all__ = ["fetch_cluster_file", "run_after_loss"]
 
 
 def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:
@@ -102,6 +102,14 @@ def run_after_loss(api: str | None, *, yes: bool, destination: Destination | Non
             if destination is not None and "destination" in inspect.signature(command.callback).parameters:
                 arguments["destination"] = destination
             click.get_current_context().invoke(command, **arguments)
+
+
+def fetch_cluster_file(destination: str, *, name: str, endpoint: str, region: str, ca: str) -> str:
+    """Return the text of the cluster's file from the copy outside the cluster. Raises KairosError."""
+    if (offer := find_plugin_command("init.from")) is None:
+        raise PluginError("--from needs the plugin fleet. Install the package kairos-fleet")
+    options = {"name": name, "endpoint": endpoint, "region": region, "ca": ca}
+    return str(click.get_current_context().invoke(offer.create(), destination=destination, **options))
 
 
 def undeclared_commands() -> dict[str, Provider]:

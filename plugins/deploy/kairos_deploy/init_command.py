@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from kairos_app.cli.output import print_or_save
+from kairos_app.cli.plugin_commands import fetch_cluster_file
 from kairos_app.cli.progress import ask, yes_option
 from kairos_app.cli.sudo import runnable
 from kairos_core import ConfigError
@@ -62,6 +63,10 @@ sh -c "$script" install.sh "$from" &&
 @click.option(
     "--output", type=click.Path(path_type=Path, dir_okay=False), help="With --cloud-init: write to this new file."
 )
+@click.option("--from", "source", metavar="DESTINATION", help="Fetch a lost cluster's file from its outside copy.")
+@click.option("--endpoint", default="", metavar="URL", help="With --from: the URL of the S3 service.")
+@click.option("--ca", default="", metavar="FILE", help="With --from: the certificate of that service's private CA.")
+@click.option("--region", default="", help="With --from: the region of the bucket.")
 @yes_option("Ask nothing, and use the defaults.")
 def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool, **chosen: Any) -> None:
     """Write a commented configuration file for a new cluster.
@@ -76,7 +81,16 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     if not cloud_init and (join is not None or output is not None):
         raise click.UsageError("--output, --join and --no-join need --cloud-init.")
     path = path or default_path()
+    source = chosen.pop("source", None)
+    service = {name: chosen.pop(name, "") for name in ("endpoint", "region", "ca")}
+    if source is None and any(service.values()):
+        raise click.UsageError("--endpoint, --region and --ca need --from.")
     choices = Choices(**chosen)
+    if source is not None:
+        if cloud_init:
+            raise click.UsageError("run the command first with --from, and then with --cloud-init.")
+        _fetch(path, choices, source, service)
+        return
     config = ConfigFile.read(path)
     if join and not (config and config.summary.quorum):  # without a quorum in the token, minimum_nodes sets the quorum
         raise ConfigError(f"--join needs the file of an existing cluster that was created with --nodes, not {path}.")
@@ -87,19 +101,40 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     else:
         raise ConfigError(f"{path} exists, and was not changed. For another cluster, name a new file with --config.")
     if cloud_init:
-        if join is None:
-            join = config.is_deployed and bool(config.summary.quorum)
-        print_or_save(user_data(config, release_url, join=join), output, is_secret=True)
-        if join:
-            click.echo("# These machines only join the existing cluster. For a new one, add --no-join.", err=True)
-        elif config.summary.quorum:
-            click.echo("# These machines can start a new cluster. If the cluster exists, add --join.", err=True)
-        if not release_url:
-            click.echo("Without --release-url, the machines' image must already contain Kairos.", err=True)
+        _print_user_data(config, release_url, output, join=join)
     else:
-        is_default = path == default_path() and path.name == "kairos.yaml"
-        option = "" if is_default else f" --config {shlex.quote(str(path))}"
-        click.echo(runnable(f"Next: kairos deploy{option} USER@HOST..."), err=True)
+        _suggest_deploy(path)
+
+
+def _print_user_data(config: ConfigFile, release_url: str | None, output: Path | None, *, join: bool | None) -> None:
+    if join is None:
+        join = config.is_deployed and bool(config.summary.quorum)
+    print_or_save(user_data(config, release_url, join=join), output, is_secret=True)
+    if join:
+        click.echo("# These machines only join the existing cluster. For a new one, add --no-join.", err=True)
+    elif config.summary.quorum:
+        click.echo("# These machines can start a new cluster. If the cluster exists, add --join.", err=True)
+    if not release_url:
+        click.echo("Without --release-url, the machines' image must already contain Kairos.", err=True)
+
+
+def _suggest_deploy(path: Path) -> None:
+    is_default = path == default_path() and path.name == "kairos.yaml"
+    option = "" if is_default else f" --config {shlex.quote(str(path))}"
+    click.echo(runnable(f"Next: kairos deploy{option} USER@HOST..."), err=True)
+
+
+def _fetch(path: Path, choices: Choices, source: str, service: dict[str, str]) -> None:
+    """Save the file of a lost cluster. Raises KairosError."""
+    if path.exists():
+        raise ConfigError(f"{path} exists, and was not changed. Name a new file with --config.")
+    config = ConfigFile.parse(path, fetch_cluster_file(source, name=choices.name or "", **service))
+    choices.check_against(config)
+    config.save()
+    click.echo(f"Wrote {path}. Keep it secret: it contains the network token.", err=True)
+    _suggest_deploy(path)
+    options = [f"--{name}={value}" for name, value in service.items() if value]
+    click.echo(runnable(f"Then: kairos restore {shlex.join([source, *options])}"), err=True)
 
 
 def user_data(config: ConfigFile, release_url: str | None, *, join: bool = False) -> str:

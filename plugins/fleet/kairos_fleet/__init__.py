@@ -44,6 +44,7 @@ def register_commands(register: Register[click.Command]) -> None:
     register("apply", lambda: import_module("kairos_fleet.cli.apply").apply)
     register("backup", lambda: import_module("kairos_fleet.cli.backup").group)
     register("before-loss.fleet", lambda: import_module("kairos_fleet.cli.before_loss").warn_of_last_backup)
+    register("init.from", lambda: import_module("kairos_fleet.cli.offsite_restore").cluster_file)
     register("upgrade", lambda: import_module("kairos_fleet.cli.upgrade").group)
     register("rollout", lambda: import_module("kairos_fleet.cli.rollout").group)
     register("restart", lambda: import_module("kairos_fleet.cli.restart").restart)

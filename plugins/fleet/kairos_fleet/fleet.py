@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Protocol, cast
@@ -22,6 +22,8 @@ from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
 from kairos_fleet.messages import Message
+from kairos_fleet.offsite.report import TOPIC as OFFSITE_TOPIC
+from kairos_fleet.offsite.report import offsite_findings, read_state
 from kairos_fleet.reachability import answer_ping
 from kairos_fleet.rollout.drain_losses import DrainLosses
 from kairos_fleet.rollout.driver import Callbacks, Rollouts
@@ -30,6 +32,7 @@ from kairos_fleet.rollout.view import View
 from kairos_fleet.settings import BackupSettings, FleetSettings
 from kairos_fleet.storage import Blobs, BlobStore
 from kairos_fleet.turns.local_turns import LocalTurns
+from kairos_sdk.offsite_settings import OffsiteSettings
 
 if TYPE_CHECKING:
     from kairos_fleet.inventory.usage import Usage
@@ -49,7 +52,9 @@ class _SettingsAction(Protocol):
 class Fleet:
     """The inventory, files, backups and rollouts of one node. `handlers` maps peer request names to functions."""
 
-    def __init__(self, host: JobHost, settings: FleetSettings, backup: BackupSettings) -> None:
+    def __init__(
+        self, host: JobHost, settings: FleetSettings, backup: BackupSettings, offsite: OffsiteSettings | None = None
+    ) -> None:
         # A machine that is moved to another cluster, even by mistake, keeps the backups of the previous one.
         scope = hashlib.sha256(host.network_secret("fleet scope") + host.me.cluster.encode()).hexdigest()[:16]
         self.host = host
@@ -57,6 +62,7 @@ class Fleet:
         self.agent_run = secrets.token_hex(8)
         self.directory = host.state_directory / "fleet" / scope
         self.settings = settings
+        self._offsite = offsite or OffsiteSettings()
         self.loaded_settings = b""
         with suppress(OSError):  # what this agent has started with; the file may be edited later
             self.loaded_settings = (host.state_directory / APPLIED_SETTINGS).read_bytes()
@@ -108,6 +114,7 @@ class Fleet:
         tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups, self.rollouts)]
         tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal, self.etcd)]
         tasks.append(asyncio.create_task(keep_mirror(self.backups)))
+        tasks.append(asyncio.create_task(self._keep_offsite_copy()))
         tasks.append(asyncio.create_task(self.key_holders.run()))
         try:
             await asyncio.gather(*tasks)
@@ -120,9 +127,16 @@ class Fleet:
 
     def examine(self) -> Sequence[Finding]:
         """Return the findings of all parts."""
-        backups = (*self.backups.health().findings(), *mirror_findings(self.host))
+        backups = (*self.backups.health().findings(), *mirror_findings(self.host), *offsite_findings(self.backups))
         parts = (self.backups, self.key_holders, self.etcd, self.rollouts, self.definitions, self.turns, self.renewal)
         return (*self.inventory.examine(), *backups, *(finding for part in parts for finding in part.examine()))
+
+    def backup_facts(self) -> Mapping[str, str]:
+        """Return the line about backups for the status and the dashboard, with the age of the outside copy."""
+        facts = self.backups.health().facts()
+        if outside := read_state(self.backups).summary():
+            return {name: f"{text}; outside copy: {outside}" for name, text in facts.items()}
+        return facts
 
     async def handle(self, stream: Stream, request: Message) -> Message | None:
         """Answer the request of a peer. Raises KairosError."""
@@ -147,6 +161,14 @@ class Fleet:
         if task.cancelled():
             raise FleetError("the agent has stopped the operation. Try again")
         return {"done": True, "result": task.result()}
+
+    async def _keep_offsite_copy(self) -> None:
+        if self._offsite.destination and not self.host.is_bridge:
+            from kairos_fleet.offsite.writer import Writer  # noqa: PLC0415 - most machines write no copy
+
+            await Writer(self.backups, self._offsite, lambda: self.definitions.current().uid).run()
+        elif self.host.me.peer in self.host.published(OFFSITE_TOPIC):
+            self.host.publish(OFFSITE_TOPIC, None)
 
     async def _take_backup(self) -> None:
         await self.backups.create()

@@ -67,7 +67,7 @@ class FleetJob(Job):
         if self._fleet is None:
             from kairos_fleet.fleet import Fleet  # noqa: PLC0415 - keeps the agent's start fast
 
-            self._fleet = Fleet(self._host, self._settings, self._backup)
+            self._fleet = Fleet(self._host, self._settings, self._backup, self._offsite)
             self._opened.set()
         return self._fleet
 
@@ -110,7 +110,7 @@ class FleetJob(Job):
         if (fleet := self._fleet) is None:
             return notes
         local = {**fleet.renewal.facts(), **fleet.turns.facts(), **notes}
-        return {**fleet.inventory.facts(), **fleet.backups.health().facts(), **fleet.rollouts.facts(), **local}
+        return {**fleet.inventory.facts(), **fleet.backup_facts(), **fleet.rollouts.facts(), **local}
 
     def activities(self) -> Sequence[Activity]:
         if (fleet := self._fleet) is None:

@@ -26,10 +26,13 @@ _VERSIONS = ("arch", "engine", "kubernetes", "minor_upgrade_problem")
 
 
 async def _list(call: Call) -> Response:
+    from kairos_fleet.offsite.report import read_state  # noqa: PLC0415 - an idle agent loads only the routes
+
     backups = (await fleet_of(call.control)).backups
-    return json_response(
-        {"scope": backups.holdings.scope, "backups": [_document(each) for each in await backups.listing()]}
-    )
+    listed = [_document(each) for each in await backups.listing()]
+    state = read_state(backups)
+    offsite = {"summary": state.summary(), "machines": {name: each.to_json() for name, each in state.reports.items()}}
+    return json_response({"scope": backups.holdings.scope, "backups": listed, "offsite": offsite})
 
 
 async def _create(call: Call) -> Response:

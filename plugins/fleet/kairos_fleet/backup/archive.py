@@ -64,11 +64,16 @@ class _RegularFile(tarfile.TarInfo):
         return super()._proc_member(tar)  # type: ignore[misc]
 
 
+def recipient_for(public_key: bytes) -> pyrage.ssh.Recipient:
+    """Return an Ed25519 key as a recipient for age."""
+    ssh_key = b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0\x20" + public_key).decode()  # RFC 8709, section 4
+    return pyrage.ssh.Recipient.from_str(f"ssh-ed25519 {ssh_key}")
+
+
 def pack(directory: Path, output: Path, public_key: bytes, manifest: dict[str, Any]) -> str:
     """Encrypt the files of a directory for an Ed25519 key, and return the backup's own key. Raises FleetError."""
     key = pyrage.x25519.Identity.generate()
-    ssh_key = b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0\x20" + public_key).decode()  # RFC 8709, section 4
-    recipients = [pyrage.ssh.Recipient.from_str(f"ssh-ed25519 {ssh_key}"), key.to_public()]
+    recipients = [recipient_for(public_key), key.to_public()]
 
     def produce(pipe: IO[bytes]) -> None:
         files = {f"snapshot/{path.name}": path for path in sorted(directory.iterdir())}

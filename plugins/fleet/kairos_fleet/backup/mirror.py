@@ -6,9 +6,10 @@ import asyncio
 import json
 import logging
 import sys
+from contextlib import suppress
 from itertools import islice
 
-from kairos_core import Finding, JobHost, KairosError, Severity, safe_name
+from kairos_core import Finding, JobHost, KairosError, NetworkError, Severity, safe_name
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError
@@ -18,6 +19,9 @@ from kairos_sdk.text import clean
 logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-mirror"
+
+PRESENCE = "fleet-has-mirror"
+"""The topic in which a machine says that it has a mirror. Older agents take any entry in `TOPIC` for a failure."""
 
 RETRY = 60.0
 """Seconds between two attempts to write a copy."""
@@ -37,6 +41,9 @@ async def keep_mirror(backups: Backups) -> None:
     host = backups.host
     seen = backups.announcements
     copied = None
+    if bool(backups.settings.mirror) != (host.me.peer in host.published(PRESENCE)):
+        with suppress(NetworkError):  # the ledger is full, and the entry only hides a note
+            host.publish(PRESENCE, {"is_set": True} if backups.settings.mirror else None)
     if not backups.settings.mirror:
         _report(host, "")
         return
@@ -51,6 +58,11 @@ async def keep_mirror(backups: Backups) -> None:
                 _report(host, str(error)[:MAX_ERROR])
                 await asyncio.sleep(RETRY)
             seen.update()
+
+
+def has_mirror(host: JobHost) -> bool:
+    """Return True if a machine has `p2p.backup.mirror`."""
+    return bool(host.published(PRESENCE))
 
 
 def mirror_findings(host: JobHost) -> list[Finding]:

@@ -85,9 +85,7 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
                 f"{name!a} has not been set by kairos apply. To list the applied settings, run: kairos apply"
             )
     if last and last.target != base:
-        click.echo(
-            f"Warning: the rollout '{last.title}' has not completed, so this plan leaves out its changes.", err=True
-        )
+        _warn_of_incomplete(last.title)
     layer = Layer(selector, values, unset)
     for warning in check_effect(layer, Definition.from_json(client.definition) or Definition(), client.machines()):
         click.echo(f"Warning: {printable(warning)}.", err=True)
@@ -118,6 +116,43 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
         is_lasting=True,
     )
     client.start(proposal, Options(**options))
+
+
+def applied_layers(client: RolloutClient, signer: Signer) -> list[Layer]:
+    """Return the settings of the last complete rollout. Raises KairosError."""
+    return with_successors(_layers(signer, client.current_target(KIND) or {}, is_optional=False), client.successors)
+
+
+def replace_layers(
+    client: RolloutClient, signer: Signer, change: tuple[Sequence[Layer], Sequence[Layer]], title: str, options: Options
+) -> Mapping[str, Any]:
+    """Roll out a change from the `applied_layers` to new ones, and return the new target. Raises KairosError."""
+    old, new = change
+    base = client.current_target(KIND) or {}
+    last = client.orders().get(KIND)
+    is_complete = last is None or last.target == base
+    if last and not is_complete:
+        _warn_of_incomplete(last.title)
+    changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
+    behind = _behind(client, is_complete=is_complete)
+    sealed = SettingsFile(signer, new, list(changes))
+    proposal = Proposal(
+        kind=KIND,
+        title=title,
+        machines=[each for each, lines in changes.items() if lines or each.name in behind],
+        target=sealed.target,
+        previous=base,
+        details=_grouped(changes),
+        upload=sealed.upload,
+        canary=True,
+        is_lasting=True,
+    )
+    client.start(proposal, options)
+    return sealed.target
+
+
+def _warn_of_incomplete(title: str) -> None:
+    click.echo(f"Warning: the rollout '{title}' has not completed, so this plan leaves out its changes.", err=True)
 
 
 def _listing(layers: Sequence[Layer], machines: Sequence[Machine]) -> str:

@@ -13,10 +13,11 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import timeout_option
 from kairos_fleet.backup.record import Record
 from kairos_fleet.cli.backup_client import BackupClient, BackupFile, MissingKeyError
+from kairos_fleet.cli.backup_mirror import mirror
 from kairos_fleet.cli.backup_testing import backup_test
 from kairos_fleet.errors import FleetError
 from kairos_sdk.text import format_age, format_size
@@ -48,6 +49,7 @@ def list_backups(api: str | None, as_json: bool) -> None:
     if as_json:
         print_json([{name: value for name, value in each.items() if name != "record"} for each in backups.documents()])
         return
+    listing, outside = backups.listing_with_outside_copy()
     rows = [
         (
             each.record.id,
@@ -57,10 +59,12 @@ def list_backups(api: str | None, as_json: bool) -> None:
             each.record.snapshot.version,
             ", ".join(each.names) or "no holder answers",
         )
-        for each in backups.listing()
+        for each in listing
     ]
     headings = ("BACKUP", "TIME", "AGE", "SIZE", "KUBERNETES", "COPIES")
     click.echo(format_columns(headings, rows) if rows else "There is no backup yet. Take one: kairos backup create")
+    if outside:
+        click.echo(printable(f"Outside copy: {outside}"))
     click.echo(VOLUMES, err=True)
 
 
@@ -156,6 +160,7 @@ def key(backup: str | None, api: str | None, as_json: bool) -> None:
 
 
 group.add_command(backup_test)
+group.add_command(mirror)
 
 
 def _print_result(text: str, document: object, *, as_json: bool) -> None:

@@ -61,6 +61,11 @@ class BackupClient:
         """Return the list of backups as the JSON objects that the agent's API sends."""
         return list(self._client.get("backups")["backups"])
 
+    def listing_with_outside_copy(self) -> tuple[list[Listed], str]:
+        """Also return the age and the place of the copy outside the cluster, or "" if there is none."""
+        answer = self._client.get("backups")
+        return [_listed(each) for each in answer["backups"]], answer.get("offsite", {}).get("summary", "")
+
     def find(self, name: str | None = None) -> Listed:
         """Return the backup whose ID starts with `name`. Without a name, return the newest one that has a copy."""
         listing = self.listing()

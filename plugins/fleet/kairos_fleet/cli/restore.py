@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 import time
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -19,6 +20,8 @@ from kairos_app.cli.plugin_commands import run_after_loss
 from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, PeerId
 from kairos_fleet.cli.backup_client import BackupClient
+from kairos_fleet.cli.offsite_access import ask_destination, service_options
+from kairos_fleet.cli.offsite_restore import absolute, download_backup
 from kairos_fleet.cli.restore_choices import Machine, choose_additional, choose_target, restarted_pods
 from kairos_fleet.cli.restore_colleagues import Colleagues
 from kairos_fleet.cli.restore_definition import Rollback
@@ -28,6 +31,7 @@ from kairos_fleet.definition.kubernetes_target import KIND, minor_of
 from kairos_fleet.errors import FleetError
 from kairos_fleet.restore_requests import Operation
 from kairos_fleet.rollout.order import Order
+from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.text import clean, format_age
 
 _timeout_option = timeout_option(START, "How long to wait for the new masters. They keep trying afterwards.")
@@ -47,19 +51,24 @@ _STARTING = f"The masters are starting. To follow them: kairos status --watch\n{
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Choice:
-    """The backup and the machine that the user has named, if any. For the other fields, see `Rollback`."""
+    """The backup and the machine that the user has named, if any. For the other fields, see `Rollback`.
+
+    `label` names a temporary file in the plan.
+    """
 
     backup: str | None = None
     node: str | None = None
     force: bool = False
     needs_version: bool = False
     place: str | None = None
+    label: str = ""
 
 
 _EXAMPLES = examples(
     {
         "kairos restore --to node-2": "Restore the newest backup, with node-2 as the new master.",
         "kairos restore 3f9a0c1d --dry-run": "Show what a return to an earlier backup would do.",
+        "kairos restore s3://bucket/home --endpoint URL": "Restore everything from the copy outside the cluster.",
     }
 )
 
@@ -69,6 +78,8 @@ _EXAMPLES = examples(
 @click.option("--to", "node", metavar="NODE", help="The new master. Default: an online master, a spare, or a worker.")
 @click.option("--force", is_flag=True, help="Accept the backup of another cluster. All running pods are replaced.")
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@click.option("--backup", "wanted", metavar="ID", help="The backup in an outside copy.  [default: the newest]")
+@service_options
 @from_option
 @yes_option()
 @_timeout_option
@@ -77,11 +88,34 @@ def restore(yes: bool, dry_run: bool, api: str | None, timeout: float = START, *
     """Restore the cluster after its master is lost. Workers keep their pods.
 
     This also takes a running cluster back to BACKUP, and recovers etcd without a quorum. BACKUP is an id from
-    `kairos backup list`, or a downloaded file. Without it, the data of a remaining etcd member is used, or else the
-    newest backup.
+    `kairos backup list`, a downloaded file, or the destination of `kairos backup mirror`. Without it, the data of a
+    remaining etcd member is used, or else the newest backup.
     """
-    _restore(ApiClient(api), _Choice(**choice), Options(yes=yes, dry_run=dry_run, timeout=timeout))
-    run_after_loss(api, yes=yes)
+    wanted = choice.pop("wanted", None)
+    service = {name: choice.pop(name, "") for name in ("endpoint", "region", "ca")}
+    options = Options(yes=yes, dry_run=dry_run, timeout=timeout)
+    backup = choice.get("backup") or ""
+    destination = None
+    if "://" in backup or os.path.isdir(backup):
+        destination = ask_destination(absolute(backup), **service)
+        _restore_outside_copy(ApiClient(api), destination, wanted, _Choice(**choice), options)
+    elif wanted is not None or any(service.values()):
+        raise click.UsageError("--backup, --endpoint, --region and --ca need s3://BUCKET/PREFIX or a directory.")
+    else:
+        _restore(ApiClient(api), _Choice(**choice), options)
+    run_after_loss(api, yes=yes, destination=destination)
+
+
+def _restore_outside_copy(
+    client: ApiClient, destination: Destination, wanted: str | None, choice: _Choice, options: Options
+) -> None:
+    scope = client.get("backups")["scope"]
+    with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
+        path = Path(directory, "backup.age")
+        entry = download_backup(destination, wanted, scope, path).entry
+        # After the loss of all machines, the new ones have formed another cluster with the same file.
+        force = choice.force or entry.scope == scope
+        _restore(client, replace(choice, backup=str(path), label=entry.id, force=force), options)
 
 
 def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bool:
@@ -145,7 +179,7 @@ def _restore_backup(session: Session, choice: _Choice, target: Machine, options:
     if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
         path = Path(backup)
         file = backups.inspect(Path(backup))
-        name = backup
+        name = choice.label or backup
         made = file.time
         snapshot = file.snapshot
         source = Source(file.blob, file.key, (), snapshot=snapshot, targets=file.targets)
@@ -182,7 +216,7 @@ def _restore_backup(session: Session, choice: _Choice, target: Machine, options:
         lines.append(f"- The backup {newest.record.id} is newer, but no machine that holds it answers.")
     _confirm(session, lines, "Restore the cluster?", options)
     if path is not None:
-        with session.waiting(f"the upload of {path}"):
+        with session.waiting(f"the upload of {name}"):
             source = replace(source, holders=[backups.upload(path, source.blob)])
     return _hand_over(session, source, target, rollback), bool(uid) and not is_foreign
 

@@ -1,0 +1,152 @@
+"""Writes and reads this plugin's part of the copy outside the cluster.
+
+cluster-UID/datastore/TIME-ID.age   a backup, as `kairos backup download` saves it
+cluster-UID/kairos-ID.yaml.age      the cluster's file
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from base64 import b64decode
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import asdict, dataclass, fields
+from pathlib import Path
+
+from kairos_fleet.backup.record import Record
+from kairos_fleet.errors import FleetError
+from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, delete_old_indexes, read_index, write_index
+from kairos_sdk.offsite.retention import retained
+from kairos_sdk.offsite.store import Store, StoredFile
+from kairos_sdk.offsite_settings import OffsiteSettings
+
+KIND = "datastore"
+
+RECENT = 3
+"""The newest backups that are kept. If an index is damaged, the two before it still name a backup that exists."""
+
+RECENT_WITH_KEEP_ALL = 100
+"""The same with `keep_all`, where only the index forgets a backup. Every index stays, so each must be small."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Entry:
+    """A backup in an index. `term` changes with each restore, and with each other change of the masters."""
+
+    id: str
+    file: str
+    time: int
+    scope: str
+    version: str
+    term: str
+
+
+def entries_of(index: Index | None) -> list[Entry]:
+    """Return the backups of an index, newest first. Raises FleetError."""
+    if index is None:
+        return []
+    try:
+        found = [Entry(**{key.name: each[key.name] for key in fields(Entry)}) for each in index.content["backups"]]
+    except (KeyError, TypeError):
+        raise FleetError("the index of the copy has an unknown format. Upgrade Kairos on this machine") from None
+    return [each for each in found if each.file in index.files]
+
+
+def kept_entries(newest_first: Sequence[Entry], recent: int) -> list[Entry]:
+    """Return the backups to keep. They include the last before an upgrade and before a restore, to undo either."""
+    newest = newest_first[0]
+    kept = {*newest_first[:recent], *retained(newest_first, lambda each: each.time)}
+    kept.update([each for each in newest_first if each.version != newest.version][:1])
+    kept.update([each for each in newest_first if each.term != newest.term][:1])
+    return [each for each in newest_first if each in kept]
+
+
+class Copy:
+    """The copy of the cluster with this UID, as its writer sees it. All methods raise KairosError."""
+
+    def __init__(self, store: Store, settings: OffsiteSettings, cluster_uid: str) -> None:
+        self._store = store
+        self._settings = settings
+        self._uid = cluster_uid
+        self._key = IndexKey.from_settings(settings)
+        self._directory = cluster_directory(cluster_uid)
+
+    async def add(self, record: Record, fetch: Callable[[], Awaitable[Path]], unix_now: float) -> set[str]:
+        """Upload a backup and the cluster's file unless they are there, and then the index. Return what has expired."""
+        search = await read_index(self._store, self._uid, KIND, self._key)
+        previous = search.index
+        files = dict(previous.files) if previous else {}
+        entry = self._entry(record)
+        files[entry.file] = StoredFile(record.blob.size, record.blob.digest)
+        present = await self._store.files(f"{self._directory}/{KIND}")
+        if not (entry.file in present and await self._store.verify(entry.file, files[entry.file])):
+            await self._store.put(entry.file, await fetch(), sha256=record.blob.digest)
+        earlier = [each for each in entries_of(previous) if each.file != entry.file]
+        # A lost file must not take the place of a backup that still exists. The index keeps it for the daily check.
+        lost = [each for each in earlier if each.file not in present][:RECENT]
+        recent = RECENT_WITH_KEEP_ALL if self._settings.keep_all else RECENT
+        kept = kept_entries([entry, *(each for each in earlier if each.file in present)], recent)
+        listed = [entry, *(each for each in earlier if each in kept or each in lost)]
+        content: dict[str, object] = {"backups": [asdict(each) for each in listed]}
+        named = {each.file: files[each.file] for each in listed}
+        if self._settings.cluster_file:
+            name, stored, signature = await self._add_cluster_file(self._settings.cluster_file.get_secret_value())
+            named[name] = stored
+            content["cluster_file"] = {"file": name, "signature": signature}
+        if previous is None or search.refused or previous.content != content:
+            index = Index(cluster_uid=self._uid, kind=KIND, time=unix_now, files=named, content=content)
+            await write_index(self._store, index, self._key, previous)
+        leftovers = () if search.refused else _between(present, [each.file for each in kept])
+        return {*files, *leftovers} - named.keys()
+
+    async def delete(self, expired: Collection[str]) -> None:
+        """Delete the result of `add`, and old indexes, unless the settings forbid it."""
+        if self._settings.keep_all:
+            return
+        for name in sorted(expired):
+            await self._store.delete(name)
+        if index := (await read_index(self._store, self._uid, KIND, self._key)).index:
+            await delete_old_indexes(self._store, index)
+
+    async def check(self, choose: Callable[[Sequence[str]], str]) -> str:
+        """Download the index and one of its files. Return what is wrong with them, or ""."""
+        search = await read_index(self._store, self._uid, KIND, self._key)
+        if search.refused:
+            return f"the index {search.refused[0]} is not valid"
+        if search.index is None:
+            return "its index is missing"
+        name = choose(sorted(search.index.files))
+        if await self._store.verify(name, search.index.files[name]):
+            return ""
+        return f"{name} is missing or does not match its hash"
+
+    def _entry(self, record: Record) -> Entry:
+        stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(record.time))
+        return Entry(
+            id=record.id,
+            file=f"{self._directory}/{KIND}/{stamp}-{record.id}.age",
+            time=record.time,
+            scope=record.scope,
+            version=record.snapshot.version,
+            term=f"{record.generation}-{record.master.short}",
+        )
+
+    async def _add_cluster_file(self, setting: str) -> tuple[str, StoredFile, str]:
+        signature, _, encoded = setting.partition(":")
+        try:
+            data = b64decode(encoded, validate=True)
+        except ValueError:
+            raise FleetError("p2p.offsite.cluster_file is not valid. Run `kairos backup mirror` again") from None
+        stored = StoredFile(len(data), hashlib.sha256(data).hexdigest())
+        name = f"{self._directory}/kairos-{stored.sha256[:8]}.yaml.age"
+        if not await self._store.verify(name, stored):
+            await self._store.write(name, data)
+        return name, stored, signature
+
+
+def _between(present: Collection[str], kept: Sequence[str]) -> list[str]:
+    """Return the backups that interrupted runs may have left.
+
+    An earlier file may belong to an index with another key, and a later one to another master that is still writing.
+    """
+    return [name for name in present if name.endswith(".age") and min(kept) < name < kept[0]]

@@ -1,0 +1,138 @@
+"""Keeps the copy outside the cluster current. Only a machine with `p2p.offsite` loads this module."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+from kairos_core import KairosError
+from kairos_fleet.backup.backups import Backups
+from kairos_fleet.backup.record import Record
+from kairos_fleet.offsite.copy import Copy
+from kairos_fleet.offsite.report import MAX_TEXT, TOPIC, Report, choose_writer, setup_id
+from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.store import Store
+from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.text import clean
+
+logger = logging.getLogger(__name__)
+
+FIRST_RETRY = 15.0
+"""Seconds before the second attempt. The pause then doubles."""
+
+LAST_RETRY = 900.0
+"""The longest pause between two attempts. Some providers charge for each request."""
+
+CHECK_INTERVAL = 86400
+"""Seconds between two checks of a random file."""
+
+
+class Writer:
+    """Copies each new backup while this machine is the one that should. `cluster_uid` returns "" if it is unknown."""
+
+    def __init__(self, backups: Backups, settings: OffsiteSettings, cluster_uid: Callable[[], str]) -> None:
+        self._backups = backups
+        self._host = backups.host
+        self._settings = settings
+        self._cluster_uid = cluster_uid
+        self._is_bucket = settings.destination.startswith("s3://")
+        self._copied: Record | None = None
+        setup = setup_id(
+            settings.destination, settings.cluster_file.get_secret_value() if settings.cluster_file else ""
+        )
+        self._report = Report.from_json(self._host.published(TOPIC).get(self._host.me.peer, {}))
+        if self._report.setup != setup:
+            self._report = Report(
+                setup=setup, destination=clean(settings.destination, MAX_TEXT), since=int(self._now())
+            )
+
+    async def run(self) -> None:
+        """Copy and check until cancelled."""
+        pause = FIRST_RETRY
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if self._is_check_due() else self._time_to_check()):
+                    await self._host.wait_until(self._next)
+            if (record := self._next()) is None:
+                continue
+            try:
+                await self._write(record)
+                pause = FIRST_RETRY
+            except KairosError as error:
+                self._fail(clean(str(error), MAX_TEXT))
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause):  # `kairos backup create` ends the pause
+                        await self._host.wait_until(partial(self._has_changed, record))
+                pause = min(2 * pause, LAST_RETRY)
+
+    def _has_changed(self, record: Record) -> bool:
+        wanted = self._next()
+        return wanted is None or wanted.blob != record.blob
+
+    def _next(self) -> Record | None:
+        """Publish the report, and return the backup that this machine should copy or check now."""
+        seen = self._backups.announcements
+        seen.update()
+        me = self._host.me.peer
+        if self._is_bucket and not seen.is_master(me):
+            self._publish(None)
+            return None
+        self._publish(self._report)
+        masters = [peer for peer in (seen.cluster.masters if seen.cluster else ()) if seen.is_reachable(peer)]
+        if self._is_bucket and choose_writer(masters, self._host.published(TOPIC)) != me:
+            self._copied = None
+            self._note(error="", damaged="", checked=0)
+            return None
+        record = seen.best(of_current_masters=True)
+        # A machine may still hold the backups of a lost cluster with the same file. Its copy is not ours to change.
+        if record is None or self._cluster_uid() not in ("", record.snapshot.cluster_uid):
+            return None
+        is_copied = self._copied is not None and self._copied.blob == record.blob
+        if is_copied and not self._is_check_due():
+            return None
+        return record if any(map(seen.is_reachable, seen.holders(record))) else None
+
+    async def _write(self, record: Record) -> None:
+        settings = self._settings
+        self._copied = None
+        fetch = partial(self._backups.fetch, record.blob, (*record.holders, record.master))
+        async with Store(Destination.from_settings(settings), limit_mbit=settings.limit_mbit, clock=self._now) as store:
+            copy = Copy(store, settings, record.snapshot.cluster_uid)
+            if self._report.checked and self._is_check_due():  # first, because `add` hides the damage that it repairs
+                self._note(damaged=await copy.check(secrets.choice), checked=int(self._now()))
+            expired = await copy.add(record, fetch, self._now())
+            self._note(backup=record.id, time=record.time, checked=self._report.checked or int(self._now()))
+            await copy.delete(expired)
+        self._copied = record
+        self._note(error="")
+
+    def _time_to_check(self) -> float:
+        """Return the seconds until the next check. After a clock has gone back, that is still at most a day."""
+        return CHECK_INTERVAL - abs(self._now() - self._report.checked)
+
+    def _is_check_due(self) -> bool:
+        return self._time_to_check() <= 0
+
+    def _now(self) -> float:
+        return time.time() + self._host.clock_offset
+
+    def _fail(self, error: str) -> None:
+        if error != self._report.error:
+            logger.warning("cannot copy the backups to %s: %s", self._report.destination, error)
+        self._note(error=error)
+
+    def _note(self, **changes: str | int) -> None:
+        self._report = replace(self._report, **changes)  # type: ignore[arg-type]
+        self._publish(self._report)
+
+    def _publish(self, report: Report | None) -> None:
+        entry = report.to_json() if report else None
+        if entry != self._host.published(TOPIC).get(self._host.me.peer):
+            with suppress(KairosError):  # the ledger is full, which has its own finding, and must not stop the copy
+                self._host.publish(TOPIC, entry)

@@ -1,0 +1,199 @@
+"""The copy outside the cluster: what the writer stores and deletes, what it reports, and what a restore accepts."""
+
+import asyncio
+import json
+import time
+from dataclasses import replace
+
+import pytest
+from kairos_fleet.cli import offsite_restore
+from kairos_fleet.errors import FleetError
+from kairos_fleet.offsite import writer
+from kairos_fleet.offsite.cluster_file import open_cluster_file, seal_cluster_file
+from kairos_fleet.offsite.copy import Copy
+from kairos_fleet.offsite.report import TOPIC, Report, State, choose_writer, read_state
+
+from kairos_core import Identity, SecretStr
+from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.index import IndexKey
+from kairos_sdk.offsite.store import Store
+from kairos_sdk.offsite_settings import OffsiteSettings
+
+DAY = 86400
+STRANGER = Identity(b"s" * 32)
+
+
+@pytest.fixture
+def nas(tmp_path, network, monkeypatch):
+    monkeypatch.setattr(writer, "FIRST_RETRY", 0.01)
+    monkeypatch.setattr(offsite_restore, "read_operator_keys", lambda: [network.operator])
+    (tmp_path / "nas").mkdir()
+    return tmp_path / "nas"
+
+
+def settings_for(nas, operator, **changes):
+    key = IndexKey.derive(operator, bytes(16))
+    cluster_file = SecretStr(seal_cluster_file("p2p: {}", operator))
+    secrets = {"index_key": SecretStr(key.secret.hex()), "cluster_file": cluster_file}
+    return OffsiteSettings(destination=str(nas), salt=key.salt.hex(), **secrets, **changes)
+
+
+async def copy_all(node, settings, records):
+    async with Store(Destination.from_settings(settings)) as store:
+        for record in records:
+            copy = Copy(store, settings, record.snapshot.cluster_uid)
+            await copy.delete(await copy.add(record, lambda each=record: node.backups.fetch(each.blob), time.time()))
+
+
+async def restart_with(node, settings):
+    await node.stop()
+    node._settings = (*node._settings[:2], settings)
+    await node.start()
+
+
+async def download(nas, wanted=None):
+    place = Destination(url=str(nas))
+    return (await asyncio.to_thread(offsite_restore.download_backup, place, wanted, "", nas.parent / "got")).entry.id
+
+
+def stored(nas):
+    return {path.stem[-8:] for path in nas.glob("*/datastore/*.age")}
+
+
+def codes(node):
+    return {each.code for each in node.fleet.examine() if each.code.startswith("backup-offsite")}
+
+
+def of_cluster(node, uid):
+    return node.record(snapshot=replace(node.record().snapshot, cluster_uid=uid))
+
+
+async def test_a_missing_directory_is_reported_until_the_copy_has_caught_up(network, nas):
+    boss, store = await network.with_master("store")
+    nas.rmdir()
+    await restart_with(store, settings_for(nas, network.operator))
+    record = await boss.take()
+    await network.until(lambda: any("wrong: store cannot copy the backups to" in each for each in boss.warnings()))
+    nas.mkdir()
+    await network.until(lambda: not codes(boss))
+    assert stored(nas) == {record.id}
+    assert f"outside copy: less than a minute ago in {nas}" in boss.jobs["fleet"].facts()["backup"]
+
+    await restart_with(store, OffsiteSettings())
+    await network.until(lambda: not boss.published(TOPIC))
+
+
+async def test_the_daily_check_reports_a_damaged_file_and_the_writer_replaces_it(network, nas, monkeypatch):
+    [boss] = await network.with_master()
+    await restart_with(boss, settings_for(nas, network.operator))
+    record = await boss.take()
+    await network.until(lambda: read_state(boss.backups).best.backup == record.id)
+    for path in nas.rglob("*.age"):
+        path.write_bytes(bytes(path.stat().st_size))
+    monkeypatch.setattr(type(boss), "clock_offset", DAY + 1)
+    boss.wake()
+    await network.until(lambda: codes(boss) == {"backup-offsite-damaged"})
+    [file] = nas.glob("*/datastore/*.age")
+    await network.until(lambda: file.read_bytes() == boss.store.path(record.blob).read_bytes())
+
+
+@pytest.mark.parametrize("keep_all", [False, True])
+async def test_old_backups_expire_except_the_last_before_a_restore(network, nas, keep_all):
+    [boss] = await network.with_master()
+    records = [boss.record(time=number, generation=9 if number < 2 else 1) for number in range(7)]
+    await copy_all(boss, settings_for(nas, network.operator, keep_all=keep_all), records)
+    assert stored(nas) == {each.id for each in (records if keep_all else (records[1], *records[4:]))}
+    assert await download(nas) == records[-1].id
+
+
+async def test_a_new_cluster_with_the_same_file_leaves_the_old_copy_alone(network, nas):
+    [boss] = await network.with_master()
+    settings = settings_for(nas, network.operator)
+    lost = of_cluster(boss, "lost")
+    await copy_all(boss, settings, [lost])
+    before = {path: path.read_bytes() for path in nas.rglob("*") if path.is_file()}
+    await copy_all(boss, settings, [of_cluster(boss, "empty") for _ in range(5)])
+    assert {path: path.read_bytes() for path in (nas / "cluster-lost").rglob("*") if path.is_file()} == before
+    with pytest.raises(FleetError, match=f"(?s)several clusters. Add --backup.*{lost.id}"):
+        await download(nas)
+    assert await download(nas, lost.id) == lost.id
+
+
+async def test_the_backup_of_another_cluster_is_not_copied(network, nas):
+    [boss] = await network.with_master()
+    record = await boss.take()
+    settings = settings_for(nas, network.operator)
+    assert writer.Writer(boss.backups, settings, lambda: "another")._next() is None
+    assert writer.Writer(boss.backups, settings, lambda: "uid")._next() == record
+
+
+async def test_a_restore_accepts_only_what_a_valid_index_names(network, nas):
+    [boss] = await network.with_master()
+    await copy_all(boss, settings_for(nas, STRANGER), [of_cluster(boss, "planted")])
+    with pytest.raises(FleetError, match=r"no index in .* is valid"):
+        await download(nas)
+
+    older = boss.record(time=1)
+    genuine = boss.record(time=2)
+    planted = boss.record(time=3)
+    await copy_all(boss, settings_for(nas, network.operator), [older, genuine])
+    await copy_all(boss, settings_for(nas, STRANGER), [planted])
+    assert await download(nas) == genuine.id
+    with pytest.raises(FleetError, match="is not the ID of one backup"):
+        await download(nas, planted.id)
+
+    next(nas.rglob(f"*-{genuine.id}.age")).write_bytes(boss.store.path(planted.blob).read_bytes())
+    with pytest.raises(FleetError, match=f"(?s)is damaged. To restore another backup.*{older.id}"):
+        await download(nas)
+
+
+async def test_an_upload_that_fails_leaves_the_last_copy_whole(network, nas):
+    [boss] = await network.with_master()
+    settings = settings_for(nas, network.operator)
+    good = boss.record()
+    bad = boss.record()
+    await copy_all(boss, settings, [good])
+    async with Store(Destination.from_settings(settings)) as store:
+        with pytest.raises(FleetError, match="does not match its hash"):
+            await Copy(store, settings, "uid").add(bad, lambda: boss.backups.fetch(good.blob), time.time())
+    assert stored(nas) == {good.id}
+    assert await download(nas) == good.id
+
+
+async def test_the_clusters_file_needs_the_operators_signature(network, nas):
+    [boss] = await network.with_master()
+    await copy_all(boss, settings_for(nas, network.operator), [boss.record()])
+    [index] = nas.rglob("*.json")
+    named = json.loads(index.read_bytes())["index"]["content"]["cluster_file"]
+    data = (nas / named["file"]).read_bytes()
+    assert open_cluster_file(data, bytes.fromhex(named["signature"]), [STRANGER, network.operator]) == "p2p: {}"
+    with pytest.raises(FleetError, match="has not signed it"):
+        open_cluster_file(data, STRANGER.sign(b"kairos cluster file 1" + data), [network.operator])
+
+
+async def test_a_copy_is_late_after_two_missed_backups_unless_the_machine_has_just_woken(network):
+    [boss] = await network.with_master()
+    state = State(now=DAY, reports={"boss": Report(backup="old", time=DAY - 3600)}, newest=boss.record())
+    assert not list(state.findings())
+    late = replace(state, now=DAY + 2 * 3600)
+    assert [(each.code, each.verdict) for each in late.findings()] == [("backup-offsite-late", "wrong")]
+    assert not list(replace(late, is_catching_up=True).findings())
+
+
+async def test_after_a_day_a_master_notes_that_all_backups_are_at_one_site(network):
+    [boss] = await network.with_master()
+    await boss.take()
+    assert not codes(boss)
+    await boss.take(age=2 * DAY)
+    assert codes(boss) == {"backup-offsite-none"}
+    await network.add("far", site="shop")
+    assert not codes(boss)
+
+
+def test_of_the_masters_with_the_newest_settings_the_first_writes():
+    first, second, third = sorted(Identity(bytes([number]) * 32).peer_id for number in range(3))
+    entries = {first: {"setup": "old", "since": 1}, second: {"setup": "new", "since": 5}}
+    entries[third] = {"setup": "new", "since": 9, "time": "soon"}
+    assert choose_writer([first, second, third], entries) == second
+    assert choose_writer([first, third], entries) == third
+    assert choose_writer([first], {}) is None
