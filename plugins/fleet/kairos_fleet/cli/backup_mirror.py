@@ -13,6 +13,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import selected_cluster
 from kairos_app.cli.examples import examples
+from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, ask, timeout_option, yes_option
@@ -24,7 +25,6 @@ from kairos_fleet.apply.layers import Layer, Selector, Values, stack
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply import applied_layers, replace_layers
 from kairos_fleet.cli.backup_client import BackupClient
-from kairos_fleet.cli.offsite_access import ask_destination, service_options
 from kairos_fleet.cli.rollout_client import Options, RolloutClient
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.offsite.cluster_file import seal_cluster_file

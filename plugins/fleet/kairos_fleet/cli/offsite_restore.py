@@ -13,11 +13,11 @@ from pathlib import Path
 
 import click
 
+from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.output import printable
 from kairos_app.doctor.config_summary import summarize_config
 from kairos_core import Identity
-from kairos_fleet.cli.offsite_access import ask_destination, service_options
 from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite.cluster_file import open_cluster_file
 from kairos_fleet.offsite.copy import KIND, Entry, entries_of

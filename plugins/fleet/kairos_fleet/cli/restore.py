@@ -15,12 +15,12 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.examples import examples
+from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.plugin_commands import run_after_loss
 from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, PeerId
 from kairos_fleet.cli.backup_client import BackupClient
-from kairos_fleet.cli.offsite_access import ask_destination, service_options
 from kairos_fleet.cli.offsite_restore import absolute, download_backup
 from kairos_fleet.cli.restore_choices import Machine, choose_additional, choose_target, restarted_pods
 from kairos_fleet.cli.restore_colleagues import Colleagues
