@@ -24,7 +24,7 @@ class OffsiteSettings(Settings):
 
     destination: str = setting(
         default="",
-        pattern=r"^(/[^\x00]*|s3://[^\x00@]+)?$",
+        pattern=r"^(/[^\x00]*|s3://[^\x00@:/]+(/[^\x00]*)?)?$",
         description="Where the copy outside the cluster is: s3://BUCKET/PATH, or an absolute directory.",
     )
     endpoint: str = setting(default="", pattern=r"^(https?://[^\s@]+)?$", description="The URL of the S3 service.")

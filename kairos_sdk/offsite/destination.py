@@ -86,6 +86,8 @@ def parse_destination(text: str, *, endpoint: str = "", region: str = "", ca: st
     text = text.strip()
     if has_login(text) or "@" in endpoint:
         raise OperationError("the address contains a user or a password. Leave them out: you are asked for the key")
+    if text.lower().startswith(("http://", "https://", "s3:http")):
+        raise OperationError(f"give the service's URL separately from the bucket: {_EXAMPLE}")
     if not text.lower().startswith(_SCHEME):
         if endpoint or region or ca:
             raise OperationError(f"an endpoint, a region and a CA apply only to a bucket. Write it as {_EXAMPLE}")
@@ -131,7 +133,9 @@ def _endpoint(text: str, bucket: str) -> str:
         raise invalid
     if parts.path.strip("/") not in ("", bucket) or parts.query or parts.fragment:
         raise OperationError(f"the endpoint must have no path. Write the bucket and the prefix as {_EXAMPLE}")
-    return f"{parts.scheme}://{parts.netloc.lower()}"
+    # The client would add the bucket's name a second time, and then list nothing.
+    host = re.sub(rf"^{re.escape(bucket.lower())}\.(?=(s3[.-]|oss-).*\..*\.)", "", parts.netloc.lower())
+    return f"{parts.scheme}://{host}"
 
 
 def _revealed(secret: SecretStr | None) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import commit, file_digest, make_directory, private, read_or_empty
 from kairos_sdk.offsite.backend import CHUNK, Source
+from kairos_sdk.offsite.pacing import Pacer
 
 __all__ = ["require_mounted"]
 
@@ -21,8 +22,9 @@ _DRAFT = ".draft-"
 class Directory:
     """The backend for a directory. The directory itself is never created, since its disk may be missing."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, pacer: Pacer) -> None:
         self._root = root
+        self._pacer = pacer
         self._swept: set[Path] = set()
 
     def put(self, name: str, source: Source) -> None:
@@ -34,7 +36,9 @@ class Directory:
             draft = file.with_name(_DRAFT + os.urandom(8).hex())
             try:
                 with open(draft, "xb", opener=private) as copy:
-                    copy.writelines(iter(lambda: source.read(CHUNK), b""))
+                    while chunk := source.read(CHUNK):
+                        copy.write(chunk)
+                        self._pacer.sent(len(chunk))
                 if file_digest(draft) != source.digest():
                     raise OperationError(f"the copy in {file.parent} does not match its hash. Check that disk")
                 commit(draft, file)

@@ -29,8 +29,12 @@ class Pacer:
         self.advanced()
         if not self._rate:
             return
-        duration = size / self._rate
-        self._due = max(self._due + duration, time.monotonic())
-        while (remaining := self._due - time.monotonic()) > 0:
-            time.sleep(min(remaining, REPORT_INTERVAL))
+        self._due = max(self._due + size / self._rate, time.monotonic())
+        self.pause(self._due - time.monotonic())
+
+    def pause(self, seconds: float) -> None:
+        """Sleep, without letting the parent process think that the transfer hangs."""
+        while seconds > 0:
+            time.sleep(min(seconds, REPORT_INTERVAL))
+            seconds -= REPORT_INTERVAL
             self.advanced()

@@ -112,7 +112,7 @@ class Store:
     async def directories(self, directory: str = "") -> list[str]:
         """Return the directories directly below a directory, each without its parents."""
         _, data = await self._request("directories", directory, {})
-        return sorted(filter(is_valid_name, json.loads(data)))
+        return sorted(set(filter(is_valid_name, json.loads(data))))
 
     async def delete(self, name: str) -> None:
         """Delete a file. A missing file is not an error."""
@@ -120,6 +120,8 @@ class Store:
 
     async def check(self, *, delete: bool = True) -> None:
         """Write, list, read and delete a test file, to find missing rights before the first backup needs them."""
+        # A write to a missing bucket is only denied by some services, and creates that bucket in others.
+        await self.files("tests")
         name = f"tests/{os.urandom(8).hex()}"
         stored = await self.write(name, b"Kairos has written this file as a test. You can delete it.\n")
         if name not in await self.files("tests") or not await self.verify(name, stored):

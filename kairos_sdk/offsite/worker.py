@@ -14,7 +14,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import commit, make_directory, private
@@ -22,6 +22,9 @@ from kairos_sdk.offsite.backend import Backend
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.directory import Directory
 from kairos_sdk.offsite.pacing import Pacer
+
+if TYPE_CHECKING:
+    from kairos_sdk.offsite.s3 import Bucket
 
 MAX_LISTED = 1_000_000
 """Names in one listing. With restic's files of 16 MB, that is 16 TB. It bounds the memory for an endless listing."""
@@ -32,15 +35,15 @@ T = TypeVar("T")
 class _Source:
     """Reads a file, and withholds its last bytes if the hash is wrong, so that no backend completes a damaged copy."""
 
-    def __init__(self, file: IO[bytes], name: str, expected: str, pacer: Pacer | None) -> None:
+    def __init__(self, file: IO[bytes], name: str, expected: str) -> None:
         self.size = file.seek(0, os.SEEK_END)
         file.seek(0)
         self._file = file
         self._name = name
         self._expected = expected
-        self._pacer = pacer
         self._remaining = self.size
         self._hash = hashlib.sha256()
+        self.read(0)  # a backend never reads an empty file, whose hash may be wrong too
 
     def read(self, size: int, /) -> bytes:
         wanted = min(size, self._remaining)
@@ -51,8 +54,6 @@ class _Source:
         is_wrong = not self._remaining and self._expected not in ("", self.digest())
         if is_wrong or len(data) < wanted:
             raise OperationError(f"the original of {self._name} does not match its hash. Check this machine's disk")
-        if self._pacer:
-            self._pacer.sent(len(data))
         return data
 
     def digest(self) -> str:
@@ -65,11 +66,14 @@ class Worker:
     def __init__(self, destination: Destination, pacer: Pacer) -> None:
         self._destination = destination
         self._pacer = pacer
-        self._backend: Backend = Directory(Path(destination.url))
+        self._backend: Backend = Directory(Path(destination.url), pacer)
+        self._bucket: Bucket | None = None
 
     def answer(self, request: Mapping[str, Any], data: bytes) -> tuple[Any, bytes]:  # noqa: PLR0911
         """Return the result of a request, and the bytes that follow it. Raises OperationError."""
         name = request["name"]
+        if self._destination.is_bucket:
+            self._open_bucket().client.clock_offset = request["clock_offset"]
         match request["action"]:
             case "put":
                 with disk_errors(f"read {request['path']}"), open(request["path"], "rb") as file:
@@ -92,8 +96,16 @@ class Worker:
                 self._backend.delete(name)
                 return None, b""
 
+    def _open_bucket(self) -> Bucket:
+        if self._bucket is None:
+            from kairos_sdk.offsite.s3 import Bucket  # noqa: PLC0415 - a directory does not need the large client
+
+            self._bucket = Bucket(self._destination, self._pacer)
+            self._backend = self._bucket
+        return self._bucket
+
     def _put(self, name: str, file: IO[bytes], expected: str) -> tuple[int, str]:
-        source = _Source(file, name, expected, self._pacer)
+        source = _Source(file, name, expected)
         self._backend.put(name, source)
         return source.size, source.digest()
 

@@ -1,0 +1,141 @@
+"""Sends the signed requests of the S3 client: within the speed limit, with a private CA, and through a proxy."""
+
+from __future__ import annotations
+
+import ipaddress
+import ssl
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+from urllib.parse import unquote, urlsplit
+from urllib.request import getproxies, proxy_bypass
+
+import urllib3
+from urllib3 import exceptions
+
+from kairos_sdk.errors import OperationError
+from kairos_sdk.host.download import tls_context
+from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.pacing import Pacer
+from kairos_sdk.offsite.s3_refusals import Refusal
+
+TIMEOUT = 60.0
+"""Seconds of silence after which a connection counts as dead."""
+
+MAX_RESPONSE = 8 * 1024 * 1024
+"""Bytes of a response that is not a file. A page of a listing has at most 4 MB."""
+
+_SLICE = 64 * 1024
+"""Bytes that are sent at once. Small slices keep a limited upload from filling the router's queue."""
+
+_NOT_VALID_NOW = (9, 10)
+"""OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
+
+
+class Transport(urllib3.PoolManager):
+    """The client's connections. It follows no redirect, and repeats no request: a repeat needs a new signature."""
+
+    def __init__(self, destination: Destination, pacer: Pacer) -> None:
+        super().__init__()
+        self._pacer = pacer
+        self._connections = _connections(destination)
+
+    def clear(self) -> None:
+        self._connections.clear()
+
+    def urlopen(self, method: str, url: str, redirect: bool = False, **options: Any) -> urllib3.BaseHTTPResponse:  # type: ignore[override]
+        """Send a request. Raises Refusal, and the errors of urllib3."""
+        body = options["body"]
+        response = self._connections.urlopen(
+            method,
+            url,
+            body=self._slices(body) if body else None,
+            headers=options["headers"],
+            redirect=False,
+            retries=False,
+            preload_content=False,
+            decode_content=False,
+        )
+        is_success = response.status in (200, 204, 206)
+        if is_success and not options["preload_content"]:
+            return response
+        try:
+            data = response.read(MAX_RESPONSE, decode_content=True)
+            if len(data) < MAX_RESPONSE:
+                data += response.read(1, decode_content=True)  # only a further read notices a cut response
+        finally:
+            response.close()
+            response.release_conn()
+        # S3 sends the status of CompleteMultipartUpload before it knows the result.
+        if not is_success or (method == "POST" and b"<Error>" in data):
+            raise Refusal(response.status, response.headers, data)
+        return urllib3.HTTPResponse(data, response.headers, response.status, preload_content=False)
+
+    def _slices(self, body: bytes) -> Iterator[bytes]:
+        for start in range(0, len(body), _SLICE):
+            piece = body[start : start + _SLICE]
+            yield piece
+            self._pacer.sent(len(piece))
+
+
+def is_interruption(error: Exception) -> bool:
+    """Return True if a connection was established, and then broke or fell silent."""
+    if isinstance(error, exceptions.SSLError):
+        return isinstance(error.args[0], ssl.SSLEOFError)
+    return isinstance(error, exceptions.ProtocolError | exceptions.ReadTimeoutError)
+
+
+def explain_connection(error: exceptions.HTTPError, endpoint: str) -> str:
+    """Say why a connection has failed, and what to do. The error's own text may contain the proxy's password."""
+    cause = error.args[0] if error.args else None
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        advice = "Check the endpoint's name. If the service has a private CA, give that CA's certificate"
+        if cause.verify_code in _NOT_VALID_NOW:
+            advice = "Check this machine's clock, and the certificate's dates"
+        return f"the certificate of {endpoint} is not trusted: {cause.verify_message.rstrip('.')}. {advice}"
+    if isinstance(error, exceptions.ProxyError):
+        return f"the proxy does not connect to {endpoint}. Check HTTPS_PROXY and HTTP_PROXY, or add it to NO_PROXY"
+    if is_interruption(error):
+        return f"the connection to {endpoint} breaks. Check the network, and whether the service uses http or https"
+    if isinstance(error, exceptions.SSLError):
+        return f"the TLS handshake with {endpoint} has failed. If the service has no TLS, write the endpoint with http"
+    if isinstance(error, exceptions.NameResolutionError):
+        return f"the name of {endpoint} cannot be resolved. Check the endpoint, and this machine's DNS"
+    return f"{endpoint} cannot be reached. Check its address and port, and that the service is running"
+
+
+def _connections(destination: Destination) -> urllib3.PoolManager:
+    endpoint = urlsplit(destination.endpoint)
+    options: dict[str, Any] = {"timeout": TIMEOUT}
+    if endpoint.scheme == "https":  # the certificate authorities take time to load
+        options["ssl_context"] = _private_context(destination.ca) if destination.ca else tls_context()
+    proxies = getproxies()
+    proxy = proxies.get(endpoint.scheme)
+    if not proxy or proxy_bypass(endpoint.netloc) or _is_in_networks(endpoint.hostname or "", proxies.get("no", "")):
+        return urllib3.PoolManager(**options)
+    try:
+        url = urllib3.util.parse_url(proxy if "://" in proxy else f"http://{proxy}")
+        login = urllib3.make_headers(proxy_basic_auth=unquote(url.auth)) if url.auth else {}
+        return urllib3.ProxyManager(url._replace(auth=None).url, proxy_headers=login, **options)
+    except ValueError:
+        raise OperationError(f"{endpoint.scheme.upper()}_PROXY is not the URL of an HTTP proxy. Correct it") from None
+
+
+def _private_context(ca: str) -> ssl.SSLContext:
+    # Unlike the default context of Python 3.13, this accepts a home-made CA without the extensions of RFC 5280.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    try:
+        context.load_verify_locations(cadata=ca.encode("ascii", "ignore").decode())
+    except (ssl.SSLError, ValueError):
+        raise OperationError("the certificate of the private CA is damaged. Give its PEM file again") from None
+    return context
+
+
+def _is_in_networks(host: str, no_proxy: str) -> bool:
+    """Unlike Go and curl, Python does not understand networks in NO_PROXY."""
+    for entry in no_proxy.split(","):
+        with suppress(ValueError):
+            if ipaddress.ip_address(host) in ipaddress.ip_network(entry.strip(), strict=False):
+                return True
+    return False

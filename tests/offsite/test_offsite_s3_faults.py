@@ -1,0 +1,297 @@
+"""The S3 backend against a scripted server on loopback, for the faults and services that SeaweedFS cannot show."""
+
+import base64
+import hashlib
+import io
+import socket
+import ssl
+import threading
+import time
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from email.utils import formatdate
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from kairos_sdk.errors import OperationError
+from kairos_sdk.offsite import s3, s3_client, s3_transport
+from kairos_sdk.offsite.destination import parse_destination
+from kairos_sdk.offsite.pacing import Pacer
+from kairos_testing.k3s.authority import issue, new_authority
+
+MIB = 1024 * 1024
+CUT = (0, b"", {})
+OK = (200, b"", {"ETag": '"1"'})
+STARTED = (200, b"<Result><UploadId>7</UploadId></Result>", {})
+
+
+def refusal(status, code, message="", more="", **headers):
+    return status, f"<Error><Code>{code}</Code><Message>{message}</Message>{more}</Error>".encode(), headers
+
+
+def page(names, more=""):
+    contents = "".join(f"<Contents><Key>{name}</Key><Size>1</Size></Contents>" for name in names)
+    truncated = f"<IsTruncated>true</IsTruncated>{more}" if more else ""
+    return 200, f"<ListBucketResult><Name>bucket</Name>{truncated}{contents}</ListBucketResult>".encode(), {}
+
+
+@dataclass
+class Request:
+    method: str
+    target: str
+    headers: dict
+    body: bytes
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Gives the server's answers in order, and repeats the last one."""
+
+    def answer(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.requests.append(Request(self.command, self.path, dict(self.headers), body))
+        answers = self.server.answers
+        status, content, headers = answers.pop(0) if answers[1:] else answers[0]
+        if status:
+            self.send_response_only(status)
+            for name, value in {"Content-Length": len(content), **headers}.items():
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(content)
+
+    do_GET = do_PUT = do_POST = do_DELETE = do_CONNECT = answer
+
+
+class Recorder(Pacer):
+    """Records instead of sleeping."""
+
+    def __init__(self):
+        self.pauses = []
+        self.slices = []
+
+    def pause(self, seconds):
+        self.pauses.append(seconds)
+
+    def sent(self, size):
+        self.slices.append(size)
+
+
+class Content(io.BytesIO):
+    @property
+    def size(self):
+        return len(self.getvalue())
+
+
+class Service:
+    def __init__(self, stack):
+        self.stack = stack
+        self.pacer = Recorder()
+        self.server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+        self.server.requests = self.requests = []
+        self.address = f"127.0.0.1:{self.server.server_port}"
+        thread = threading.Thread(target=self.server.serve_forever, args=(0.01,))
+        thread.start()
+        stack.callback(thread.join)
+        stack.callback(self.server.shutdown)
+
+    def bucket(self, *answers, **changes):
+        self.server.answers = list(answers)
+        destination = parse_destination("s3://bucket/home", endpoint=f"http://{self.address}")
+        bucket = s3.Bucket(replace(destination.with_credentials("KEYID", "hidden"), **changes), self.pacer)
+        self.stack.callback(bucket.client._http.clear)
+        return bucket
+
+
+@pytest.fixture
+def service(monkeypatch):
+    for name in ("http_proxy", "https_proxy", "no_proxy"):
+        monkeypatch.delenv(name, raising=False)
+        monkeypatch.delenv(name.upper(), raising=False)
+    with ExitStack() as stack:
+        yield Service(stack)
+
+
+@pytest.fixture
+def authority(service, tmp_path):
+    """Make the service use TLS, and return its CA."""
+    authority = new_authority("server")
+    issue(authority, "s3", "home", ["127.0.0.1"]).save(tmp_path, "s3")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "s3.crt", tmp_path / "s3.key")
+    accept = service.server.get_request
+
+    def accept_tls():
+        connection, address = accept()
+        return context.wrap_socket(connection, server_side=True), address
+
+    service.server.get_request = accept_tls
+    return authority.certificate
+
+
+def signed_at(request):
+    return datetime.strptime(request.headers["x-amz-date"], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC).timestamp()
+
+
+@pytest.mark.parametrize(
+    ("answer", "message", "is_repeated"),
+    [
+        (refusal(403, "QuotaExceeded"), "the bucket is full", False),
+        (refusal(507, "XMinioStorageFull"), "the bucket is full", False),
+        (refusal(403, "AccessDenied", "Cannot upload files, storage cap exceeded."), "the bucket is full", False),
+        (refusal(403, "AccessDenied", "No such key: KEYID hidden\x1b"), r"No such key: \*\*\* \*\*\*\?", False),
+        (refusal(403, "RequestTimeTooSkewed"), "the clocks .* differ", False),
+        (refusal(400, "AuthorizationHeaderMalformed"), "in another region", False),
+        (refusal(400, "Novel", "Why"), r"refuses the request \(Novel: Why\)", False),
+        (refusal(503, "SlowDown"), "limits the rate of requests", True),
+        (refusal(500, "InternalError"), "check its log and its disk", True),
+        ((429, b"", {}), "limits the rate of requests", True),
+        ((413, b"<html>", {}), "reverse proxy", False),
+        ((404, b"<html>", {}), "does not answer as an S3 service", False),
+        ((302, b"", {"Location": "/login"}), "redirects", False),
+        (CUT, "the connection to .* breaks", True),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_refused_upload_is_explained_and_repeated_only_if_that_may_help(service, answer, message, is_repeated):
+    with pytest.raises(OperationError, match=f"cannot write to s3://bucket/home: .*{message}"):
+        service.bucket(answer).put("a", Content(b"x"))
+    assert len(service.requests) == 1 + is_repeated * len(s3_client.PAUSES)
+
+
+def test_throttled_and_cut_uploads_are_sent_again_in_full_within_the_speed_limit(service):
+    answers = (refusal(503, "SlowDown", **{"Retry-After": "7"}), (429, b"", {"Retry-After": "99999"}), CUT, OK)
+    service.bucket(*answers).put("a", Content(bytes(MIB)))
+    assert [len(each.body) for each in service.requests] == [MIB] * 4
+    assert service.pacer.pauses == [7, s3_client.MAX_PAUSE, 2]
+    assert sum(service.pacer.slices) == 4 * MIB
+
+
+def test_signatures_use_the_networks_time_and_then_the_services(service):
+    later = time.time() + 9 * 86400
+    bucket = service.bucket(refusal(403, "RequestTimeTooSkewed", Date=formatdate(later, usegmt=True)), OK)
+    bucket.client.clock_offset = -86400
+    bucket.put("a", Content(b"x"))
+    bucket.put("b", Content(b"x"))
+    assert [round((signed_at(each) - later) / 86400) for each in service.requests] == [-10, 0, 0]
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        refusal(400, "AuthorizationHeaderMalformed", more="<Region>garage</Region>"),
+        refusal(301, "PermanentRedirect", **{"x-amz-bucket-region": "garage"}),
+    ],
+    ids=["body", "header"],
+)
+def test_the_region_is_learned_without_the_right_to_ask_for_it(service, answer):
+    service.bucket(answer, OK).put("a", Content(b"x"))
+    assert [each.headers["Authorization"].split("/")[2] for each in service.requests] == ["us-east-1", "garage"]
+    assert {each.target for each in service.requests} == {"/bucket/home/a"}
+
+
+def test_an_upload_has_only_the_headers_that_every_service_accepts(service, authority, monkeypatch):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "OTHER")
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "other")
+    monkeypatch.setattr(s3, "PART", 5 * MIB)
+    answers = (refusal(403, "AccessDenied"), STARTED, OK, OK, (200, b"<Result/>", {}), OK)
+    bucket = service.bucket(*answers, endpoint=f"https://{service.address}", ca=authority)
+    bucket.put("a", Content(bytes(5 * MIB + 1)))
+    bucket.put("b", Content(b"x"))
+    uploads = [each for each in service.requests if each.method == "PUT"]
+    assert [len(each.body) for each in uploads] == [5 * MIB, 1, 1]
+    for each in uploads:
+        assert {name for name in map(str.lower, each.headers) if "amz" in name} == {
+            "x-amz-date",
+            "x-amz-content-sha256",
+        }
+        assert not {"Transfer-Encoding", "Content-Encoding"} & set(each.headers)
+        assert "Credential=KEYID/" in each.headers["Authorization"]
+        assert "accept-encoding" not in each.headers["Authorization"]
+        assert base64.b64decode(each.headers["Content-MD5"]) == hashlib.md5(each.body).digest()
+
+
+def test_an_error_with_the_status_200_fails_the_upload_and_is_not_hidden_by_a_refused_abort(service, monkeypatch):
+    monkeypatch.setattr(s3, "PART", 5 * MIB)
+    denied = refusal(403, "AccessDenied")
+    with pytest.raises(OperationError, match="the bucket is full"):
+        service.bucket(denied, STARTED, OK, OK, refusal(200, "QuotaExceeded"), denied).put("a", Content(bytes(6 * MIB)))
+    assert service.requests[-1].method == "DELETE"
+
+
+@pytest.mark.parametrize("size", [1, 10**9, 10**11, 10**12 + 1])
+def test_a_file_has_at_most_a_thousand_parts(size):
+    assert s3.part_size(size) * 1000 >= size
+
+
+def test_a_cut_download_continues_and_is_never_taken_for_a_short_file(service):
+    half = (200, bytes(s3.CHUNK), {"Content-Length": s3.CHUNK + 1})
+    assert b"".join(service.bucket(half, (206, b"x", {})).get("a")) == bytes(s3.CHUNK) + b"x"
+    assert service.requests[1].headers["Range"] == f"bytes={s3.CHUNK}-"
+    with pytest.raises(OperationError, match="interrupted"):
+        list(service.bucket(half).get("a"))
+
+
+@pytest.mark.parametrize("tag", ["NextContinuationToken", "NextMarker"])
+def test_a_listing_continues_after_an_empty_page_and_leaves_out_folders(service, tag):
+    pages = (page(["home/a", "home/d/"], f"<{tag}>1</{tag}>"), page([], f"<{tag}>2</{tag}>"), page(["home/b"]))
+    assert dict(service.bucket(*pages).files("")) == {"a": 1, "b": 1}
+    assert parse_qs(urlsplit(service.requests[2].target).query)["continuation-token"] == ["2"]
+
+
+@pytest.mark.parametrize(
+    ("answer", "message"),
+    [
+        (page(["home/a"], " "), "repeats a page"),
+        (page([], " "), "repeats a page"),
+        ((200, b"<html><p>Sign in</html>", {}), "does not answer as an S3 service"),
+        ((200, b"<html/>", {}), "does not answer as an S3 service"),
+        ((200, b"", {}), "does not answer as an S3 service"),
+        ((200, b"<ListBucketResult>", {"Content-Length": 99}), "breaks"),
+        (refusal(404, "NoSuchKey"), "NoSuchKey"),
+    ],
+    ids=range(7),
+)
+def test_a_broken_listing_is_an_error_and_never_a_short_list(service, answer, message):
+    with pytest.raises(OperationError, match=message):
+        list(service.bucket(answer).files(""))
+
+
+def test_a_certificate_is_trusted_only_with_its_ca(service, authority):
+    endpoint = f"https://{service.address}"
+    for ca in ("", new_authority("other").certificate):
+        with pytest.raises(OperationError, match=r"is not trusted: .* private CA"):
+            service.bucket(OK, endpoint=endpoint, ca=ca).delete("a")
+    with pytest.raises(OperationError, match="private CA is damaged"):
+        service.bucket(OK, endpoint=endpoint, ca=authority[:99])
+    assert not service.requests
+
+
+def test_a_closed_port_and_a_silent_server_are_told_apart(service, monkeypatch):
+    monkeypatch.setattr(s3_transport, "TIMEOUT", 0.05)
+    with socket.socket() as own:
+        own.bind(("127.0.0.1", 0))
+        bucket = service.bucket(endpoint=f"http://127.0.0.1:{own.getsockname()[1]}")
+        with pytest.raises(OperationError, match="cannot be reached"):
+            bucket.delete("a")
+        own.listen(16)
+        with pytest.raises(OperationError, match="breaks"):
+            bucket.delete("a")
+
+
+def test_a_proxy_gets_its_login_and_is_bypassed_for_the_networks_in_no_proxy(service, monkeypatch):
+    for name in ("HTTP_PROXY", "HTTPS_PROXY"):
+        monkeypatch.setenv(name, f"http://me:p%40ss@{service.address}")
+    service.bucket(OK).delete("a")
+    with pytest.raises(OperationError, match="the proxy does not connect") as error:
+        service.bucket((407, b"", {}), endpoint=f"https://{service.address}").delete("a")
+    assert "me:p" not in str(error.value)
+    monkeypatch.setenv("NO_PROXY", "localhost, 127.0.0.0/8")
+    service.bucket(OK).delete("a")
+    proxied, tunnel, direct = service.requests
+    assert proxied.target == f"http://{service.address}/bucket/home/a"
+    assert tunnel.method == "CONNECT"
+    for each in (proxied, tunnel):
+        assert base64.b64decode(each.headers["proxy-authorization"].split()[1]) == b"me:p@ss"
+    assert direct.target == "/bucket/home/a"
