@@ -24,6 +24,8 @@ class LabFleet:
         self.laptop = laptop
         self.network = network
         self.nodes: list[Agent] = []
+        self.environment = {"KAIROS_OPERATOR_KEY": KEY_FILE}
+        """The environment variables of the commands on the laptop."""
 
     @classmethod
     async def create(cls, lab: Lab) -> LabFleet:
@@ -53,8 +55,7 @@ class LabFleet:
 
     async def kairos(self, *arguments: str, code: int = 0) -> str:
         """Run a command on the laptop, and return all its output. Raises LabError for another exit code."""
-        environment = {"KAIROS_OPERATOR_KEY": KEY_FILE}
-        done = await self.laptop.machine.run("kairos", *arguments, env=environment, check=False, timeout=900)
+        done = await self.laptop.machine.run("kairos", *arguments, env=self.environment, check=False, timeout=900)
         if done.code != code:
             raise LabError(f"kairos {' '.join(arguments)} exited with {done.code}:\n{done.stdout}{done.stderr}")
         return done.stdout + done.stderr

@@ -42,7 +42,8 @@ async def copy_all(node, settings, records):
     async with Store(Destination.from_settings(settings)) as store:
         for record in records:
             copy = Copy(store, settings, record.snapshot.cluster_uid)
-            await copy.delete(await copy.add(record, lambda each=record: node.backups.fetch(each.blob), time.time()))
+            outcome = await copy.add(record, lambda each=record: node.backups.fetch(each.blob), time.time())
+            await copy.delete(outcome.expired)
 
 
 async def restart_with(node, settings):
@@ -95,6 +96,19 @@ async def test_the_daily_check_reports_a_damaged_file_and_the_writer_replaces_it
     await network.until(lambda: codes(boss) == {"backup-offsite-damaged"})
     [file] = nas.glob("*/datastore/*.age")
     await network.until(lambda: file.read_bytes() == boss.store.path(record.blob).read_bytes())
+
+
+@pytest.mark.parametrize("deleted", ["*/datastore/*.age", "*/indexes/*/*.json"])
+async def test_the_next_copy_reports_that_somebody_has_deleted_files(network, nas, deleted):
+    [boss] = await network.with_master()
+    await restart_with(boss, settings_for(nas, network.operator))
+    first = await boss.take()
+    await network.until(lambda: read_state(boss.backups).best.backup == first.id)
+    next(nas.glob(deleted)).unlink()
+    second = await boss.take()
+    await network.until(lambda: read_state(boss.backups).best.backup == second.id)
+    assert codes(boss) == {"backup-offsite-damaged"}
+    assert await download(nas) == second.id
 
 
 @pytest.mark.parametrize("keep_all", [False, True])

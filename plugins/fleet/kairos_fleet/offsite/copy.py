@@ -41,6 +41,15 @@ class Entry:
     term: str
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outcome:
+    """The files that have `expired`, and those of the previous index that are `lost`. `is_first` if there was none."""
+
+    expired: Collection[str]
+    lost: Sequence[str]
+    is_first: bool
+
+
 def entries_of(index: Index | None) -> list[Entry]:
     """Return the backups of an index, newest first. Raises FleetError."""
     if index is None:
@@ -71,8 +80,8 @@ class Copy:
         self._key = IndexKey.from_settings(settings)
         self._directory = cluster_directory(cluster_uid)
 
-    async def add(self, record: Record, fetch: Callable[[], Awaitable[Path]], unix_now: float) -> set[str]:
-        """Upload a backup and the cluster's file unless they are there, and then the index. Return what has expired."""
+    async def add(self, record: Record, fetch: Callable[[], Awaitable[Path]], unix_now: float) -> Outcome:
+        """Upload a backup and the cluster's file unless they are there, and then write the index."""
         search = await read_index(self._store, self._uid, KIND, self._key)
         previous = search.index
         files = dict(previous.files) if previous else {}
@@ -82,13 +91,13 @@ class Copy:
         if not (entry.file in present and await self._store.verify(entry.file, files[entry.file])):
             await self._store.put(entry.file, await fetch(), sha256=record.blob.digest)
         earlier = [each for each in entries_of(previous) if each.file != entry.file]
-        # A lost file must not take the place of a backup that still exists. The index keeps it for the daily check.
-        lost = [each for each in earlier if each.file not in present][:RECENT]
+        # A lost file must not take the place of a backup that still exists. A listing may be outdated, so ask again.
+        unlisted = [each.file for each in earlier if each.file not in present]
+        lost = [name for name in unlisted if not await self._store.verify(name, files[name])]
         recent = RECENT_WITH_KEEP_ALL if self._settings.keep_all else RECENT
-        kept = kept_entries([entry, *(each for each in earlier if each.file in present)], recent)
-        listed = [entry, *(each for each in earlier if each in kept or each in lost)]
-        content: dict[str, object] = {"backups": [asdict(each) for each in listed]}
-        named = {each.file: files[each.file] for each in listed}
+        kept = kept_entries([entry, *(each for each in earlier if each.file not in lost)], recent)
+        content: dict[str, object] = {"backups": [asdict(each) for each in kept]}
+        named = {each.file: files[each.file] for each in kept}
         if self._settings.cluster_file:
             name, stored, signature = await self._add_cluster_file(self._settings.cluster_file.get_secret_value())
             named[name] = stored
@@ -97,10 +106,10 @@ class Copy:
             index = Index(cluster_uid=self._uid, kind=KIND, time=unix_now, files=named, content=content)
             await write_index(self._store, index, self._key, previous)
         leftovers = () if search.refused else _between(present, [each.file for each in kept])
-        return {*files, *leftovers} - named.keys()
+        return Outcome(expired={*files, *leftovers} - {*named, *lost}, lost=lost, is_first=previous is None)
 
     async def delete(self, expired: Collection[str]) -> None:
-        """Delete the result of `add`, and old indexes, unless the settings forbid it."""
+        """Delete expired files, and old indexes, unless the settings forbid it."""
         if self._settings.keep_all:
             return
         for name in sorted(expired):

@@ -106,9 +106,13 @@ class Writer:
             copy = Copy(store, settings, record.snapshot.cluster_uid)
             if self._report.checked and self._is_check_due():  # first, because `add` hides the damage that it repairs
                 self._note(damaged=await copy.check(secrets.choice), checked=int(self._now()))
-            expired = await copy.add(record, fetch, self._now())
+            outcome = await copy.add(record, fetch, self._now())
+            if outcome.lost:
+                self._note(damaged=f"{outcome.lost[0]} is missing", checked=int(self._now()))
+            elif outcome.is_first and self._report.backup:
+                self._note(damaged="its index was missing or not valid", checked=int(self._now()))
             self._note(backup=record.id, time=record.time, checked=self._report.checked or int(self._now()))
-            await copy.delete(expired)
+            await copy.delete(outcome.expired)
         self._copied = record
         self._note(error="")
 
