@@ -7,7 +7,6 @@ kairos-SCOPE/TIME-ID.json    its signed record
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import sys
 import time
@@ -20,14 +19,13 @@ from kairos_fleet.backup.policy import retained
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import commit, file_digest, make_directory, private, write_file
-
-FSTAB = Path("/etc/fstab")
+from kairos_sdk.offsite.directory import require_mounted
 
 
 def store(mirror: Path, record: Record, source: Path) -> None:
     """Copy a backup, and then delete those that have expired. Other files are left alone. Raises FleetError."""
     with disk_errors(f"write to {mirror}"):
-        _require_mounted(mirror)
+        require_mounted(mirror)
         directory = mirror / f"kairos-{record.scope}"
         file = directory / f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(record.time))}-{record.id}.age"
         make_directory(directory)
@@ -46,26 +44,6 @@ def _has_file(path: Path, record: Record) -> bool:
     with suppress(FileNotFoundError):
         return path.with_suffix(".age").stat().st_size >= record.blob.size
     return False
-
-
-def _require_mounted(mirror: Path) -> None:
-    """Raise FleetError if a copy would land on the disk below a missing mount."""
-    exists = mirror.is_dir()  # this triggers an automount, so it comes before the check of the mounts
-    lines = []
-    with suppress(OSError):
-        lines = [line.split() for line in FSTAB.read_text(errors="replace").splitlines()]
-    points = (Path(each[1].replace("\\040", " ")) for each in lines if len(each) > 1 and not each[0].startswith("#"))
-    for point in points:
-        if mirror.resolve().is_relative_to(point) and not _is_mounted(point):
-            raise FleetError(f"{point} is not mounted. Mount it")
-    if not exists:
-        raise FleetError(f"the directory {mirror} does not exist. Mount or create it")
-
-
-def _is_mounted(point: Path) -> bool:
-    """Unlike `os.path.ismount`, this also knows a bind mount within one file system."""
-    mounts = Path("/proc/self/mounts").read_text(errors="replace").splitlines()
-    return os.path.realpath(point).replace(" ", "\\040") in (line.split()[1] for line in mounts)
 
 
 def _copy(source: Path, file: Path, digest: str) -> None:
