@@ -1,6 +1,6 @@
 """The real SeaweedFS from conda-forge as an S3 service with credentials, on loopback or on a machine of a real lab.
 
-It sends no telemetry.
+It sends no telemetry. An upload in its first 15 s may wait, because the server expects further volume servers.
 """
 
 from __future__ import annotations
