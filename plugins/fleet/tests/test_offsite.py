@@ -18,6 +18,7 @@ from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import IndexKey
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_testing.seaweedfs import KEEPING_BUCKET, SeaweedFS
 
 DAY = 86400
 STRANGER = Identity(b"s" * 32)
@@ -211,3 +212,29 @@ def test_of_the_masters_with_the_newest_settings_the_first_writes():
     assert choose_writer([first, second, third], entries) == second
     assert choose_writer([first, third], entries) == third
     assert choose_writer([first], {}) is None
+
+
+@pytest.mark.system
+@pytest.mark.thorough
+async def test_one_master_writes_to_a_bucket_and_another_takes_over_when_it_is_lost(network, nas, tmp_path):
+    *masters, worker = await network.with_master("second", "worker")
+    network.elect(*masters)
+    first, second = sorted(masters, key=lambda node: node.peer)
+    with SeaweedFS.on_loopback(tmp_path / "server") as server:
+        place = server.destination(bucket=KEEPING_BUCKET)
+        keys = {"access_key": SecretStr(place.access_key), "secret_key": SecretStr(place.secret_key)}
+        settings = settings_for(place.url, network.operator, endpoint=place.endpoint, keep_all=True, **keys)
+        for node in (first, second, worker):
+            await restart_with(node, settings)
+        records = []
+        for node in (first, first, first, first, second):
+            if node is second:
+                await first.stop()
+            records.append(await node.take())
+            await network.until(lambda: read_state(worker.backups).best.backup == records[-1].id)
+            reports = read_state(worker.backups).reports
+            assert [name for name, each in reports.items() if each.backup == records[-1].id] == [node.me.name]
+        assert worker.peer not in worker.published(TOPIC)
+        assert not codes(worker)
+        for record in records:
+            await asyncio.to_thread(offsite_restore.download_backup, place, record.id, "", tmp_path / "got")

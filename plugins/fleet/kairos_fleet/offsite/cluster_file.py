@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Sequence
+from io import BytesIO
 
 import pyrage
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
@@ -17,7 +18,9 @@ _CONTEXT = b"kairos cluster file 1"
 
 def seal_cluster_file(text: str, operator: Identity) -> str:
     """Return the value of `p2p.offsite.cluster_file`: the signature, a colon, and the age file in base64."""
-    data = pyrage.encrypt(text.encode(), [recipient_for(operator.peer_id.public_key)])
+    encrypted = BytesIO()
+    pyrage.encrypt_io(BytesIO(text.encode()), encrypted, [recipient_for(operator.peer_id.public_key)])
+    data = encrypted.getvalue()
     return f"{operator.sign(_CONTEXT + data).hex()}:{b64encode(data).decode()}"
 
 
@@ -26,5 +29,7 @@ def open_cluster_file(data: bytes, signature: bytes, keys: Sequence[Identity]) -
     for key in keys:
         if is_signed_by(key.peer_id, _CONTEXT + data, signature):
             ssh_key = key.private_key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption())
-            return bytes(pyrage.decrypt(data, [pyrage.ssh.Identity.from_buffer(ssh_key)])).decode()
+            text = BytesIO()
+            pyrage.decrypt_io(BytesIO(data), text, [pyrage.ssh.Identity.from_buffer(ssh_key)])
+            return text.getvalue().decode()
     raise FleetError("the cluster's file in the copy is damaged, or the operator key has not signed it")
