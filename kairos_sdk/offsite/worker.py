@@ -163,6 +163,10 @@ def main() -> None:
             result, data = worker.answer(request, sys.stdin.buffer.read(request["length"]))
         except OperationError as error:
             _send({"error": str(error)})
+        except Exception as error:
+            # Only the type is shown, because the text of a library's error may contain credentials.
+            failure = f"cannot access {start['destination']['url']}: unexpected {type(error).__name__}"
+            _send({"error": f"{failure}. Please report this as a bug"})
         else:
             _send({"result": result}, data)
 

@@ -295,3 +295,22 @@ def test_a_proxy_gets_its_login_and_is_bypassed_for_the_networks_in_no_proxy(ser
     for each in (proxied, tunnel):
         assert base64.b64decode(each.headers["proxy-authorization"].split()[1]) == b"me:p@ss"
     assert direct.target == "/bucket/home/a"
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "region", "address"),
+    [
+        ("s3.eu-west-1.amazonaws.com", "eu-west-1", "bucket.s3.eu-west-1.amazonaws.com/a"),
+        ("bucket.s3.eu-west-1.amazonaws.com", "eu-west-1", "bucket.s3.eu-west-1.amazonaws.com/a"),
+        ("oss-cn-shenzhen.aliyuncs.com", "us-east-1", "bucket.oss-cn-shenzhen.aliyuncs.com/a"),
+        ("s3.us-west-001.example.com", "us-west-001", "s3.us-west-001.example.com/bucket/a"),
+        ("s3.my-home.example", "us-east-1", "s3.my-home.example/bucket/a"),
+    ],
+)
+def test_the_endpoints_name_decides_the_region_and_the_buckets_place(endpoint, region, address):
+    """This only builds URLs, and sends nothing."""
+    destination = parse_destination("s3://bucket", endpoint=endpoint).with_credentials("KEYID", "hidden")
+    client = s3_client.Client(destination, Recorder())
+    assert client._get_region() == region
+    url = client._base_url.build(method="PUT", region=region, bucket_name="bucket", object_name="a")
+    assert url.netloc + url.path == address

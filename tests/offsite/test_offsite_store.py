@@ -134,3 +134,10 @@ async def test_a_cancelled_or_hung_request_leaves_the_old_file_and_a_usable_stor
         assert await nas.verify("a", old)
         await nas.write("b", b"")
     assert sorted(os.listdir(tmp_path)) == ["a", "b"]
+
+
+async def test_an_unexpected_error_of_the_child_is_named_without_its_text(tmp_path):
+    async with Store(parse_destination(str(tmp_path))) as nas:
+        with pytest.raises(OperationError, match=r"unexpected ValueError\. Please report"):
+            await nas.put("a", tmp_path / "null\0byte")
+        assert await nas.files() == {}
