@@ -29,7 +29,9 @@ _RESTORE = "test_remedies_cluster.py::test_doctor_advice_fixes_an_interrupted_ma
 _ROLLOUT = "test_rollouts.py::test_a_failed_machine_halts_the_rollout_until_the_operator_skips_that_machine"
 _VOLUMES_OFF = "test_volumes.py::test_an_upgraded_cluster_is_asked_first_and_then_names_each_unprotected_volume"
 _ONE_MACHINE = "test_volumes.py::test_a_single_machine_keeps_old_backups_through_a_prune_and_a_deleted_claim"
+_OUTSIDE = "test_volume_outside_copy.py::test_the_volume_of_a_single_machine_returns_from_the_outside_copy"
 CLEARED_BY = {
+    "kairos backup mirror": _OUTSIDE,
     **dict.fromkeys(("kairos volume enable", "kubectl annotate"), _VOLUMES_OFF),
     "kairos volume backup": "test_volumes.py::test_backups_survive_full_disks_and_bad_holders",
     "kairos volume restore": "test_volumes.py::test_each_command_that_gives_up_a_machine_brings_its_volumes_back",

@@ -11,7 +11,8 @@ from kairos_testing.agents import CONFIG, Agent, until
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
-from tests.system.test_volumes import SECRET, TIMEOUT, Cluster, directory_of
+from kairos_testing.seaweedfs import BUCKET, SeaweedFS, credentials
+from tests.system.test_volumes import SECRET, TIMEOUT, Cluster, directory_of, held_files
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(900)]
 
@@ -86,3 +87,33 @@ async def test_the_volume_of_a_single_machine_returns_from_the_outside_copy(lab:
     file.write_text("a mistake")
     await rebuilt.roll_back("db", "--from", NAS)
     assert file.read_text() == SECRET
+
+
+async def test_a_workers_volume_returns_from_a_bucket_after_the_loss_of_all_its_backups(lab: Lab) -> None:
+    cluster = await Cluster.form(lab, 2)
+    master, worker = cluster.nodes
+    server = await SeaweedFS.start(await lab.add("provider"))
+    volume = await cluster.add_volume("db", worker)
+    (volume / "large").write_bytes(large := os.urandom(20_000_000))
+    await cluster.back_up("db")
+    await cluster.kairos("volume", "export", "/run/tmp/export")
+    place = (f"s3://{BUCKET}/home", "--endpoint", server.endpoint)
+    cluster.environment |= dict(zip(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), credentials(), strict=True))
+    await cluster.kairos("backup", "mirror", *place, "--config", CONFIG, "--yes")
+
+    async def is_copied():
+        if "outside copy updated" not in (said := await cluster.kairos("status", "--verbose")):
+            raise LabError(said)
+
+    await eventually(is_copied, TIMEOUT)
+    await cluster.lose(worker)
+    for path in held_files(master):
+        path.unlink()
+    await cluster.restore("db", "--from", *place)
+    restored = directory_of(master, "db")
+    assert (restored / "large").read_bytes() == large
+
+    (restored / "file").write_text("a mistake")
+    [backup] = [each["id"] for each in await cluster.backups("db") if each["node"] == worker.name]
+    await cluster.roll_back("db", backup, "--from", "/run/tmp/export")
+    assert (restored / "file").read_text() == SECRET

@@ -91,7 +91,12 @@ class VolumesJob(Job):
             return {}
         recent = self._count("recent")
         names = ", ".join(dict.fromkeys(claim for claim, *_ in self._problems() if claim))
-        return {"volumes": f"{recent} of {count} have a recent backup" + (f"; check {names}" if names else "")}
+        parts = [f"{recent} of {count} have a recent backup", f"check {names}" if names else ""]
+        if self._running and self._running[0].published(OFFSITE):
+            from kairos_volumes.offsite.report import offsite_summary  # noqa: PLC0415 - most agents never need it
+
+            parts.append(offsite_summary(self._running[0]))
+        return {"volumes": "; ".join(filter(None, parts))}
 
     def activities(self) -> Sequence[Activity]:
         if self._running is None:

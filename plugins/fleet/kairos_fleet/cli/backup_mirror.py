@@ -93,7 +93,7 @@ def mirror(destination: str, yes: bool, timeout: float, api: str | None, **optio
     backup = _wait_for_copy(client.api, target, setup_id(place.url, settings["cluster_file"]), timeout)
     click.echo(printable(f"{place} has the cluster's file and the backup {backup}. Each new backup follows."))
     if volumes:
-        click.echo("The volumes are copied in the background. See: kairos volume list")
+        click.echo("The volumes are copied in the background. See: kairos status --verbose")
     click.echo("Keep the recovery phrase, and the means to reach the copy, away from the cluster and this computer.")
 
 

@@ -46,11 +46,27 @@ def is_writer(host: JobHost, place: str) -> bool:
     return min(rivals, default=host.me.peer) == host.me.peer
 
 
+def _last_writer(host: JobHost, entries: Mapping[PeerId, Mapping[str, Any]]) -> PeerId:
+    return max(entries, key=lambda peer: (_number(entries[peer].get("time")), is_online(host, peer), peer))
+
+
+def offsite_summary(host: JobHost) -> str:
+    """Say when a run has last found the copy complete, or return "" if no machine writes one."""
+    if not (entries := candidates(host)):
+        return ""
+    entry = entries[_last_writer(host, entries)]
+    if entry.get("failed") or entry.get("damaged"):
+        return "outside copy incomplete"
+    if complete := _number(entry.get("complete")):
+        return f"outside copy updated {format_age(time.time() + host.clock_offset - complete)}"
+    return "no outside copy yet"
+
+
 def offsite_findings(host: JobHost) -> list[Finding]:
     """Return the problems of the last run, whichever machine has made it."""
     if not (entries := candidates(host)):
         return []
-    peer = max(entries, key=lambda peer: (_number(entries[peer].get("time")), is_online(host, peer), peer))
+    peer = _last_writer(host, entries)
     name = safe_name(next((each.name for each in host.members() if each.peer == peer), ""), peer)
     now = time.time() + host.clock_offset
     return list(findings_of(entries[peer], name, now, is_catching_up=host.is_catching_up))
