@@ -4,15 +4,18 @@ import asyncio
 import hashlib
 from base64 import b64decode
 from contextlib import AsyncExitStack
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from kairos_volumes.cli import outside_copy
 from kairos_volumes.cli.outside_copy import OutsideCopy, is_outside_copy
+from kairos_volumes.cli.restoring import restore
 from kairos_volumes.holding.retention import DAY, HOUR
-from kairos_volumes.offsite import copying
+from kairos_volumes.offsite import copying, writer
 from kairos_volumes.offsite.contents import KIND, Contents
 from kairos_volumes.offsite.copying import Outcome, copy_volumes
+from kairos_volumes.topics import HEALTH, OFFSITE
 
 from kairos_core import ControlError, SecretStr
 from kairos_sdk.errors import OperationError
@@ -251,3 +254,44 @@ async def test_a_restore_accepts_only_files_that_a_valid_index_names(world):
     await world.copy(key=IndexKey.derive(identity(9), KEY.salt))
     with pytest.raises(ControlError, match="has no complete backup of default/db"):
         await asyncio.to_thread(read_back, world.nas)
+
+
+async def test_the_writer_runs_again_after_a_failure_for_a_new_volume_and_after_each_interval(world, monkeypatch):
+    master = world.site.master
+    settings = OffsiteSettings(destination=str(world.nas), salt=KEY.salt.hex(), index_key=SecretStr(KEY.secret.hex()))
+    runs = asyncio.Queue()
+    part = writer.Writer(master.parts, settings)
+    copy = part.copy
+
+    async def noted_copy():
+        runs.put_nowait(is_complete := await copy())
+        return is_complete
+
+    monkeypatch.setattr(part, "copy", noted_copy)
+    monkeypatch.setattr(writer, "SETTLE", 0)
+    monkeypatch.setattr(writer, "FIRST_RETRY", 0)
+    await world.back_up(b"db")
+    world.nas.rmdir()
+    task = asyncio.create_task(part.run())
+    try:
+        assert not await runs.get()
+        assert "does not exist" in master.published(OFFSITE)[master.peer]["error"]
+        world.nas.mkdir()
+        assert await runs.get()
+        assert "error" not in master.published(OFFSITE)[master.peer]
+
+        world.assign("new")
+        await world.back_up(b"new", name="new")
+        monkeypatch.setattr(writer, "INTERVAL", 0)
+        master.publish(HEALTH, {"recent": 2})
+        assert await runs.get()
+        assert world.packs() == {b"db", b"new"}
+        assert await runs.get()
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+@pytest.mark.parametrize(("place", "expected"), [("s3://bucket/home", "s3://bucket/home"), (".", Path())])
+def test_the_option_from_takes_a_bucket_or_a_directory(place, expected):
+    assert restore.make_context("restore", ["db", "--from", place]).params["directory"] == expected

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -44,6 +45,17 @@ _replace_option = click.option(
 )
 
 
+class PathParamType(click.Path):
+    """Checks a path as click does, and leaves the URL of a bucket as text. click derives the name `Path` from this."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return value if _is_bucket(value) else super().convert(value, param, ctx)
+
+
+def _is_bucket(place: object) -> bool:
+    return str(place).lower().startswith("s3://")
+
+
 @click.command()
 @claim_argument
 @click.argument("backup", required=False)
@@ -55,7 +67,7 @@ _replace_option = click.option(
     "--from",
     "directory",
     metavar="DESTINATION",
-    type=click.Path(file_okay=False),
+    type=PathParamType(exists=True, file_okay=False, path_type=Path),
     help="Use a backup in a directory or bucket that `kairos volume export` or `kairos backup mirror` has written.",
 )
 @service_options
@@ -127,15 +139,12 @@ def restore(  # noqa: PLR0913 - one parameter for each option
 
 
 def _open_source(client: VolumeClient, place: Path | str | None, service: Mapping[str, str]) -> Source:
-    is_bucket = str(place).lower().startswith("s3://")
-    if any(service.values()) and not is_bucket:
+    if any(service.values()) and not _is_bucket(place):
         raise click.UsageError("--endpoint, --region and --ca need --from s3://BUCKET/PREFIX")
-    if place is not None and not is_bucket and not Path(place).is_dir():
-        raise click.BadParameter(f"Directory {str(place)!r} does not exist.", param_hint="'--from'")
     client.orders("restore a volume")  # a missing key comes before any question
     if place is None:
         return Source(client)
-    if is_bucket:
+    if _is_bucket(place):
         return OutsideSource(client, OutsideCopy(ask_destination(str(place), **service)))
     if is_outside_copy(Path(place)):
         return OutsideSource(client, OutsideCopy(ask_destination(str(Path(place).resolve()))))
