@@ -2,6 +2,7 @@
 
 import platform
 from dataclasses import replace
+from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -120,3 +121,20 @@ async def test_an_own_copy_does_not_replace_the_files_that_the_operator_has_sent
     _, action = await upgraded_machine(tmp_path, OLD, order)
     with pytest.raises(FleetError, match=r"no member has it$"):
         await action.prepare(order)
+
+
+@pytest.mark.parametrize(("failures", "version"), [(2, OLD), (1000, "v1.33.1+k3s1")])
+async def test_a_new_machine_waits_a_while_for_the_holders_of_the_files(tmp_path, monkeypatch, failures, version):
+    monkeypatch.setattr("kairos_fleet.kubernetes.action.FIRST_START_POLL", 0.01)
+    monkeypatch.setattr("kairos_fleet.kubernetes.action.FETCH_PATIENCE", 1.0)
+    order = order_with_lost_files()
+    engine, action = new_machine(tmp_path, "v1.33.1+k3s1", order)
+    program = write_k3s(tmp_path / "download/k3s", OLD)
+    attempts = count()
+
+    async def fetch(order, blob):
+        return await fetch_nothing(order, blob) if next(attempts) < failures else program
+
+    action._fleet.rollouts.fetch = fetch
+    await action.install_before_start(Target.from_json(order.target))
+    assert await engine.upgrader().installed() == version

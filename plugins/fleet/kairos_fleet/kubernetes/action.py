@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import platform
+import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -42,6 +43,9 @@ SWITCH_TIMEOUT = 1500.0
 
 FIRST_START_POLL = 3.0
 """Seconds between two checks whether Kubernetes has started on a machine that joined after the order."""
+
+FETCH_PATIENCE = 20.0
+"""Seconds for which a new machine tries to get the cluster's version, before it starts with the installed one."""
 
 HANDOVER = 2.0
 """Seconds that a master reports `starting` before its first change, so that clients move to other masters."""
@@ -126,6 +130,7 @@ class KubernetesUpgrade(Action):
         if not installed or (order and not self._is_unasked_downgrade(installed, target)):
             try:
                 if installed != target.version:
+                    await self._wait_for_files(order, target)
                     await self._stage(order, target)
                 await upgrader.switch(target.version)
                 return
@@ -206,6 +211,16 @@ class KubernetesUpgrade(Action):
                 f"the cluster runs {target.version}, but no upgrade has sent the files of that version "
                 f"({str(error).rstrip('.')}). Send them: kairos upgrade kubernetes {target.version}"
             ) from None
+
+    async def _wait_for_files(self, order: Order | None, target: Target) -> None:
+        """Fetch the files of a version, with some patience. After a power cut, their holders are starting too."""
+        deadline = time.monotonic() + FETCH_PATIENCE
+        while time.monotonic() < deadline:
+            with suppress(FleetError):  # `_stage` reports it
+                for blob in target.files.get(self._architecture, {}).values():
+                    await self._fetch(order, blob)
+                return
+            await asyncio.sleep(FIRST_START_POLL)
 
     async def _stage_own_copy(self, target: Target, fetch_error: FleetError) -> None:
         """Use the copy that the last upgrade has kept here. A backup may name files that only lost machines had."""
