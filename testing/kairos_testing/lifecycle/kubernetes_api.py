@@ -41,6 +41,10 @@ class KubernetesApi:
         self._administrator = administrator
         return json.loads(text)
 
+    def forget_kubeconfig(self) -> None:
+        """Fetch the kubeconfig again for the next request."""
+        self._administrator = None
+
     async def _fetch_kubeconfig(self) -> Administrator:
         if not (text := await self._terminal.read("get-kubeconfig")):
             raise ApiUnavailable("`kairos get-kubeconfig` fails")

@@ -169,6 +169,8 @@ class World:
     async def refuse(self, *words: str) -> None:
         """Run a command that must fail, and change nothing. Raises Violation."""
         before = await self.fingerprint()
+        if isinstance(before["Kubernetes"], str):  # it is still recovering from a fault, so its state is unknown
+            del before["Kubernetes"]
         outcome = await self.terminal.attempt(*words)
         if not outcome.code:
             raise Violation(f"`{outcome.line}` should have been refused")

@@ -101,6 +101,7 @@ async def restore(world: World, backup: Backup, target: Host, *options: str) -> 
     source = backup.id if backup.id in listed and world.random.random() < 0.7 else str(backup.file)
     await perform(world, "restore", source, "--to", target.name, "--yes", *options, seconds=5, needs=[target])
     world.model.restore(backup.contents)
+    world.api.forget_kubeconfig()  # as the command advises
 
     async def have_returned() -> bool:  # a fault may have struck as the command ended
         states = {each["name"]: each["state"] for each in await world.members() if each["alive"]}
