@@ -32,7 +32,7 @@ SERVICES_EVERY = 4
 """In every such seed the agents are services of systemd. Elsewhere they are forked, which takes less CPU time."""
 
 RESTARTING_STEPS = ("upgrade-kairos", "apply", "apply-bad", "interrupt", "undo", "during-rollout")
-"""The steps in which agents restart. A sender then counts anew for how long a problem has lasted."""
+"""The steps in which agents restart. A sender then measures the duration of a problem from zero."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
