@@ -161,7 +161,8 @@ async def site(archive_for: Callable[[str], Path]) -> AsyncIterator[Site]:
         site = Site(lab, laptop, await add_user(laptop, "admin", UID), archive)
         await laptop.run("install", "-d", "-m700", f"-o{UID}", f"/run/user/{UID}")
         await asyncio.to_thread(_share_build_cache, archive, laptop.directory / f"disk{site.home}/.cache")
-        await _expose(laptop, {ROOT, Path(sys.prefix), Path(sys.base_prefix)})
+        # A clone in /root would otherwise hide the programs in root's cache.
+        await _expose(laptop, {ROOT, Path(sys.prefix), Path(sys.base_prefix), cache_directory()})
         await site.sh(
             "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519 && touch .ssh/config .ssh/known_hosts && mkdir bin && "
             f"git config --global safe.directory {shlex.quote('*')}"
