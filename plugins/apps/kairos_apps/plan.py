@@ -220,7 +220,10 @@ def _problems_of(states: Iterable[HostState], seen: Snapshot) -> list[Problem]:
                 f"cannot write the {target}: {reason}", remedy, code="https-object-not-written", subject=str(target)
             )
             found.append((target.namespace, problem))
-    return [*seen.problems, *(problem for _, problem in _in_turns(found, lambda each: each[0]))]
+    # Only the first few are listed, so neither one kind of problem nor one namespace may fill the list.
+    found = _in_turns(found, lambda each: f"{each[0]} {each[1].code}")
+    found = _in_turns(found, lambda each: each[0])
+    return [*seen.problems, *(problem for _, problem in found)]
 
 
 def _problems_of_host(state: HostState) -> Iterator[Problem]:
@@ -234,12 +237,12 @@ def _problems_of_host(state: HostState) -> Iterator[Problem]:
         yield state.https_problem._replace(code="application-certificate", subject=state.host)
 
 
-def _in_turns(items: Iterable[T], namespace_of: Callable[[T], str]) -> list[T]:
-    """Put the first item of each namespace first, then the second of each, so that a busy one delays no other."""
+def _in_turns(items: Iterable[T], group_of: Callable[[T], str]) -> list[T]:
+    """Put the first item of each group first, then the second of each, so that a busy one delays no other."""
     counts: Counter[str] = Counter()
 
     def turn(item: T) -> int:
-        counts[namespace_of(item)] += 1
-        return counts[namespace_of(item)]
+        counts[group_of(item)] += 1
+        return counts[group_of(item)]
 
     return sorted(items, key=turn)

@@ -111,6 +111,18 @@ def test_a_namespace_over_its_limits_affects_only_its_own_hosts():
     }
 
 
+def test_many_hosts_with_one_problem_do_not_hide_another_problem():
+    unserved = [ingress(f"default/web-{each}", f"web-{each}.kairos", address="") for each in range(8)]
+    plan = plan_for(*unserved, ingress("default/wiki", "wiki.kairos"))
+    [target] = [
+        each.target for each in plan.changes if each.target.name == "wiki-kairos-tls" and each.action is Action.ISSUE
+    ]
+    plan = plan_for(*unserved, ingress("default/wiki", "wiki.kairos"), failures={target: "exceeded quota"})
+    messages = [message for message, _ in plan.entry["problems"]]
+    assert "does not resolve" in messages[0]
+    assert "exceeded quota" in messages[1]
+
+
 def test_a_listed_host_keeps_its_name_and_its_service_when_others_are_added():
     shop = ingress("default/shop", *numbered("shop", 250), created="later")
     before = plan_for(shop)
