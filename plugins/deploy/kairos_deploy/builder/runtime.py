@@ -13,8 +13,8 @@ from pathlib import Path, PurePosixPath
 
 from kairos_deploy.builder.bytecode import CAN_COMPILE, PYTHON_VERSION, with_bytecode
 from kairos_deploy.builder.cache import cached, digest
-from kairos_deploy.builder.conda import Package, pinned_packages, provide_rattler, read_package
-from kairos_deploy.builder.tarball import Tree, pack
+from kairos_deploy.builder.conda import Package, pinned_packages, provide_rattler, read_package, stripped
+from kairos_deploy.builder.tarball import ELF, Tree, pack
 from kairos_deploy.builder.wheels import constraints, download_wheels, metadata
 
 PYTHON = f"python{PYTHON_VERSION}"
@@ -109,8 +109,13 @@ async def _python(downloads: dict[Package, Path]) -> tuple[Tree, dict[str, str]]
 def _installed(wheel: Path) -> Tree:
     if wheel.name.startswith("pip-"):  # it runs without being unpacked
         return {"lib/pip.whl": wheel.read_bytes()}
+    tree: Tree = {}
     with zipfile.ZipFile(wheel) as files:
-        return {f"{SITE}/{each.filename}": files.read(each) for each in files.infolist() if not each.is_dir()}
+        for each in files.infolist():
+            if not each.is_dir():
+                content = files.read(each)
+                tree[f"{SITE}/{each.filename}"] = stripped(content) if content.startswith(ELF) else content
+    return tree
 
 
 def _wheel_license(wheel: Path) -> dict[str, str]:
