@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import os
 import subprocess
 import sys
 import sysconfig
+import zipfile
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
 import pytest
+from release.tools import native_architecture
 
 from kairos_testing.agents import fork_server
 from kairos_testing.lab import ForkServer, Lab
@@ -86,6 +89,20 @@ def build_released_wheels(commit: str, directory: Path) -> Path:
     projects = (source, *sorted(source.glob("plugins/*/")))
     subprocess.run([sys.executable, "-c", BUILD, str(wheels), *map(str, projects)], check=True, capture_output=True)
     return wheels
+
+
+def build_released_archive(commit: str, directory: Path, libraries: Path) -> Path:
+    """Return the release archive of a commit, which that commit's own builder writes into `directory`."""
+    for wheel in build_released_wheels(commit, directory).glob("*.whl"):
+        with zipfile.ZipFile(wheel) as files:
+            files.extractall(directory / "site")
+    environment = {
+        **os.environ,
+        "PYTHONPATH": f"{directory}/source/scripts:{directory}/site:{libraries}",
+        "XDG_CACHE_HOME": str(directory),
+    }
+    command = [sys.executable, "-S", "-m", "release", "--archive", native_architecture()]
+    return Path(subprocess.check_output(command, env=environment, cwd=directory, text=True).strip())
 
 
 @pytest.fixture

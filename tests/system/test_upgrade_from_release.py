@@ -3,7 +3,6 @@
 import asyncio
 import hashlib
 import json
-import os
 import signal
 import subprocess
 import sys
@@ -18,7 +17,7 @@ from kairos_testing.fleets import KEY_FILE, LabFleet
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
-from tests.system.conftest import build_released_wheels
+from tests.system.conftest import build_released_archive, build_released_wheels
 from tests.system.test_upgrade import OLD, PATCH, publish
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
@@ -181,22 +180,9 @@ async def test_an_upgrade_can_be_undone_and_the_plugins_of_the_release_run_on_th
         assert "failed" not in {each["state"] for each in json.loads(listed.stdout)}
 
 
-def build_real_archives(directory: Path, libraries: Path) -> tuple[Path, Path]:
-    """Return the archives that version 0.2.0 and the current code build, each with its own builder."""
-    for wheel in build_released_wheels(RELEASE_0_2_0, directory).glob("*.whl"):
-        with zipfile.ZipFile(wheel) as files:
-            files.extractall(directory / "site")
-    arguments = ("-m", "release", "--archive", native_architecture())
-    old = {"PYTHONPATH": f"{directory}/source/scripts:{directory}/site:{libraries}", "XDG_CACHE_HOME": str(directory)}
-    built = (
-        subprocess.check_output([sys.executable, "-S", *arguments], env=os.environ | old, cwd=directory, text=True),
-        subprocess.check_output([sys.executable, *arguments], cwd=Path(__file__).parents[2] / "scripts", text=True),
-    )
-    return Path(built[0].strip()), Path(built[1].strip())
-
-
-async def test_the_real_archive_of_the_release_is_upgraded_from_a_url_and_back(libraries: Path, tmp_path: Path) -> None:
-    old, new = await asyncio.to_thread(build_real_archives, tmp_path / "release", libraries)
+async def test_the_real_archive_of_the_release_is_upgraded_from_a_url_and_back(archive_for, libraries, tmp_path):
+    old = await asyncio.to_thread(build_released_archive, RELEASE_0_2_0, tmp_path / "release", libraries)
+    new = await asyncio.to_thread(archive_for, native_architecture())
     async with Lab(containers=True, systemd=True) as lab:
         fleet = await LabFleet.create(lab)
         await asyncio.gather(*[install(await fleet.add(name), old) for name in ("master", "worker")])

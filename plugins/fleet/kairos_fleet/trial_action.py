@@ -42,6 +42,9 @@ FAILED_FOR = 20.0
 LONGEST_WAIT = 150.0
 """Seconds to wait for health. This is more than a trial's timeout, so normally the watchdog ends the wait."""
 
+VALIDATION_TIMEOUT = 120.0
+"""Seconds for a child process that checks the machine's settings."""
+
 _T = TypeVar("_T")
 
 _HANDOVER = threading.Lock()

@@ -12,13 +12,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kairos_app.install.upgrades import AgentVersions, describe_installation
+from kairos_core import APPLIED_SETTINGS
 from kairos_fleet.agent.archive import Archive, archive_for, release_of
 from kairos_fleet.agent.unpacking import unpack
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
-from kairos_fleet.trial_action import TrialAction, on_disk
+from kairos_fleet.trial_action import VALIDATION_TIMEOUT, TrialAction, on_disk
 from kairos_sdk.blobs.store import spare_space
+from kairos_sdk.service.supervisor import complete_program
 from kairos_sdk.text import format_size
 
 if TYPE_CHECKING:
@@ -42,11 +44,11 @@ class UpgradeAgent(TrialAction):
     async def prepare(self, order: Order) -> Need:
         if self._method in ADVICE:
             raise FleetError(f"its agent {ADVICE[self._method]}")
-        versions = AgentVersions()
         if "leave" in order.target:
-            if self._build in order.target["leave"] and versions.target("previous") is None:
-                raise FleetError(f"the directory {versions.home} has no previous version of Kairos")
-            return Need.TURN if self._build in order.target["leave"] else Need.NOTHING
+            if self._build not in order.target["leave"]:
+                return Need.NOTHING
+            await self._check_previous_version()
+            return Need.TURN
         archive = archive_for(order.target, platform.machine())
         if archive is None:
             raise FleetError(f"the upgrade has no archive for the machine's architecture, {platform.machine()}")
@@ -81,6 +83,25 @@ class UpgradeAgent(TrialAction):
         versions = AgentVersions()
         with versions.locked():
             versions.prune()
+
+    async def _check_previous_version(self) -> None:
+        """Raise FleetError unless it exists and accepts the settings. Its agent would not start with a newer one."""
+        versions = AgentVersions()
+        previous = versions.target("previous")
+        if previous is None:
+            raise FleetError(f"the directory {versions.home} has no previous version of Kairos")
+        files = list(self._host.config_paths)
+        applied = self._host.state_directory / APPLIED_SETTINGS
+        if await on_disk(applied.exists):
+            files.append(str(applied))
+        command = (str(previous / "bin/kairos"), "config", "--json", "--", *files)
+        code, _, errors = await complete_program(*command, timeout=VALIDATION_TIMEOUT)
+        if code:
+            reason = errors.strip().removeprefix("Error: ").partition("\n")[0].rstrip(".?")
+            raise FleetError(
+                f"Kairos {previous.name} refuses the machine's settings ({reason}). "
+                "Remove that setting from its file, or with: kairos apply --unset KEY"
+            )
 
     async def _unpack(self, order: Order, archive: Archive) -> None:
         versions = AgentVersions()

@@ -33,7 +33,7 @@ from kairos_fleet.fleet import Fleet
 from kairos_fleet.messages import Message, ask, number
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
-from kairos_fleet.trial_action import TrialAction, on_disk
+from kairos_fleet.trial_action import VALIDATION_TIMEOUT, TrialAction, on_disk
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.service.supervisor import complete_program
 
@@ -44,8 +44,6 @@ TRIES = 10
 
 PAUSE = 3.0
 """Seconds between two tries."""
-
-VALIDATION_TIMEOUT = 120.0
 
 
 class ApplySettings(TrialAction):
