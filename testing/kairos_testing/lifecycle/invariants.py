@@ -11,6 +11,12 @@ from kairos_testing.lifecycle.adapter import KubernetesProcess
 from kairos_testing.lifecycle.copies import backups_have_copies, warnings_about_copies
 from kairos_testing.lifecycle.model import Definition, Model
 from kairos_testing.lifecycle.observation import Observation
+from kairos_testing.lifecycle.outside_copy import (
+    access_key_stays_with_the_masters,
+    outside_copy_is_current,
+    outside_copy_is_reported,
+    outside_copy_is_whole,
+)
 
 Invariant = Callable[[Model, Observation], Iterator[str]]
 
@@ -124,7 +130,8 @@ def live_nodes_keep_their_pods(model: Model, seen: Observation) -> Iterator[str]
 
 def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
     """The status names every offline machine, halted rollout and etcd of two. Else it is healthy if all is well."""
-    problems = [problem for each in INVARIANTS if each is not status_is_truthful for problem in each(model, seen)]
+    others = [each for each in INVARIANTS if each not in (status_is_truthful, *_ABOUT_THE_OUTSIDE_COPY)]
+    problems = [problem for each in others for problem in each(model, seen)]
     known = [name for name, machine in seen.machines.items() if not machine.is_on]
     if model.tolerates_halt and any(each["status"] == "halted" for each in seen.rollouts):
         known.append("halted")
@@ -147,6 +154,14 @@ def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
                 yield f"the status shows {row['name']} as {row['role']}, {shown[0]}, {shown[1]}: {row['message']}"
 
 
+_ABOUT_THE_OUTSIDE_COPY = (
+    outside_copy_is_current,
+    outside_copy_is_whole,
+    access_key_stays_with_the_masters,
+    outside_copy_is_reported,
+)
+"""The status reports a late or damaged copy only after hours, so it may be healthy while these fail."""
+
 INVARIANTS: tuple[Invariant, ...] = (
     data_is_kept,
     volumes_have_their_data,
@@ -158,6 +173,7 @@ INVARIANTS: tuple[Invariant, ...] = (
     keys_stay_with_the_masters,
     live_nodes_keep_their_pods,
     status_is_truthful,
+    *_ABOUT_THE_OUTSIDE_COPY,
 )
 
 

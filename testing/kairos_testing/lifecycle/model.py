@@ -6,18 +6,33 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from kairos_testing.small_s3 import BUCKET
+
 
 class Violation(Exception):
     """Kairos did not do what the operator expects."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Mirror:
+    """The place of the outside copy in the lab's bucket, and the secret that the masters use for it."""
+
+    prefix: str
+    secret_key: str
+
+    @property
+    def url(self) -> str:
+        return f"s3://{BUCKET}/{self.prefix}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Definition:
-    """The version of Kubernetes, and the applied `--max-pods` of each role."""
+    """The version of Kubernetes, the applied `--max-pods` of each role, and the settings of the outside copy."""
 
     version: str
     master_pods: int | None = None
     worker_pods: int | None = None
+    mirror: Mirror | None = None
 
     def max_pods(self, *, is_master: bool) -> int | None:
         return self.master_pods if is_master else self.worker_pods

@@ -62,6 +62,20 @@ class VolumeView:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class OutsideCopyView:
+    """The content of the bucket, the machines that could write to it, and what Kairos says about it."""
+
+    newest_backup: str  # the id of the cluster's
+    backups: Sequence[str] = ()  # the ids in the copy, newest first
+    volume_backups: frozenset[StoredBackup] = frozenset()
+    damage: Sequence[str] = ()  # at any moment so far
+    key_files: Mapping[str, Sequence[str]] = field(default_factory=dict)  # those with any access key, by live machine
+    current_key_holders: frozenset[str] = frozenset()
+    summary: str = ""
+    notes: Sequence[str] = ()  # the problems that Kairos reports, even if they are too small for a warning
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
     """The machines, the laptop's status and rollouts, and Kubernetes. `api` may be why it was not read."""
 
@@ -77,6 +91,7 @@ class Observation:
     volumes: Mapping[str, VolumeView] = field(default_factory=dict)  # by claim
     images: Mapping[str, Row] = field(default_factory=dict)  # the current rows of the list, by tag
     wrongly_evicted: frozenset[str] = frozenset()  # the machines that have lost a pod without a long outage
+    outside_copy: OutsideCopyView | None = None  # once a step has set one up
 
 
 def members_of(status: Row | None) -> list[Row]:

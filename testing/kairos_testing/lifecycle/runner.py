@@ -31,7 +31,16 @@ from kairos_testing.volumes import fetch_restic
 SERVICES_EVERY = 4
 """In every such seed the agents are services of systemd. Elsewhere they are forked, which takes less CPU time."""
 
-RESTARTING_STEPS = ("upgrade-kairos", "apply", "apply-bad", "interrupt", "undo", "during-rollout")
+RESTARTING_STEPS = (
+    "upgrade-kairos",
+    "apply",
+    "apply-bad",
+    "interrupt",
+    "undo",
+    "during-rollout",
+    "mirror",
+    "mirror-restore",
+)
 """The steps in which agents restart. A sender then measures the duration of a problem from zero."""
 
 
@@ -72,7 +81,7 @@ async def play(  # noqa: PLR0913 - keyword options
     """
     moves = without(moves, NEEDS_VIRTUAL_TIME)
     has_services = seed % SERVICES_EVERY == 0
-    needs_restic = any(move.name.startswith(("volume-", "during-")) for move in moves)
+    needs_restic = any(move.name.startswith(("volume-", "during-", "mirror")) for move in moves)
     restic = str(await asyncio.to_thread(fetch_restic)) if needs_restic else ""
     async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
         world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)

@@ -27,8 +27,12 @@ def read_backups(machine: Machine) -> frozenset[StoredBackup]:
     found = set()
     for file in machine.path(_RECORDS).glob("*/[0-9]*.json"):
         with suppress(FileNotFoundError):  # it has expired meanwhile
-            text = json.loads(file.read_bytes())["record"]["text"]
-            record = json.loads(text)
-            name = record.get("group") or hashlib.sha256(text.encode()).hexdigest()[:8]
-            found.add(StoredBackup(time=record["time"], id=name, claim=record["claim"], author=record["author"]))
+            found.add(parse_backup(json.loads(file.read_bytes())["record"]["text"]))
     return frozenset(found)
+
+
+def parse_backup(text: str) -> StoredBackup:
+    """Read the signed text of a backup's record."""
+    record = json.loads(text)
+    name = record.get("group") or hashlib.sha256(text.encode()).hexdigest()[:8]
+    return StoredBackup(time=record["time"], id=name, claim=record["claim"], author=record["author"])

@@ -54,6 +54,7 @@ class Terminal:
         self._numbers = count(1)
         self._is_unattended = False
         self.transcript: list[str] = []
+        self.environment = dict(ENVIRONMENT)  # of the commands in the transcript
 
     def note(self, text: str) -> None:
         self.transcript.append(f"{time.monotonic() - self._began:5.0f} s  {text}")
@@ -73,7 +74,7 @@ class Terminal:
         line = " ".join(("kairos", *words))
         self.note(f"  $ {line}")
         log = f"command-{next(self._numbers):03}"
-        process = await self._laptop.machine.start("kairos", *words, env=ENVIRONMENT, log=log)
+        process = await self._laptop.machine.start("kairos", *words, env=self.environment, log=log)
         return process, asyncio.create_task(self._see_through(line, process))
 
     async def attempt(self, *words: str) -> Outcome:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import re
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
 from itertools import count
@@ -17,6 +19,7 @@ from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_testing.agents import Network
 from kairos_testing.lab import Lab, LabError, Process
 from kairos_testing.lifecycle.adapter import EngineAdapter
+from kairos_testing.lifecycle.bucket import Bucket
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.inbox import Notifications
 from kairos_testing.lifecycle.key_files import authority_keys, files_with
@@ -27,6 +30,7 @@ from kairos_testing.lifecycle.observation import (
     MachineView,
     Node,
     Observation,
+    OutsideCopyView,
     Row,
     VolumeView,
     complaints_of,
@@ -45,6 +49,7 @@ Disturbance = Callable[["World", Process | None, list[Host]], Awaitable[None]]
 """A fault. It gets the running command, if any, and the workers that the step does not need."""
 
 _T = TypeVar("_T")
+_INCOMPLETE = re.compile("outside copy incomplete|no outside copy yet")
 _COLLEAGUES = "/api/v1/serviceaccounts?labelSelector=kairos.io/user"
 
 
@@ -68,6 +73,7 @@ class World:
         self.lost: list[Host] = []  # those that have lost their disk during this step
         self.fault: Disturbance | None = None  # for the main command of this step
         self.notifications = Notifications()
+        self.bucket: Bucket | None = None
         self.restic = ""  # its path, if the run has steps for volumes
         self.settings: dict[str, Any] = {}  # of the section p2p, in every file
         self._numbers = count(1)
@@ -75,6 +81,16 @@ class World:
     def cloud_config(self, **settings: Any) -> str:
         """Return a file for this cluster, as `Network.cloud_config` does."""
         return self.network.cloud_config(**self.settings, **settings)
+
+    @contextmanager
+    def without_fault(self) -> Iterator[None]:
+        """Keep the step's fault for a later command."""
+        fault = self.fault
+        self.fault = None
+        try:
+            yield
+        finally:
+            self.fault = fault
 
     def number(self) -> int:
         """Return a number that this run has not used yet."""
@@ -214,6 +230,7 @@ class World:
             volumes=await self.volumes() if is_settled else {},
             images={each["name"]: each for each in images if each["state"] == "current"},
             wrongly_evicted=self._wrongly_evicted(),
+            outside_copy=await self._outside_copy(status) if is_settled else None,
             members=members,
             complaints=complaints_of(status),
             findings=status["findings"] if status else (),
@@ -241,6 +258,31 @@ class World:
                 created = datetime.fromisoformat(volume["metadata"]["creationTimestamp"]).timestamp()
                 found[claim] = VolumeView(node=node, data=data, backups=backups, created=created)
         return found
+
+    async def _outside_copy(self, status: Row) -> OutsideCopyView | None:
+        bucket = self.bucket
+        if bucket is None:
+            return None
+        listing = await self.laptop.get("backups") or {"backups": [], "offsite": {"summary": "", "machines": {}}}
+        reports = listing["offsite"]["machines"].values()
+        notes = [each[key] for each in reports for key in ("error", "damaged") if each[key]]
+        bucket.update()
+        view = OutsideCopyView(
+            newest_backup=next((each["id"] for each in listing["backups"] if each["copies"]), ""),
+            damage=bucket.damage,
+            key_files={host.name: files_with(bucket.secret_keys, host.machine) for host in self.live},
+            summary=listing["offsite"]["summary"],
+            notes=[*notes, *_INCOMPLETE.findall(json.dumps(status))],
+        )
+        if (mirror := self.model.definition.mirror) is None:
+            return view
+        holders = (host.name for host in self.live if files_with({mirror.secret_key.encode()}, host.machine))
+        return replace(
+            view,
+            backups=bucket.backups(mirror, self.model.uid),
+            volume_backups=bucket.volume_backups(mirror, self.model.uid),
+            current_key_holders=frozenset(holders),
+        )
 
     def _with_key_files(self, machines: dict[str, MachineView]) -> dict[str, MachineView]:
         running = {name: each.process.is_master for name, each in machines.items() if each.process}

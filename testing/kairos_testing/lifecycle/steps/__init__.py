@@ -16,6 +16,7 @@ from kairos_testing.lifecycle.steps import (
     masters,
     notifications,
     objects,
+    outside_copy,
     overlaps,
     rollouts,
     volumes,
@@ -51,6 +52,8 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "volume-fetch": volumes.fetch,
     "image-push": images.push,
     "notify": notifications.notify,
+    "mirror": outside_copy.mirror,
+    "mirror-restore": outside_copy.restore,
     "during-rollout": overlaps.during_rollout,
     "during-volume-move": overlaps.during_volume_move,
 }

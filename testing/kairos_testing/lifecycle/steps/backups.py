@@ -29,10 +29,8 @@ async def prove(world: World) -> None:
     """The operator tests a backup of the running version, by its file. The cluster must not notice."""
     version = world.model.definition.version
     if not any(each.contents.definition.version == version for each in world.model.backups):
-        fault = world.fault
-        world.fault = None
-        await back_up(world)
-        world.fault = fault
+        with world.without_fault():
+            await back_up(world)
     backup = world.random.choice([each for each in world.model.backups if each.contents.definition.version == version])
     await perform(world, "backup", "test", str(backup.file), seconds=4)
 
@@ -70,6 +68,13 @@ async def restore_on_new_machines(world: World) -> None:
     """All machines are lost, and perhaps the laptop. Two new ones, with old or new names, get a downloaded backup."""
     backup = await _any_backup(world)
     lost = list(world.hosts.values())
+    await restore(world, backup, await start_again(world, backup), "--force")
+    await clear_away(world, lost)
+
+
+async def start_again(world: World, backup: Backup) -> Host:
+    """Lose all machines, and perhaps the laptop. Install two for the restore of a backup, and return the first."""
+    lost = list(world.hosts.values())
     await membership.switch_off(world, *lost, loses_disk=True)
     world.absent.clear()
     world.model.sent.clear()
@@ -90,8 +95,7 @@ async def restore_on_new_machines(world: World) -> None:
         await world.until("the new machines are ready", is_formed)
         for host in (first, second):
             host.checked_starts = len(world.engine.starts(host.machine))
-    await restore(world, backup, first, "--force")
-    await clear_away(world, lost)
+    return first
 
 
 async def restore(world: World, backup: Backup, target: Host, *options: str) -> None:
@@ -100,6 +104,11 @@ async def restore(world: World, backup: Backup, target: Host, *options: str) -> 
     listed = {each["id"] for each in listing if each["copies"]}
     source = backup.id if backup.id in listed and world.random.random() < 0.7 else str(backup.file)
     await perform(world, "restore", source, "--to", target.name, "--yes", *options, seconds=5, needs=[target])
+    await require_restored(world, backup, target)
+
+
+async def require_restored(world: World, backup: Backup, target: Host) -> None:
+    """Record a restore, and wait until the machines are online, with `target` as their master. Raises Violation."""
     world.model.restore(backup.contents)
     world.api.forget_kubeconfig()  # as the command advises
 
@@ -127,11 +136,9 @@ async def _any_backup(world: World) -> Backup:
     """Return a backup whose version of Kubernetes the machines can get. Take one if there is none."""
     if usable := [each for each in world.model.backups if world.can_return_to(each.contents.definition.version)]:
         return world.random.choice(usable)
-    fault = world.fault
-    world.fault = None
-    await back_up(world)
+    with world.without_fault():
+        await back_up(world)
     await create_object(world)
-    world.fault = fault
     return world.model.backups[-1]
 
 

@@ -1,0 +1,67 @@
+"""Reads the outside copy from the S3 server's own record, so that no check must trust the reports of its writers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from kairos_core import Identity
+from kairos_sdk.offsite.index import Index, cluster_directory, decode_index
+from kairos_testing.lifecycle.model import Mirror
+from kairos_testing.lifecycle.stored_backups import StoredBackup, parse_backup
+from kairos_testing.small_s3 import Change, SmallS3
+
+
+class Bucket:
+    """The objects on a server. `update` replays its changes, so it also finds damage that was repaired at once."""
+
+    def __init__(self, server: SmallS3, operator: Identity) -> None:
+        self.server = server
+        self.operator_keys = [operator]
+        self.secret_keys: set[bytes] = set()  # all that were ever valid
+        self.damage: list[str] = []
+        self._replayed = 0
+        self._hashes: dict[str, str] = {}
+        self._indexes: dict[str, dict[str, Index]] = {}  # the valid ones, by their directory and their name
+
+    def update(self) -> None:
+        """Apply the new changes, and check the newest valid indexes after each one."""
+        for change in self.server.changes(self._replayed):
+            self._replayed += 1
+            self._apply(change)
+            if not self.damage:  # later changes would only repeat it
+                verb = "written" if change.sha256 else "deleted"
+                self.damage = [f"{each}, after {change.source} has {verb} {change.name}" for each in self._missing()]
+
+    def backups(self, mirror: Mirror, uid: str) -> list[str]:
+        """Return the ids of the cluster's backups that a restore would find, newest first."""
+        index = self._newest(mirror, uid, "datastore")
+        return [each["id"] for each in index.content["backups"]] if index else []
+
+    def volume_backups(self, mirror: Mirror, uid: str) -> frozenset[StoredBackup]:
+        """Return the backups of volumes that a restore would find."""
+        index = self._newest(mirror, uid, "volumes")
+        return frozenset(parse_backup(each["record"]["text"]) for each in (index.content["backups"] if index else ()))
+
+    def _newest(self, mirror: Mirror, uid: str, kind: str) -> Index | None:
+        indexes = self._indexes.get(f"{mirror.prefix}/{cluster_directory(uid)}/indexes/{kind}")
+        return indexes[max(indexes)] if indexes else None
+
+    def _apply(self, change: Change) -> None:
+        self._hashes[change.name] = change.sha256
+        directory = change.name.rpartition("/")[0]
+        if "/indexes/" not in directory:
+            return
+        self._indexes.get(directory, {}).pop(change.name, None)
+        content = self.server.content(change.sha256) if change.sha256 else b""
+        if index := decode_index(content, change.name.partition("/")[2], self.operator_keys):
+            self._indexes.setdefault(directory, {})[change.name] = index
+
+    def _missing(self) -> Iterator[str]:
+        for directory, indexes in self._indexes.items():
+            if not indexes:
+                yield f"{directory} has lost its last valid index"
+                continue
+            prefix = directory.partition("/")[0]
+            for name, file in indexes[max(indexes)].files.items():
+                if self._hashes.get(f"{prefix}/{name}") != file.sha256:
+                    yield f"{max(indexes)} names {name}, which is missing or has another hash"

@@ -1,0 +1,61 @@
+"""The invariants about the copy outside the cluster. Each yields its problems. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from kairos_testing.lifecycle.model import Model
+from kairos_testing.lifecycle.observation import Observation
+
+VOLUME_INTERVAL = 6 * 3600
+"""Seconds after which a volume's backup must be in the copy. Only its first one is copied at once."""
+
+
+def outside_copy_is_current(model: Model, seen: Observation) -> Iterator[str]:
+    """The copy has the cluster's newest backup. Of each volume it has one, and lacks none that is six hours old."""
+    copy = seen.outside_copy
+    if copy is None or model.definition.mirror is None:
+        return
+    if copy.newest_backup not in copy.backups[:1]:
+        yield f"the copy lacks the newest backup {copy.newest_backup}, and has: {', '.join(copy.backups) or 'none'}"
+    live = {name for name, machine in seen.machines.items() if machine.is_on}
+    for claim, view in sorted(seen.volumes.items()):
+        held = [each for name in live for each in view.backups.get(name, ())]
+        if not held or not view.holders(max(held).id) >= {view.node} or view.node not in live:
+            continue  # the other invariants first ask for the volume's restore, or for its machine
+        due = max((each.time for each in held if seen.unix_now - each.time > VOLUME_INTERVAL), default=0)
+        if not any(each.claim == claim and each.time >= due for each in copy.volume_backups):
+            yield f"the copy lacks a recent backup of {claim}"
+
+
+def outside_copy_is_whole(model: Model, seen: Observation) -> Iterator[str]:
+    """At every moment, the bucket had each file that the newest valid index named, with its hash."""
+    if seen.outside_copy:
+        yield from seen.outside_copy.damage
+
+
+def access_key_stays_with_the_masters(model: Model, seen: Observation) -> Iterator[str]:
+    """Every live master can take over the copy, and no other live machine has an access key of the bucket."""
+    if seen.outside_copy is None:
+        return
+    mirror = model.definition.mirror
+    for name, files in seen.outside_copy.key_files.items():
+        process = seen.machines[name].process
+        if process and not process.is_master and files:
+            yield f"{name} is no master, but has an access key in {', '.join(files)}"
+        if process and process.is_master and mirror and name not in seen.outside_copy.current_key_holders:
+            yield f"the master {name} lacks the current access key"
+
+
+def outside_copy_is_reported(model: Model, seen: Observation) -> Iterator[str]:
+    """The status shows a copy exactly while one is set up. It has not even a note about it: the bucket never fails."""
+    if seen.outside_copy is None:
+        return
+    mirror = model.definition.mirror
+    summary = seen.outside_copy.summary
+    if mirror is None and summary:
+        yield f"no copy is set up, but the status shows one: {summary}"
+    if mirror is not None and not summary.endswith(f" ago in {mirror.url}"):
+        yield f"the copy is in {mirror.url}, but the status shows: {summary or 'none'}"
+    for note in seen.outside_copy.notes:
+        yield f"the status says: {note}"

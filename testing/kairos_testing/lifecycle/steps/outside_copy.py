@@ -1,0 +1,137 @@
+"""Steps that set up the copy outside the cluster, and restore from it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kairos_app.cli.operator_key import parse_phrase
+from kairos_core import Identity
+from kairos_testing.lifecycle.bucket import Bucket
+from kairos_testing.lifecycle.checking import check
+from kairos_testing.lifecycle.commands import perform
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.model import Mirror, Violation
+from kairos_testing.lifecycle.steps import backups, volumes
+from kairos_testing.lifecycle.steps.objects import create_object
+from kairos_testing.lifecycle.steps.rollouts import Change, record_change
+from kairos_testing.lifecycle.terminal import Outcome
+from kairos_testing.lifecycle.world import World
+from kairos_testing.small_s3 import SmallS3
+
+_MIRROR_TIME = 25.0
+"""The usual seconds until the first copy is complete, over which faults are spread."""
+
+
+async def mirror(world: World) -> None:
+    """The operator sets up the copy with a new access key. If there is one, it stays, or gets a new prefix."""
+    if world.random.random() < 0.5:
+        with world.without_fault():
+            await volumes.write_and_back_up(world, *await volumes.any_volume(world))
+    await _set_up(world)
+
+
+async def restore(world: World) -> None:
+    """The cluster goes back to a backup in the copy. If all machines are lost, so does the data of its volume."""
+    with world.without_fault():
+        claim, host = await volumes.any_volume(world)
+        await volumes.write_and_back_up(world, claim, host)
+        await _bring_up_to_date(world)
+        await backups.back_up(world)
+        await check(world)
+    backup = world.model.backups[-1]
+    place = backup.contents.definition.mirror
+    assert place is not None
+    words = [place.url, "--endpoint", (await _bucket(world)).server.endpoint]
+    if world.random.random() < 0.3:
+        await world.refuse("restore", *words, "--backup", "0badc0de", "--yes")
+    if world.random.random() < 0.5:  # else a scheduled backup may be the newest, so the objects must not change
+        await create_object(world)
+        words += ["--backup", backup.id]
+    expected = world.model.volumes[claim].saved
+    lost: list[Host] = []
+    if world.random.random() < 0.6:
+        lost = list(world.hosts.values())
+        target = await backups.start_again(world, backup)
+    else:
+        expected = volumes.write_number(world, claim, host)
+        target = world.random.choice(await world.masters())
+    await perform(world, "restore", *words, "--to", target.name, "--yes", seconds=15, needs=world.live)
+    await backups.require_restored(world, backup, target)
+    await volumes.require_data(world, claim, expected)
+    await backups.clear_away(world, lost)
+
+
+async def _bring_up_to_date(world: World) -> None:
+    """Get the newest backups of the volumes into the copy, without a wait of six hours."""
+    if world.model.definition.mirror is None or world.model.tolerates_halt:
+        await _set_up(world)
+        return
+    for host in await world.masters():
+        world.terminal.note(f"  {host.name}: the agent restarts")
+        await host.restart_agent()
+    await _require_volumes(world)
+    await check(world)
+
+
+async def _set_up(world: World) -> None:
+    model = world.model
+    bucket = await _bucket(world)
+    number = world.number()
+    old = model.definition.mirror
+    prefix = old.prefix if old and world.random.random() < 0.7 else f"copy-{number}"
+    new = Mirror(prefix=prefix, secret_key=f"secret-{number}-of-the-bucket")
+    words = ["backup", "mirror", new.url, "--endpoint", bucket.server.endpoint, "--yes"]
+    if world.random.random() < 0.2:
+        words.append("--keep-all")
+    world.terminal.environment |= {"AWS_ACCESS_KEY_ID": f"KEY{number}", "AWS_SECRET_ACCESS_KEY": new.secret_key}
+    bucket.secret_keys.add(new.secret_key.encode())
+    if world.random.random() < 0.3:
+        await world.refuse(*words)
+    bucket.server.add_key(f"KEY{number}", new.secret_key)
+
+    async def again() -> Outcome:
+        rollout = await world.rollout("settings")
+        if rollout and rollout["status"] == "running":
+            await world.terminal.attempt("rollout", "status", "settings", "--watch")
+        return await world.terminal.attempt(*words)
+
+    is_disturbed = world.fault is not None
+    output = await perform(world, *words, seconds=_MIRROR_TIME, again=again)
+    bucket.update()
+    if not any(name in output for name in bucket.backups(new, model.uid)):
+        raise Violation(f"`kairos backup mirror` names no backup that the copy has:\n{output}")
+    if new.secret_key in output:
+        raise Violation("`kairos backup mirror` shows the secret key")
+    record_change(world, Change("settings", tuple(words), replace(model.definition, mirror=new)))
+    if is_disturbed:  # an undo may only lead back to the first attempt
+        model.undoable.pop("settings", None)
+    if not world.lost and len(world.live) == len(world.hosts):
+        await _require_volumes(world)
+
+
+async def _require_volumes(world: World) -> None:
+    """Wait until the copy has the last backup of each volume, or a later one. A writer copies them when it starts."""
+    model = world.model
+    bucket = await _bucket(world)
+    place = model.definition.mirror
+    assert place is not None
+
+    async def are_copied() -> bool:
+        bucket.update()
+        copied = bucket.volume_backups(place, model.uid)
+        for claim in model.contents.claims:
+            held = [each.time for host in world.live for each in host.backups_of(claim)]
+            due = min(model.volumes[claim].time, max(held, default=0))  # the last backup may be lost
+            if held and not any(each.claim == claim and each.time >= due for each in copied):
+                return False
+        return True
+
+    await world.until("the copy has the newest backup of each volume", are_copied)
+
+
+async def _bucket(world: World) -> Bucket:
+    """Return the bucket. Its server starts with the first call, on a machine that no fault strikes."""
+    if world.bucket is None:
+        server = await SmallS3.start(await world.lab.add("s3"))
+        world.bucket = Bucket(server, Identity(parse_phrase(world.network.operator_key)))
+    return world.bucket

@@ -1,0 +1,73 @@
+"""Lives with a copy outside the cluster. Each of its invariants fails if Kairos is broken on purpose."""
+
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+
+from kairos_testing.lifecycle import Move
+from kairos_testing.lifecycle.runner import play_in
+from kairos_testing.lifecycle.virtual import new_world, play_virtual
+
+
+def moves(text):
+    return [Move.parse(word) for word in text.split()]
+
+
+def test_the_copy_and_its_access_key_follow_a_moved_master(runner):
+    result = play_virtual(runner, 1, moves("mirror:1 move-master:1 mirror-restore:1"))
+    assert not result.failure, result.describe()
+
+
+async def a_life_with_a_mutation(lab, target, replacement, life):
+    world = await new_world(lab, 1, is_verbose=False)
+    world.engine.patience = 30
+    with mock.patch(target, replacement):
+        return await play_in(world, 1, moves(life))
+
+
+def only_the_first_backups(writer):
+    """Replaces the writer's choice of a backup, so that it stops after `kairos backup mirror`."""
+    seen = writer._backups.announcements
+    seen.update()
+    record = seen.best()
+    is_new = writer._copied is None or writer._copied.blob != record.blob
+    return record if record and is_new and writer._report.time < writer._report.since + 10 else None
+
+
+async def write_nothing(*_, **__):
+    pass
+
+
+def do_nothing(*_):
+    pass
+
+
+def expire_everything(present, kept):
+    return list(present)
+
+
+def note_damage(writer, **changes):
+    writer._report = replace(writer._report, **{**changes, "damaged": "a file is missing"})
+    writer._publish(writer._report)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("target", "replacement", "life", "problem"),
+    [
+        (
+            "kairos_fleet.offsite.writer.Writer._next",
+            only_the_first_backups,
+            "mirror:0 backup:0",
+            "lacks the newest backup",
+        ),
+        ("kairos_volumes.offsite.writer.Writer.copy", write_nothing, "mirror:0 volume-backup:0", "lacks a recent"),
+        ("kairos_fleet.offsite.copy._between", expire_everything, "mirror:0", "outside_copy_is_whole"),
+        ("kairos_fleet.first_start._delete_prepared_settings", do_nothing, "mirror:0 move-master:1", "is no master"),
+        ("kairos_fleet.offsite.writer.Writer._note", note_damage, "mirror:0", "outside_copy_is_reported"),
+    ],
+)
+def test_a_broken_copy_fails_a_life(runner, target, replacement, life, problem):
+    result = runner.run(a_life_with_a_mutation, target, replacement, life).result
+    assert problem in result.failure, result.describe()
