@@ -106,7 +106,20 @@ async def _install_settings(fleet: Fleet, definition: Definition) -> None:
     if (order := view.orders.get(SETTINGS)) and view.step(view.me, order) is Step.DONE and not order.has_completed:
         target = order.target  # this machine has had its turn in a rollout that has not ended
     state = fleet.host.state_directory
+    is_in_use = order is not None and view.step(view.me, order) in (Step.PREPARING, Step.APPLYING)
+    if not (is_in_use or Trial(state).is_open):
+        _delete_prepared_settings(fleet)
     if target or (state / APPLIED_SETTINGS).exists() or Trial(state).is_open:  # a trial may have removed the file
         from kairos_fleet.apply.first_settings import FirstSettings  # noqa: PLC0415 - most clusters have none
 
         await FirstSettings(fleet).install(target)
+
+
+def _delete_prepared_settings(fleet: Fleet) -> None:
+    """Delete the files that were prepared for this machine's previous role. They may have the secrets of masters.
+
+    It uses no thread, so that a rollout cannot begin to use them meanwhile.
+    """
+    for file in (fleet.directory / "settings").glob(f"*{APPLIED_SETTINGS}"):
+        with suppress(OSError):  # a read-only disk must not stop Kubernetes
+            file.unlink()

@@ -9,9 +9,10 @@ from kairos_fleet.apply.action import ApplySettings
 from kairos_fleet.apply.first_settings import FirstSettings
 from kairos_fleet.definition.record import Definition
 from kairos_fleet.errors import FleetError
+from kairos_fleet.files import write_file
 
 from kairos_app.install.trial import Trial
-from kairos_core import EngineState, EngineStatus, Member
+from kairos_core import APPLIED_SETTINGS, EngineState, EngineStatus, Member
 
 
 def settings_action(host, kind=ApplySettings):
@@ -76,12 +77,25 @@ async def test_a_rollout_waits_for_the_trial_of_a_first_start(tmp_path, monkeypa
             assert trial.confirm()
         return {}
 
+    write_file(action._prepared, b"")
     monkeypatch.setattr(action, "_observe", observe)
     monkeypatch.setattr(action, "is_switched", lambda _: True)
     monkeypatch.setattr(action, "_wait_until_healthy", lambda _: asyncio.sleep(0))
     await action.apply(SimpleNamespace(id="a", attempt=1))
     assert looks == ["start-1/0"] * 3
     assert not trial.is_open
+
+
+async def test_settings_are_prepared_again_if_the_role_has_changed_before_the_turn(tmp_path, monkeypatch):
+    action = settings_action(SimpleNamespace(state_directory=tmp_path))
+    monkeypatch.setattr(action, "content_for", lambda *_: asyncio.sleep(0, b"for the new role"))
+    monkeypatch.setattr(action, "_validate", lambda: asyncio.sleep(0))
+    monkeypatch.setattr(action, "_observe", lambda: asyncio.sleep(0, {}))
+    monkeypatch.setattr(trial_action, "restart_agent", lambda: None)
+    monkeypatch.setattr(trial_action, "LONGEST_WAIT", 0)
+    with pytest.raises(FleetError, match="did not restart"):
+        await action.apply(SimpleNamespace(id="a", attempt=1, target={}, source=""))
+    assert (tmp_path / APPLIED_SETTINGS).read_bytes() == b"for the new role"
 
 
 async def test_a_first_start_gives_way_to_a_trial_that_a_rollout_has_begun_meanwhile(tmp_path, monkeypatch):

@@ -70,6 +70,12 @@ class ApplySettings(TrialAction):
         await self._validate()
         return Need.TURN
 
+    async def apply(self, order: Order) -> None:
+        if await self._step(order) is None and not await on_disk(self._prepared.exists):  # the role has changed since
+            await on_disk(write_file, self._prepared, await self.content_for(order.target, order.source))
+            await self._validate()
+        await super().apply(order)
+
     async def content_for(self, target: Mapping[str, Any], source: str = "") -> bytes:
         """Return this machine's part of a file of settings, as a cloud-config. Raises KairosError."""
         layers = []
