@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+from kairos_fleet.apply.layers import Layer, Selector
 from kairos_fleet.cli import restore_definition
 from kairos_fleet.cli.restore_definition import Rollback
 from kairos_fleet.definition.kubernetes_target import Target
@@ -10,6 +11,7 @@ from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.summary import Status
 
+from kairos_app.doctor.partial_config import SettingText
 from kairos_core import Identity, Snapshot
 
 MASTER = Identity(bytes(32)).peer_id
@@ -53,6 +55,28 @@ def test_a_restore_leaves_other_rollouts_alone(monkeypatch):
 
 def test_a_move_of_the_master_lets_a_rollout_continue(monkeypatch):
     assert restore(monkeypatch, SETTINGS, Status.RUNNING, ends_rollouts=False) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("now", "then", "effect"),
+    [
+        ("p2p.offsite.secret_key=new", "p2p.site=shop", "is not continued"),
+        ("p2p.offsite.secret_key=new", "p2p.offsite.secret_key=old", "returns to the destination and the access key"),
+        ("p2p.offsite.secret_key=new p2p.site=shop", "p2p.offsite.secret_key=new", ""),
+        ("p2p.site=shop", "p2p.offsite.secret_key=old", ""),
+    ],
+)
+def test_the_plan_says_if_the_outside_copy_ends_or_changes(monkeypatch, now, then, effect):
+    def open_layers(_, target):
+        pairs = (each.split("=") for each in target["text"].split())
+        return [Layer(Selector(), {tuple(name.split(".")): SettingText(value, "") for name, value in pairs})], True
+
+    monkeypatch.setattr(restore_definition, "RolloutClient", lambda _: SimpleNamespace(definition={"uid": "uid"}))
+    monkeypatch.setattr(restore_definition, "open_layers", open_layers)
+    monkeypatch.setattr(Definition, "from_json", lambda _: Definition(targets={SETTINGS: {"text": now}}))
+    source = SimpleNamespace(targets={SETTINGS: {"text": then}}, snapshot=None)
+    _, *lines = Rollback(SimpleNamespace(client=None, signer=object()), source).plan()
+    assert [effect in line for line in lines] == ([True] if effect else [])
 
 
 def restore_during_upgrade(monkeypatch, status, *, staged=SNAPSHOT.version, is_old_backup=False, begins_late=False):

@@ -6,14 +6,14 @@ The command signs an order for each that differs. Such an order names the restor
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 import click
 
 from kairos_core import ControlError, PeerId
-from kairos_fleet.apply.layers import with_successors
+from kairos_fleet.apply.layers import Layer, Values, is_below, with_successors
 from kairos_fleet.cli.apply_files import SettingsFile, open_layers
 from kairos_fleet.cli.restore_choices import Machine
 from kairos_fleet.cli.restore_session import MissingReleaseError, Session, Source
@@ -26,6 +26,7 @@ from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches
 from kairos_fleet.rollout.summary import Status
+from kairos_sdk.offsite_settings import SECTION
 
 START = 25.0
 """Seconds in which a restored master that is ready starts the rollouts of its restore."""
@@ -119,6 +120,7 @@ class Rollback:
                 lines.append(f"- {general_warning('each worker')}")
         if self._settings not in (None, self.current.settings):
             lines.append("- The settings from `kairos apply` return to those in the backup.")
+            lines += self._plan_for_outside_copy(self._settings or {})
         is_known = {KUBERNETES: self._release is not None, SETTINGS: self._settings is not None}
         for kind, title in self._ended.items():
             if is_known.get(kind):
@@ -162,6 +164,19 @@ class Rollback:
                 time.sleep(POLL)
             click.echo(order.title)
             self._client.watch(order)
+
+    def _plan_for_outside_copy(self, target: Mapping[str, Any]) -> list[str]:
+        """Say that the copy ends or changes. Its owner would otherwise rely on a copy that nobody writes."""
+        signer = self._session.signer
+        assert signer is not None
+        try:
+            now = _outside_copy_in(open_layers(signer, self.current.settings)[0])
+            if not now or now == (then := _outside_copy_in(open_layers(signer, target)[0])):
+                return []
+        except FleetError:  # `order` reports that
+            return []
+        effect = "returns to the destination and the access key in the backup" if then else "is not continued"
+        return [f"- The copy outside the cluster {effect}. Afterwards, set it up again: kairos backup mirror"]
 
     def _rollouts_in_progress(self) -> dict[str, str]:
         """Return the title of each rollout that is running or paused, by kind."""
@@ -216,6 +231,10 @@ class Rollback:
         order = order_for(proposal, plan_batches(machines, canary=False), source)
         self._client.sign(order)
         self._orders.append(order)
+
+
+def _outside_copy_in(layers: Sequence[Layer]) -> Values:
+    return {key: value for layer in layers for key, value in layer.values.items() if is_below(key, [SECTION])}
 
 
 def _release_before(upgrade: Order, version: str) -> Target:
