@@ -109,3 +109,4 @@ async def test_a_first_start_gives_way_to_a_trial_that_a_rollout_has_begun_meanw
     monkeypatch.setattr(action, "_observe", lambda: asyncio.sleep(0, {}))
     await action.install({})
     assert (trial.step, trial.notes) == ("pending", {"order": "a/1"})
+    assert not action._prepared.exists()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from kairos_app.install.trial import TrialStep
@@ -29,6 +30,13 @@ class FirstSettings(ApplySettings):
 
     async def install(self, target: Mapping[str, Any]) -> None:
         """Return when this agent runs with these settings. It may have to restart first. Raises KairosError."""
+        try:
+            await self._install(target)
+        finally:
+            with suppress(OSError):  # it may have secrets that this machine must lose in a later role
+                self._prepared.unlink()
+
+    async def _install(self, target: Mapping[str, Any]) -> None:
         trial = self._trial
         if not await on_disk(self._is_free):
             return
