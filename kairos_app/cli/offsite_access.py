@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 
-from kairos_sdk.errors import disk_errors
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.offsite.destination import Destination, parse_destination
 
 __all__ = ["ask_destination", "service_options"]
@@ -38,6 +40,17 @@ def ask_destination(text: str, *, endpoint: str = "", region: str = "", ca: str 
     destination = parse_destination(text, endpoint=endpoint, region=region, ca=certificate)
     if not destination.is_bucket:
         return destination
-    access_key = os.environ.get("AWS_ACCESS_KEY_ID") or click.prompt("Access key ID", err=True)
-    secret_key = os.environ.get("AWS_SECRET_ACCESS_KEY") or click.prompt("Secret key", hide_input=True, err=True)
+    access_key = os.environ.get("AWS_ACCESS_KEY_ID") or _ask("Access key ID", is_secret=False)
+    secret_key = os.environ.get("AWS_SECRET_ACCESS_KEY") or _ask("Secret key", is_secret=True)
     return destination.with_credentials(access_key, secret_key)
+
+
+def _ask(question: str, *, is_secret: bool) -> str:
+    if sys.stdin.isatty():
+        with redirect_stdout(sys.stderr):  # `input` writes the end of the prompt to standard output
+            return str(click.prompt(question, hide_input=is_secret, err=True))
+    if line := sys.stdin.readline():
+        return line
+    raise OperationError(
+        "there is no terminal to ask for the access key. Set $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY"
+    )

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network
 from typing import Any
 
-from kairos_core.agent.assembly import network_block
+from kairos_core.agent.assembly import network_block, operator_of
 from kairos_core.config import parse_config
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms, parse_token
+from kairos_core.model import PeerId
 from kairos_core.registry.builtin_names import DEFAULT_OFFERS
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
@@ -33,6 +34,7 @@ class ConfigSummary:
     vpn_subnet: IPv4Network | None  # None without a VPN
     warnings: tuple[str, ...]
     settings: Mapping[str, Any] = field(repr=False)  # the validated sections of the plugins, by path
+    operator: PeerId | None = None  # the public operator key
 
 
 def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
@@ -59,4 +61,5 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         vpn_subnet=p2p.vpn_subnet,
         warnings=config.warnings,
         settings=config.settings,
+        operator=operator_of(p2p),
     )

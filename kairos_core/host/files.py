@@ -14,7 +14,7 @@ from kairos_core.system.files import open_private, replace, sync_to_disk
 from kairos_core.yaml.encoding import MAX_TEXT, decode_text
 from kairos_core.yaml.tree import printable
 
-__all__ = ["APPLIED_SETTINGS", "read_text_file", "sync_to_disk", "write_whole"]
+__all__ = ["APPLIED_SETTINGS", "read_documents", "read_text_file", "sync_to_disk", "write_whole"]
 
 DEFAULT_DIRECTORIES = (Path("/etc/kairos"), Path("/usr/local/cloud-config"), Path("/oem")) if IS_LINUX else ()
 """A node's directories of configuration files, in Kairos' order; its installer writes to `/oem`."""

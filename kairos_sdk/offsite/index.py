@@ -48,6 +48,7 @@ KEPT = 3
 """Indexes that `delete_old_indexes` leaves. The older ones help if the newest is damaged."""
 
 _PURPOSE = "offsite index"
+_SALT_PURPOSE = "offsite salt"
 _FORMAT = 1
 _CLUSTER = "cluster-"
 _UID = re.compile(r"[A-Za-z0-9_-]{1,100}")
@@ -69,10 +70,18 @@ class IndexKey:
     def derive(cls, operator: Identity, salt: bytes | None = None) -> IndexKey:
         """Derive the key from the private operator key. Without `salt`, it is a new key.
 
-        A writer cannot read indexes with another salt. For an existing copy, pass the salt of its newest index.
+        A writer cannot read indexes with another salt, so it needs the key from `of_cluster`.
         """
         salt = salt or os.urandom(16)
         return cls(salt, operator.secret(_PURPOSE, salt))
+
+    @classmethod
+    def of_cluster(cls, operator: Identity, cluster_uid: str) -> IndexKey:
+        """Return the key for a cluster's writers. It is the same after each setup, so they continue an existing copy.
+
+        Another operator key gives another salt, which keeps the earlier indexes and their backups from expiring.
+        """
+        return cls.derive(operator, operator.secret(_SALT_PURPOSE, cluster_uid.encode())[:16])
 
     @classmethod
     def from_settings(cls, settings: OffsiteSettings) -> IndexKey:
@@ -116,6 +125,12 @@ class IndexSearch:
     index: Index | None
     refused: tuple[str, ...] = ()
 
+    def explain_limit(self) -> str:
+        """Say what to do if the search has ended at its limit, so that it may have missed a valid index. Else ""."""
+        if self.index is not None or len(self.refused) < MAX_REFUSED:
+            return ""
+        return _too_many(self.refused[MAX_REFUSED - 1])
+
 
 def cluster_directory(cluster_uid: str) -> str:
     """Return the only directory in which a cluster may write or delete. Raises OperationError.
@@ -154,6 +169,9 @@ async def write_index(store: Store, index: Index, key: IndexKey, previous: Index
     while _name(index.cluster_uid, index.kind, number) in taken:
         number += 1
     name = _name(index.cluster_uid, index.kind, number)
+    later = sorted((each for each in taken if each > name), reverse=True)
+    if len(later) >= MAX_REFUSED:  # no search would reach the new index
+        raise OperationError(_too_many(later[-1]))
     data = encode_index(index, number, key)
     written = decode_index(data, name, key)
     if written is None:
@@ -224,6 +242,13 @@ def _parse(fields: Mapping[str, Any], salt: bytes) -> Index:
         content=dict(fields["content"]),
         number=int(fields["number"]),
         salt=salt,
+    )
+
+
+def _too_many(first: str) -> str:
+    return (
+        f"{MAX_REFUSED} or more invalid indexes hide the earlier ones. Unless they are for another operator key, they "
+        f"are forged: move {first} and the later files out of that directory"
     )
 
 

@@ -118,8 +118,8 @@ class Store:
         """Delete a file. A missing file is not an error."""
         await self._request("delete", name, {})
 
-    async def check(self, *, delete: bool = True) -> None:
-        """Write, list, read and delete a test file, to find missing rights before the first backup needs them."""
+    async def check(self, *, delete: bool = True) -> str:
+        """Write, list, read and delete a test file, to find missing rights before a backup does. Return its name."""
         # A write to a missing bucket is only denied by some services, and creates that bucket in others.
         await self.files("tests")
         name = f"tests/{os.urandom(8).hex()}"
@@ -128,6 +128,7 @@ class Store:
             raise OperationError(f"{self.destination} has accepted a test file, but does not return it")
         if delete:
             await self.delete(name)
+        return name
 
     async def _request(self, action: str, name: str, fields: Mapping[str, Any], data: bytes = b"") -> tuple[Any, bytes]:
         name = _checked(name, is_directory=action in ("files", "directories"))

@@ -93,6 +93,12 @@ async def test_only_old_indexes_with_the_same_key_and_cluster_are_deleted(store)
     assert [int(name[-17:-5]) for name in await store.files()] == [7, 1002, 1003, 1004, 8]
 
 
+def test_each_setup_of_a_cluster_gives_the_same_key_until_the_operator_key_changes():
+    key = IndexKey.of_cluster(OPERATOR, "a")
+    assert key == IndexKey.of_cluster(OPERATOR, "a") == IndexKey.derive(OPERATOR, key.salt)
+    assert key.salt not in (IndexKey.of_cluster(OPERATOR, "b").salt, IndexKey.of_cluster(STRANGER, "a").salt)
+
+
 def test_the_key_passes_through_the_settings_and_is_never_shown():
     assert IndexKey.from_settings(OffsiteSettings.checked(KEY.to_settings())) == KEY
     assert "secret" not in repr(KEY)

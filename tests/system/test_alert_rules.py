@@ -37,6 +37,8 @@ def volume_problem(name: str) -> dict[str, str]:
     return agent(name, volumes=2, volumes_without_backup=1) | {f"kairos_volume_problem{{{labels}}}": "1+0x70"}
 
 
+OUTSIDE_COPY = {"KairosOutsideCopyProblem": ({}, "The copy outside the cluster is late or damaged.")}
+
 SITUATIONS = {
     "healthy": (agent("a") | agent("b", "ready idle stopped"), {}),
     "dead machine": (
@@ -87,6 +89,9 @@ SITUATIONS = {
         volume_problem("a") | volume_problem("b"),
         {"KairosVolumeBackupProblem": (CLAIM, f"Check the backups: {CLAIM['reason']}.")},
     ),
+    "good outside copy": (agent("a", backup_offsite_problems=0, volume_offsite_problems=0), {}),
+    "late outside copy": (agent("a", backup_offsite_problems=1, volume_offsite_problems=0), OUTSIDE_COPY),
+    "late outside copy of volumes": (agent("a", backup_offsite_problems=0, volume_offsite_problems=2), OUTSIDE_COPY),
     "expiring certificate": (
         agent("a") | agent("b", certificate_expiry_timestamp_seconds=29 * DAY),
         {"KairosCertificateExpiring": ({"instance": "b"}, "A Kubernetes certificate of b has less than 30 days left.")},

@@ -89,6 +89,14 @@ groups:
           summary: "Check the backups: {{ $labels.reason }}."
           description: Run `kairos volume list` for the details and the fix.
 
+      - alert: KairosOutsideCopyProblem
+        expr: max by (job) (kairos_backup_offsite_problems) > 0 or max by (job) (kairos_volume_offsite_problems) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The copy outside the cluster is late or damaged.
+          description: Run `kairos doctor` for the details and the fix.
+
       - alert: KairosCertificateExpiring
         expr: kairos_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 1h

@@ -23,7 +23,7 @@ from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
 from kairos_fleet.messages import Message
 from kairos_fleet.offsite.report import TOPIC as OFFSITE_TOPIC
-from kairos_fleet.offsite.report import offsite_findings, read_state
+from kairos_fleet.offsite.report import State, offsite_findings, read_state
 from kairos_fleet.reachability import answer_ping
 from kairos_fleet.rollout.drain_losses import DrainLosses
 from kairos_fleet.rollout.driver import Callbacks, Rollouts
@@ -131,10 +131,14 @@ class Fleet:
         parts = (self.backups, self.key_holders, self.etcd, self.rollouts, self.definitions, self.turns, self.renewal)
         return (*self.inventory.examine(), *backups, *(finding for part in parts for finding in part.examine()))
 
+    def outside_copy(self) -> State:
+        """Return the state of the copy outside the cluster."""
+        return read_state(self.backups)
+
     def backup_facts(self) -> Mapping[str, str]:
         """Return the line about backups for the status and the dashboard, with the age of the outside copy."""
         facts = self.backups.health().facts()
-        if outside := read_state(self.backups).summary():
+        if outside := self.outside_copy().summary():
             return {name: f"{text}; outside copy: {outside}" for name, text in facts.items()}
         return facts
 

@@ -125,7 +125,7 @@ class FleetJob(Job):
             return ()
         statuses = [str(each.status) for each in fleet.rollouts.summaries()]
         halted = Metric("rollouts_halted", "Rollouts that have halted because of a failure", statuses.count("halted"))
-        parts = (fleet.backups.health(), fleet.renewal, fleet.etcd)
+        parts = (fleet.backups.health(), fleet.outside_copy(), fleet.renewal, fleet.etcd)
         return (*([halted] if statuses else []), *(metric for part in parts for metric in part.metrics()))
 
     def _lacks_backups(self) -> bool:

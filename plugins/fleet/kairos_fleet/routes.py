@@ -30,8 +30,7 @@ async def _list(call: Call) -> Response:
 
     backups = (await fleet_of(call.control)).backups
     listed = [_document(each) for each in await backups.listing()]
-    state = read_state(backups)
-    offsite = {"summary": state.summary(), "machines": {name: each.to_json() for name, each in state.reports.items()}}
+    offsite = read_state(backups).to_json()
     return json_response({"scope": backups.holdings.scope, "backups": listed, "offsite": offsite})
 
 

@@ -23,10 +23,10 @@ class FleetSettings(Settings):
     def accepts(self) -> tuple[str, ...]:
         """The names of the remote operations that this machine allows.
 
-        Two names are always included. "turns" means that this agent coordinates its restarts with the masters, and
-        "definition" that it keeps the cluster's definition.
+        Three names are always included. "turns" means that this agent coordinates its restarts with the masters,
+        "definition" that it keeps the cluster's definition, and "offsite" that it can write the outside copy.
         """
-        return ("turns", "definition", *(each for each in get_args(Ability) if each not in self.refuse))
+        return ("turns", "definition", "offsite", *(each for each in get_args(Ability) if each not in self.refuse))
 
 
 class BackupSettings(Settings):

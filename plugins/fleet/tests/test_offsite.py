@@ -11,7 +11,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite import writer
 from kairos_fleet.offsite.cluster_file import open_cluster_file, seal_cluster_file
 from kairos_fleet.offsite.copy import Copy
-from kairos_fleet.offsite.report import TOPIC, Report, State, choose_writer, read_state
+from kairos_fleet.offsite.report import TOPIC, Report, State, read_state
 
 from kairos_core import Identity, SecretStr
 from kairos_sdk.offsite.destination import Destination
@@ -205,13 +205,62 @@ async def test_after_a_day_a_master_notes_that_all_backups_are_at_one_site(netwo
     assert not codes(boss)
 
 
-def test_of_the_masters_with_the_newest_settings_the_first_writes():
-    first, second, third = sorted(Identity(bytes([number]) * 32).peer_id for number in range(3))
-    entries = {first: {"setup": "old", "since": 1}, second: {"setup": "new", "since": 5}}
-    entries[third] = {"setup": "new", "since": 9, "time": "soon"}
-    assert choose_writer([first, second, third], entries) == second
-    assert choose_writer([first, third], entries) == third
-    assert choose_writer([first], {}) is None
+async def test_a_master_that_was_off_does_not_pass_its_old_backup_off_as_the_newest(network, nas):
+    [boss] = await network.with_master()
+    old = boss.record(time=1)
+    new = boss.record(time=2)
+    settings = settings_for(nas, network.operator)
+    await copy_all(boss, settings, [old, new, old])
+    assert await download(nas) == new.id
+
+    ahead = boss.record(serial=int(time.time()) + DAY)
+    corrected = boss.record()
+    await copy_all(boss, settings, [ahead, corrected])
+    assert await download(nas) == corrected.id
+
+
+async def test_many_forged_indexes_are_named_by_the_writer_and_by_a_restore(network, nas, monkeypatch, capsys):
+    monkeypatch.setattr("kairos_sdk.offsite.index.MAX_REFUSED", 3)
+    [boss] = await network.with_master()
+    await restart_with(boss, settings_for(nas, network.operator))
+    first = await boss.take()
+    await network.until(lambda: read_state(boss.backups).best.backup == first.id)
+    [directory] = nas.glob("*/indexes/datastore")
+    forged = [directory / f"99999999999{number}.json" for number in range(3)]
+    for file in forged:
+        file.write_text("{}")
+    advice = f"move {forged[0].relative_to(nas)} and the later files out of that directory"
+    with pytest.raises(FleetError, match="damaged or forged"):
+        await download(nas)
+    assert advice in capsys.readouterr().err
+    second = await boss.take()
+    await network.until(lambda: any(advice in each for each in boss.warnings()))
+
+    for file in forged:
+        file.unlink()
+    await network.until(lambda: not codes(boss))
+    assert await download(nas) == second.id
+    assert await download(nas, first.id) == first.id
+
+
+async def test_the_old_mirror_and_the_outside_copy_share_a_directory(network, nas):
+    [boss] = await network.with_master(mirror=str(nas))
+    await restart_with(boss, settings_for(nas, network.operator))
+    for _ in range(2):
+        record = await boss.take()
+        await network.until(lambda: read_state(boss.backups).best.backup == record.id)  # noqa: B023
+        await network.until(lambda: list(nas.glob(f"kairos-*/*-{record.id}.json")))  # noqa: B023
+    assert not codes(boss)
+    assert await download(nas) == record.id
+
+
+async def test_the_metrics_have_the_age_of_the_copy_and_count_its_problems(network):
+    [boss] = await network.with_master()
+    state = State(now=DAY, reports={"boss": Report(backup="old", time=DAY - 60)}, newest=boss.record())
+    for now, problems in ((DAY, 0), (2 * DAY, 1)):
+        metrics = {each.name: each.value for each in replace(state, now=now).metrics()}
+        assert metrics == {"backup_offsite_age_seconds": now - DAY + 60, "backup_offsite_problems": problems}
+    assert not replace(state, reports={}).metrics()
 
 
 @pytest.mark.system

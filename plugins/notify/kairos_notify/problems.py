@@ -62,8 +62,9 @@ finding on several senders then counts as one problem."""
 
 _INDEPENDENT = frozenset(
     """
-    ca-expiring certificates-expiring clock-skew disk-few-inodes disk-nearly-full etcd-full https-ca-expiring
-    ledger-not-saved notify-failing orders-not-saved rollout-halted state-not-saved
+    backup-offsite-damaged backup-offsite-former-key ca-expiring certificates-expiring clock-skew disk-few-inodes
+    disk-nearly-full etcd-full https-ca-expiring ledger-not-saved notify-failing orders-not-saved rollout-halted
+    state-not-saved
     """.split()  # noqa: SIM905 - as above
 )
 """Findings that neither a lost machine nor maintenance explains."""

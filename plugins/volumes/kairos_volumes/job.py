@@ -122,7 +122,15 @@ class VolumesJob(Job):
                 for claim, finding in self._problems()
                 if claim
             ),
+            *self._offsite_metrics(),
         )
+
+    def _offsite_metrics(self) -> Sequence[Metric]:
+        if not (self._running and self._running[0].published(OFFSITE)):
+            return ()
+        from kairos_volumes.offsite.report import offsite_metrics  # noqa: PLC0415 - most agents never need it
+
+        return offsite_metrics(self._running[0])
 
     def remove(self) -> Sequence[str]:
         return self.remove_with_state(DEFAULT_STATE)

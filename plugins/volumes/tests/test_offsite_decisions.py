@@ -1,11 +1,9 @@
-"""The retention of the copy outside the cluster, the choice of its writer, and its findings."""
-
-from types import SimpleNamespace
+"""The retention of the copy outside the cluster, and its findings."""
 
 import pytest
 from kairos_volumes.holding.retention import DAY
 from kairos_volumes.offsite.contents import Copied, deletable, kept_backups
-from kairos_volumes.offsite.report import LATE, findings_of, is_writer
+from kairos_volumes.offsite.report import LATE, findings_of, last_run
 
 from kairos_core import Severity
 from plugins.volumes.tests.records import identity, signed_record
@@ -35,26 +33,14 @@ def test_snapshots_are_deleted_before_the_files_that_they_need():
     assert [name.split("/")[5] for name in names] == ["snapshots", "index", "data"]
 
 
-def test_the_first_online_master_with_the_destination_writes_and_no_worker_displaces_it():
-    worker, first, second = sorted(identity(number).peer_id for number in (1, 2, 3))
-    online = {worker, first, second}
-    entries = {peer: {"place": "here"} for peer in online}
-
-    def writes(peer):
-        host = SimpleNamespace(
-            me=SimpleNamespace(peer=peer),
-            identity=SimpleNamespace(peer_id=peer),
-            cluster=SimpleNamespace(masters={first, second}),
-            published=lambda topic: entries,
-            has_join_token=lambda peer: True,
-            is_member=lambda peer: True,
-            is_alive=online.__contains__,
-        )
-        return is_writer(host, "here")
-
-    assert list(filter(writes, entries)) == [first]
-    online.remove(first)
-    assert list(filter(writes, online)) == [second]
+def test_a_master_that_takes_over_and_fails_knows_when_the_copy_was_complete():
+    former, first, second = (identity(number).peer_id for number in (1, 2, 3))
+    entries = {
+        former: {"setup": "old", "time": 25, "complete": 25},
+        first: {"setup": "new", "time": 20, "complete": 10, "error": "no answer"},
+        second: {"setup": "new", "time": 30, "error": "no answer"},
+    }
+    assert last_run(entries) == (second, {**entries[second], "complete": 10})
 
 
 @pytest.mark.parametrize(

@@ -217,7 +217,7 @@ def _layers(signer: Signer, target: Mapping[str, Any], *, is_optional: bool) -> 
         if is_optional:
             return []
         raise FleetError(
-            f"cannot read the settings applied so far: {error}. To replace them all, use --reset"
+            f"cannot read the settings applied so far: {error}. To replace them all, run: kairos apply --reset [FILE]"
         ) from None
 
 

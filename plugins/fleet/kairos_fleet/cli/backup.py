@@ -41,11 +41,17 @@ def group() -> None:
 
 
 @group.command("list")
+@click.option("--outside", "only_outside", is_flag=True, help="Show only the copy outside the cluster, and its age.")
 @api_option
 @json_option
-def list_backups(api: str | None, as_json: bool) -> None:
+def list_backups(api: str | None, as_json: bool, only_outside: bool = False) -> None:
     """List the backups, newest first, and the machines that hold them."""
     backups = BackupClient(ApiClient(api))
+    if only_outside:
+        state = backups.outside_copy()
+        summary = state["summary"] or "none. To set one up, see: kairos backup mirror --help"
+        _print_result(printable(f"Outside copy: {summary}"), state, as_json=as_json)
+        return
     if as_json:
         print_json([{name: value for name, value in each.items() if name != "record"} for each in backups.documents()])
         return

@@ -3,55 +3,66 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import selected_cluster
 from kairos_app.cli.examples import examples
-from kairos_app.cli.offsite_access import ask_destination, service_options
+from kairos_app.cli.offsite_access import service_options
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress, ask, timeout_option, yes_option
+from kairos_app.cli.progress import Progress, timeout_option, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_app.doctor.config_summary import summarize_config
-from kairos_app.doctor.partial_config import SettingText
-from kairos_core import Identity
-from kairos_fleet.apply.layers import Layer, Selector, Values, stack
+from kairos_fleet.apply.layers import Layer, Selector, stack
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply import applied_layers, replace_layers
+from kairos_fleet.cli.apply_files import selects
 from kairos_fleet.cli.backup_client import BackupClient
+from kairos_fleet.cli.mirror_settings import (
+    Given,
+    as_values,
+    choose_options,
+    choose_place,
+    describe_options,
+    read_setup,
+)
 from kairos_fleet.cli.rollout_client import Options, RolloutClient
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.offsite.cluster_file import seal_cluster_file
-from kairos_fleet.offsite.report import Report, setup_id
+from kairos_fleet.offsite.report import Report
+from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import IndexKey
 from kairos_sdk.offsite.store import Store
-from kairos_sdk.offsite_settings import SECTION
+from kairos_sdk.offsite.writers import setup_id
+from kairos_sdk.offsite_settings import SECTION, OffsiteSettings
 
-_SECRETS = ("access_key", "secret_key", "index_key", "cluster_file")
+UID_WAIT = 60.0
+"""Seconds in which a master that has just become ready reports the UID of its cluster."""
 
 _EXAMPLES = examples(
     {
         "kairos backup mirror s3://bucket/home --endpoint https://s3.example.com": "Keep the copy in a bucket.",
         "kairos backup mirror /mnt/nas/kairos --node node-2": "Keep it in a directory on that machine.",
+        "kairos backup mirror --limit-mbit 20": "Change one option, and store the cluster's file again.",
     },
     note=f"To stop copying: kairos apply --unset {SECTION}",
 )
 
 
 @click.command("mirror", epilog=_EXAMPLES)
-@click.argument("destination")
+@click.argument("destination", required=False)
 @service_options
 @click.option("--node", metavar="NODE", shell_complete=complete_nodes, help="The machine that has the directory.")
-@click.option("--keep-all", is_flag=True, help="Never delete from the copy, so the access key needs no such right.")
-@click.option("--volumes/--no-volumes", default=None, help="Also copy volumes.  [default: yes; ask for a directory]")
-@click.option("--limit-mbit", type=click.IntRange(0), default=0, metavar="N", help="The upload speed, in Mbit/s.")
+@click.option("--keep-all/--no-keep-all", help="Never delete from the copy, so the access key needs no such right.")
+@click.option("--volumes/--no-volumes", help="Also copy volumes.  [default: yes; ask for a directory]")
+@click.option("--limit-mbit", type=click.IntRange(0), metavar="N", help="The upload speed, in Mbit/s; 0 has no limit.")
 @click.option(
     "--config",
     "-c",
@@ -61,55 +72,100 @@ _EXAMPLES = examples(
 @yes_option()
 @timeout_option("30m", "How long to wait for the first copy. The machines continue afterwards.")
 @api_option
-def mirror(destination: str, yes: bool, timeout: float, api: str | None, **options: Any) -> None:
+def mirror(yes: bool, timeout: float, api: str | None, **options: Any) -> None:
     """Keep an encrypted copy of the cluster's file, objects and volumes outside the cluster.
 
     DESTINATION is s3://BUCKET/PREFIX, or a directory on one machine. Asks for the bucket's access key, unless
-    $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY have it. Run the command again to change anything.
+    $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY have it. When you run the command again, each option that you omit
+    keeps its value. Without DESTINATION, the place and the access key stay too.
     """
+    config = options.pop("config")
+    node = options.pop("node")
+    source_of = click.get_current_context().get_parameter_source
+    given = Given(**{name: value for name, value in options.items() if source_of(name) is not ParameterSource.DEFAULT})
     client = RolloutClient(ApiClient(api))
     signer = Signer.require(client.api, "set up the copy outside the cluster")
-    text = _read_cluster_file(options["config"], signer)
-    place = ask_destination(destination, endpoint=options["endpoint"], region=options["region"], ca=options["ca"])
-    selector = _selector(client, place, options["node"])
-    old = applied_layers(client, signer)
-    if place.is_bucket:
-        asyncio.run(_check_access(place, keep_all=options["keep_all"]))
-        click.echo(f"The access key can write to {place}.", err=True)
-    volumes = options["volumes"]
-    if volumes is None:
-        volumes = place.is_bucket or yes or ask(f"Does {place} have room for all volumes too?", default=None)
-    settings: dict[str, Any] = {
+    _require_current_agents(client.api, [each for each in client.machines() if each.is_master])
+    text = _read_cluster_file(config, signer, client.api.get("rollouts")["cluster"])
+    old_layers = applied_layers(client, signer)
+    old = read_setup(old_layers)
+    place = choose_place(given, old.settings)
+    if place.url == old.settings.destination and node is None and _has_machine(client, old.selector):
+        selector = old.selector
+    else:
+        selector = _choose_machines(client, place, node)
+    _require_writers([each for each in client.machines() if selects(selector, each)])
+    values = {
         **place.to_settings(),
-        **_index_key(old, signer.key).to_settings(),
+        **choose_options(given, old.settings, place, yes=yes),
+        **IndexKey.of_cluster(signer.key, _cluster_uid(client.api)).to_settings(),
         "cluster_file": seal_cluster_file(text, signer.key),
-        "keep_all": options["keep_all"],
-        "limit_mbit": options["limit_mbit"],
-        "volumes": volumes,
     }
+    settings = OffsiteSettings.checked(values)
+    if place.is_bucket:
+        asyncio.run(_check_access(place, keep_all=settings.keep_all))
+        click.echo(printable(f"The access key can write to {place}."), err=True)
+    click.echo(describe_options(settings), err=True)
     # Machines that had an earlier destination must lose its credentials.
-    new = stack(stack(old, Layer(Selector(), unset=(SECTION,))), Layer(selector, _as_values(settings)))
-    target = replace_layers(client, signer, (old, new), "Set up the copy outside the cluster", Options(yes=yes))
-    backup = _wait_for_copy(client.api, target, setup_id(place.url, settings["cluster_file"]), timeout)
+    layers = stack(stack(old_layers, Layer(Selector(), unset=(SECTION,))), Layer(selector, as_values(values)))
+    title = "Set up the copy outside the cluster"
+    target = replace_layers(client, signer, (old_layers, layers), title, Options(yes=yes))
+    backup = _wait_for_copy(client.api, target, setup_id(settings), timeout)
     click.echo(printable(f"{place} has the cluster's file and the backup {backup}. Each new backup follows."))
-    if volumes:
+    if settings.volumes:
         click.echo("The volumes are copied in the background. See: kairos status --verbose")
     click.echo("Keep the recovery phrase, and the means to reach the copy, away from the cluster and this computer.")
 
 
-def _read_cluster_file(path: Path | None, signer: Signer) -> str:
+def _require_current_agents(api: ApiClient, masters: Sequence[Machine]) -> None:
+    """Raise FleetError if a master or the local agent is too old. They would ignore the settings, or the copy."""
+    _require_feature(masters)
+    if "offsite" not in api.get("backups"):
+        raise FleetError(
+            "nothing was changed, because the bridge or agent that this command uses is older than Kairos 0.4.0. "
+            "Upgrade and restart it"
+        )
+
+
+def _require_feature(machines: Sequence[Machine]) -> None:
+    if older := [each.name for each in machines if "offsite" not in each.accepts]:
+        raise FleetError(
+            f"nothing was changed, because the outside copy needs Kairos 0.4.0 with the job fleet on "
+            f"{', '.join(older)}. To upgrade: kairos upgrade agent ARCHIVE"
+        )
+
+
+def _require_writers(machines: Sequence[Machine]) -> None:
+    """Raise FleetError unless these machines can get the settings, and follow them."""
+    _require_feature(machines)
+    if machines and not any(each.is_alive for each in machines):
+        names = ", ".join(each.name for each in machines)
+        raise FleetError(f"nothing was changed, because no machine that would write the copy is online. Start {names}")
+
+
+def _read_cluster_file(path: Path | None, signer: Signer, network_id: str) -> str:
+    """Return the text of a file with which the operator key can rebuild this cluster. Raises KairosError."""
     if path is None:
         if (cluster := selected_cluster()) is None:
             raise FleetError("the cluster's configuration file is not on this machine. Name it with --config")
         path = cluster.file
     with disk_errors(f"read {path}"):
         text = path.read_text(encoding="utf-8-sig", errors="replace")
-    if summarize_config([(str(path), text)]).network != signer.network.hex():
+    summary = summarize_config([(str(path), text)])
+    if summary.network != signer.network.hex() or summary.network_id != network_id:
         raise FleetError(f"{path} is the file of another cluster. Name this cluster's file with --config")
+    if summary.operator != signer.key.peer_id:
+        raise FleetError(
+            f"{path} lacks the cluster's operator key. In that file, set p2p.operator: {signer.key.peer_id}"
+        )
     return text
 
 
-def _selector(client: RolloutClient, place: Destination, node: str | None) -> Selector:
+def _has_machine(client: RolloutClient, selector: Selector) -> bool:
+    return any(selects(selector, each) for each in client.machines())
+
+
+def _choose_machines(client: RolloutClient, place: Destination, node: str | None) -> Selector:
     if place.is_bucket:
         if node:
             raise click.UsageError("--node applies only to a directory. The masters write to a bucket.")
@@ -118,62 +174,57 @@ def _selector(client: RolloutClient, place: Destination, node: str | None) -> Se
     if node is None and len(machines) != 1:
         raise click.UsageError(f"add --node with the name of the machine that has {printable(str(place))}.")
     machine = client.find(node) if node else machines[0]
-    if not machine.is_alive:
-        raise FleetError(f"{machine.name} is offline. Start it, or name another machine with --node")
     return Selector(peers=(str(machine.peer),))
+
+
+def _cluster_uid(api: ApiClient) -> str:
+    progress = Progress(UID_WAIT)
+    while not (uid := RolloutClient(api).definition.get("uid")):
+        if progress.is_over:
+            raise FleetError("nothing was changed, because no master has become ready yet. See: kairos status")
+        progress.report("Waiting for a master to become ready")
+        progress.pause()
+    return str(uid)
 
 
 async def _check_access(place: Destination, *, keep_all: bool) -> None:
     async with Store(place) as store:
-        await store.check(delete=not keep_all)
-
-
-def _index_key(layers: Sequence[Layer], operator: Identity) -> IndexKey:
-    """Return a key with the salt that is in use, so that the writer can still read and expire the existing copy."""
-    for layer in reversed(layers):
-        if text := layer.values.get((*SECTION.split("."), "salt")):
-            return IndexKey.derive(operator, bytes.fromhex(text.yaml.strip('"')))
-    return IndexKey.derive(operator)
-
-
-def _as_values(settings: Mapping[str, Any]) -> Values:
-    values = {}
-    for name, value in settings.items():
-        text = json.dumps(value, ensure_ascii=False)
-        shown = value if isinstance(value, str) else text
-        if name in (*_SECRETS, "ca"):  # a certificate is no secret, but it would fill the screen
-            shown = "***"
-        values[(*SECTION.split("."), name)] = SettingText(text, shown)
-    return values
+        name = await store.check(delete=False)
+        if keep_all:
+            return
+        try:
+            await store.delete(name)
+        except FleetError as error:
+            raise FleetError(f"{error}. To use an access key without that right, add --keep-all") from None
 
 
 def _wait_for_copy(api: ApiClient, target: Mapping[str, Any], setup: str, timeout: float) -> str:
     """Take a backup that has the new settings, and return the ID of the backup that the copy then has."""
     progress = Progress(timeout)
-    backups = BackupClient(api, timeout)
     # A cluster that is restored from this backup then continues the copy.
     while RolloutClient(api).definition.get("targets", {}).get(KIND) != target and not progress.is_over:
         progress.report("Waiting for a master to record the settings")
         progress.pause()
-    record = backups.create().record
+    record = BackupClient(api, timeout).create().record
     while True:
-        reports = {name: each for name, each in _reports(api).items() if each.setup == setup}
+        reports = _online_reports(api, setup)
         for each in reports.values():
             if each.time >= record.time:
                 return each.backup
-        for name, each in reports.items():
-            if each.error:
-                raise FleetError(
-                    f"{name} cannot write the copy: {each.error.rstrip('.')}. It keeps trying; see: kairos status. "
-                    f"To stop it: kairos apply --unset {SECTION}"
-                )
+        if reports and all(each.error for each in reports.values()):  # until then, another master may succeed
+            name = min(reports)
+            raise FleetError(
+                f"{name} cannot write the copy: {reports[name].error.rstrip('.')}. It keeps trying; see: "
+                f"kairos status. To stop it: kairos apply --unset {SECTION}"
+            )
         if progress.is_over:
-            advice = "It continues" if reports else "No machine has begun it. If their Kairos is older, upgrade it"
-            raise FleetError(f"the first copy is not complete yet. {advice}. See: kairos backup list")
+            raise FleetError("the first copy is not complete yet. It continues. See: kairos backup list --outside")
         progress.report("Waiting for the first copy")
         progress.pause()
 
 
-def _reports(api: ApiClient) -> dict[str, Report]:
-    document = api.get("backups").get("offsite", {})
-    return {name: Report.from_json(each) for name, each in document.get("machines", {}).items()}
+def _online_reports(api: ApiClient, setup: str) -> dict[str, Report]:
+    """Return the reports of the online machines that have the new settings, by their names."""
+    machines = api.get("backups")["offsite"]["machines"]
+    reports = {name: Report.from_json(each) for name, each in machines.items() if each["is_online"]}
+    return {name: each for name, each in reports.items() if each.setup == setup}

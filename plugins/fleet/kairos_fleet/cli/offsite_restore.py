@@ -133,6 +133,8 @@ async def _indexes(store: Store, keys: Sequence[Identity]) -> list[Index]:
         is_refused = is_refused or bool(search.refused)
         if search.index and search.refused:
             _say(f"Warning: {search.refused[0]} is damaged, forged or for another key, so an older index is used.")
+        if limit := search.explain_limit():
+            _say(f"Warning: {limit}.")
         if search.index and entries_of(search.index):
             indexes.append(search.index)
     if indexes:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import hashlib
 import time
-from base64 import b64decode
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError
+from kairos_fleet.offsite.cluster_file import split_cluster_file
 from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, delete_old_indexes, read_index, write_index
 from kairos_sdk.offsite.retention import retained
 from kairos_sdk.offsite.store import Store, StoredFile
@@ -39,15 +39,20 @@ class Entry:
     scope: str
     version: str
     term: str
+    serial: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """The files that have `expired`, and those of the previous index that are `lost`. `is_first` if there was none."""
+    """The result of adding a backup."""
 
-    expired: Collection[str]
-    lost: Sequence[str]
-    is_first: bool
+    newest: Entry
+    """The backup that a restore would choose."""
+    expired: Collection[str] = ()
+    lost: Sequence[str] = ()
+    """The files of the previous index that the store lacks."""
+    is_first: bool = False
+    """True if there was no valid index."""
 
 
 def entries_of(index: Index | None) -> list[Entry]:
@@ -70,6 +75,14 @@ def kept_entries(newest_first: Sequence[Entry], recent: int) -> list[Entry]:
     return [each for each in newest_first if each in kept]
 
 
+def is_superseded(entry: Entry, newest: Entry, unix_now: float) -> bool:
+    """Return True if the copy has a later backup, which a master that was off or cut off does not know yet.
+
+    A serial is at least the time of its backup. One from a clock that was ahead must not stop the copy.
+    """
+    return entry.serial < newest.serial <= unix_now
+
+
 class Copy:
     """The copy of the cluster with this UID, as its writer sees it. All methods raise KairosError."""
 
@@ -84,29 +97,37 @@ class Copy:
         """Upload a backup and the cluster's file unless they are there, and then write the index."""
         search = await read_index(self._store, self._uid, KIND, self._key)
         previous = search.index
-        files = dict(previous.files) if previous else {}
         entry = self._entry(record)
+        known = entries_of(previous)
+        if known and is_superseded(entry, known[0], unix_now):
+            return Outcome(newest=known[0])
+        files = dict(previous.files) if previous else {}
         files[entry.file] = StoredFile(record.blob.size, record.blob.digest)
         present = await self._store.files(f"{self._directory}/{KIND}")
         if not (entry.file in present and await self._store.verify(entry.file, files[entry.file])):
             await self._store.put(entry.file, await fetch(), sha256=record.blob.digest)
-        earlier = [each for each in entries_of(previous) if each.file != entry.file]
+
+        earlier = [each for each in known if each.file != entry.file]
         # A lost file must not take the place of a backup that still exists. A listing may be outdated, so ask again.
         unlisted = [each.file for each in earlier if each.file not in present]
         lost = [name for name in unlisted if not await self._store.verify(name, files[name])]
         recent = RECENT_WITH_KEEP_ALL if self._settings.keep_all else RECENT
         kept = kept_entries([entry, *(each for each in earlier if each.file not in lost)], recent)
+
         content: dict[str, object] = {"backups": [asdict(each) for each in kept]}
         named = {each.file: files[each.file] for each in kept}
         if self._settings.cluster_file:
-            name, stored, signature = await self._add_cluster_file(self._settings.cluster_file.get_secret_value())
+            data, signature = split_cluster_file(self._settings.cluster_file.get_secret_value())
+            name, stored = await self._add_cluster_file(data)
             named[name] = stored
-            content["cluster_file"] = {"file": name, "signature": signature}
+            content["cluster_file"] = {"file": name, "signature": signature.hex()}
         if previous is None or search.refused or previous.content != content:
             index = Index(cluster_uid=self._uid, kind=KIND, time=unix_now, files=named, content=content)
             await write_index(self._store, index, self._key, previous)
+
         leftovers = () if search.refused else _between(present, [each.file for each in kept])
-        return Outcome(expired={*files, *leftovers} - {*named, *lost}, lost=lost, is_first=previous is None)
+        expired = {*files, *leftovers} - {*named, *lost}
+        return Outcome(newest=entry, expired=expired, lost=lost, is_first=previous is None)
 
     async def delete(self, expired: Collection[str]) -> None:
         """Delete expired files, and old indexes, unless the settings forbid it."""
@@ -121,7 +142,7 @@ class Copy:
         """Download the index and one of its files. Return what is wrong with them, or ""."""
         search = await read_index(self._store, self._uid, KIND, self._key)
         if search.refused:
-            return f"the index {search.refused[0]} is not valid"
+            return search.explain_limit() or f"the index {search.refused[0]} is not valid, and should be deleted"
         if search.index is None:
             return "its index is missing"
         name = choose(sorted(search.index.files))
@@ -138,19 +159,15 @@ class Copy:
             scope=record.scope,
             version=record.snapshot.version,
             term=f"{record.generation}-{record.master.short}",
+            serial=record.serial,
         )
 
-    async def _add_cluster_file(self, setting: str) -> tuple[str, StoredFile, str]:
-        signature, _, encoded = setting.partition(":")
-        try:
-            data = b64decode(encoded, validate=True)
-        except ValueError:
-            raise FleetError("p2p.offsite.cluster_file is not valid. Run `kairos backup mirror` again") from None
+    async def _add_cluster_file(self, data: bytes) -> tuple[str, StoredFile]:
         stored = StoredFile(len(data), hashlib.sha256(data).hexdigest())
         name = f"{self._directory}/kairos-{stored.sha256[:8]}.yaml.age"
         if not await self._store.verify(name, stored):
             await self._store.write(name, data)
-        return name, stored, signature
+        return name, stored
 
 
 def _between(present: Collection[str], kept: Sequence[str]) -> list[str]:

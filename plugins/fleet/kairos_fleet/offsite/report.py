@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from kairos_core import Finding, JobHost, PeerId, Role, Severity, safe_name
+from kairos_core import Finding, JobHost, Metric, Role, Severity, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.mirror import has_mirror
@@ -31,24 +30,35 @@ FIRST_NOTE = 86400
 """Seconds for which a new cluster has backups before the doctor suggests a copy outside it."""
 
 _SET_UP = Command("kairos backup mirror")
+_CHANGE = Command("kairos backup mirror DESTINATION")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
     """One machine's observations. Times are network time, and 0 means never.
 
-    `setup` identifies its settings, and `since` is when it first ran with them. `backup` is the ID of the newest backup
-    that it has copied, and `time` when that was taken. `damaged` is the problem that the check at `checked` has found.
+    `kairos_sdk.offsite.writers` describes `setup`, `since` and `position`.
     """
 
     setup: str = ""
-    destination: str = ""
     since: int = 0
+    position: int = 0
+    destination: str = ""
     backup: str = ""
+    """The ID of the newest backup that it has seen in the copy."""
     time: int = 0
+    """When that backup was taken."""
     error: str = ""
+    undeleted: str = ""
+    """Why expired files are still there."""
     checked: int = 0
     damaged: str = ""
+    """The problem that the check at `checked` has found."""
+    files: str = ""
+    """A fingerprint of its own configuration files at `since`."""
+    has_edited_files: bool = False
+    has_former_key: bool = False
+    """True if the operator key was replaced after the setup."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the ledger entry."""
@@ -58,11 +68,15 @@ class Report:
     def from_json(entry: Mapping[str, Any]) -> Report:
         """Read a ledger entry. An invalid field gets its default."""
         fields: dict[str, Any] = {}
-        for name in ("setup", "destination", "backup", "error", "damaged"):
+        for name in ("setup", "destination", "backup", "error", "undeleted", "damaged", "files"):
             fields[name] = clean(entry.get(name), MAX_TEXT)
         for name in ("since", "time", "checked"):
             if type(value := entry.get(name)) is int and 0 <= value < 1 << 35:
                 fields[name] = value
+        if type(value := entry.get("position")) is int and abs(value) < 1 << 35:
+            fields["position"] = value
+        for name in ("has_edited_files", "has_former_key"):
+            fields[name] = entry.get(name) is True
         return Report(**fields)
 
 
@@ -73,6 +87,7 @@ class State:
     now: float
     reports: Mapping[str, Report]
     newest: Record | None = None
+    offline: Collection[str] = ()
     is_catching_up: bool = False
 
     @property
@@ -97,35 +112,83 @@ class State:
         late = " (late)" if self.is_late else ""
         return f"{format_age(self.now - best.time)}{late} in {best.destination}"
 
-    def findings(self) -> Iterator[Finding]:
-        """Yield a finding for each failure and damage, and for a copy that is late without a known reason."""
+    def to_json(self) -> dict[str, Any]:
+        """Return the state for the API. Values are null until the copy has a backup."""
+        best = self.best or Report()
+        machines = {
+            name: {**each.to_json(), "is_online": name not in self.offline} for name, each in self.reports.items()
+        }
+        return {
+            "summary": self.summary(),
+            "destination": best.destination or None,
+            "backup": best.backup or None,
+            "time": best.time or None,
+            "age_seconds": self._age(),
+            "is_late": self.is_late,
+            "machines": machines,
+        }
+
+    def metrics(self) -> Sequence[Metric]:
+        """Return the Prometheus gauges, or none if no copy is set up."""
+        if not self.reports:
+            return ()
+        wrong = sum(each.verdict is Severity.WRONG for each in self.findings())
+        metrics = [Metric("backup_offsite_problems", "Serious findings about the outside copy of the backups", wrong)]
+        if (age := self._age()) is not None:
+            metrics.append(Metric("backup_offsite_age_seconds", "Age of the newest backup in the outside copy", age))
+        return metrics
+
+    def _age(self) -> int | None:
         best = self.best
+        return max(0, int(self.now - best.time)) if best and best.time else None
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield the problems that the machines report, and a finding for a copy that is late without a known reason."""
+        is_urgent = self.is_late or self._age() is None
         for name, each in self.reports.items():
-            if each.error:
-                is_urgent = self.is_late or not (best and best.time)
-                yield Finding(
-                    CHECK,
-                    Severity.WRONG if is_urgent else Severity.NOTE,
-                    f"{name} cannot copy the backups to {each.destination}: {each.error}",
-                    Remedy(f"fix the cause; {name} keeps trying. To change the access key or the place: ", _SET_UP),
-                    code="backup-offsite-failing",
-                    subject=name,
-                )
-            if each.damaged:
-                yield Finding(
-                    CHECK,
-                    Severity.WRONG,
-                    f"the copy in {each.destination} is damaged: {each.damaged}",
-                    Remedy("check that storage, and who can write to it. Then run: ", Command("kairos backup create")),
-                    code="backup-offsite-damaged",
-                    subject=name,
-                )
+            yield from _problems(name, each, is_urgent=is_urgent)
         if self.is_late and not any(each.error for each in self.reports.values()):
             names = ", ".join(self.reports)
             remedy = Remedy(f"check that {names} is online, and how fast it can upload: ", Command("kairos status"))
             message = f"the copy outside the cluster is late: {self.summary()}"
             yield Finding(CHECK, Severity.WRONG, message, remedy, code="backup-offsite-late")
+        if any(each.has_former_key for each in self.reports.values()):
+            yield FORMER_KEY
+        elif edited := [name for name, each in self.reports.items() if each.has_edited_files]:
+            message = f"the outside copy has the cluster's file from before an edit on {', '.join(edited)}"
+            remedy = Remedy("make the same edit in the file on your computer, if it applies there. Then run: ", _SET_UP)
+            yield Finding(CHECK, Severity.NOTE, message, remedy, code="backup-offsite-old-file")
 
+
+def _problems(name: str, report: Report, *, is_urgent: bool) -> Iterator[Finding]:
+    place = report.destination
+    if report.error:
+        message = f"{name} cannot copy the backups to {place}: {report.error}"
+        remedy = Remedy(f"fix the cause; {name} keeps trying. To change the access key or the place: ", _CHANGE)
+        severity = Severity.WRONG if is_urgent else Severity.NOTE
+        yield Finding(CHECK, severity, message, remedy, code="backup-offsite-failing", subject=name)
+    if report.damaged:
+        message = f"the copy in {place} is damaged: {report.damaged}"
+        remedy = Remedy("check that storage, and who can write to it. Then run: ", _SET_UP)
+        yield Finding(CHECK, Severity.WRONG, message, remedy, code="backup-offsite-damaged", subject=name)
+    if report.undeleted:
+        message = f"{name} cannot delete expired backups: {report.undeleted}"
+        remedy = Remedy("allow it to delete, or run: ", Command("kairos backup mirror --keep-all"))
+        yield Finding(CHECK, Severity.NOTE, message, remedy, code="backup-offsite-not-expired", subject=name)
+
+
+FORMER_KEY = Finding(
+    CHECK,
+    Severity.WRONG,
+    "the outside copy was set up with a former operator key, so the current recovery phrase cannot rebuild the cluster",
+    Remedy(
+        "the new key cannot read the applied settings, so replace them: `",
+        Command("kairos apply --reset"),
+        "`, with a file of those that you still need. Then set up the copy again: ",
+        _CHANGE,
+    ),
+    code="backup-offsite-former-key",
+)
 
 NO_COPY = Finding(
     CHECK,
@@ -136,35 +199,39 @@ NO_COPY = Finding(
 )
 
 
-def setup_id(destination: str, cluster_file: str) -> str:
-    """Return a name for one run of `kairos backup mirror`, which encrypts the cluster's file anew each time."""
-    return hashlib.sha256(f"{destination} {cluster_file}".encode()).hexdigest()[:16]
+def _read_reports(host: JobHost) -> tuple[dict[str, Report], set[str]]:
+    """Return the entries by the name of their machine, and the names of those that are offline.
 
-
-def read_reports(host: JobHost) -> dict[str, Report]:
-    """Return the entries by the name of their machine. If masters have any, a worker cannot contradict them."""
-    entries = host.published(TOPIC)
-    if not entries:
-        return {}
+    If masters have any entries, a worker cannot contradict them.
+    """
+    reports: dict[str, Report] = {}
+    offline: set[str] = set()
+    if not (entries := host.published(TOPIC)):
+        return reports, offline
     masters = host.cluster.masters if host.cluster else frozenset()
     members = [each for each in host.members() if each.peer in entries]
     members = [each for each in members if each.peer in masters] or members
-    reports: dict[str, Report] = {}
     for each in sorted(members, key=lambda each: not each.alive)[:MAX_REPORTS]:
+        name = safe_name(each.name, each.peer)
+        if name in reports:
+            continue
         report = Report.from_json(entries[each.peer])
-        if not each.alive:  # its errors are outdated, and it cannot withdraw them
-            report = Report.from_json({**entries[each.peer], "error": "", "damaged": ""})
-        reports.setdefault(safe_name(each.name, each.peer), report)
-    return reports
+        if not each.alive:  # its problems are outdated, and it cannot withdraw them
+            report = replace(report, error="", damaged="", undeleted="", has_edited_files=False, has_former_key=False)
+            offline.add(name)
+        reports[name] = report
+    return reports, offline
 
 
 def read_state(backups: Backups) -> State:
     """Return the state of the outside copy, from the ledger alone."""
     host = backups.host
     backups.announcements.update()
+    reports, offline = _read_reports(host)
     return State(
         now=time.time() + host.clock_offset,
-        reports=read_reports(host),
+        reports=reports,
+        offline=offline,
         newest=backups.announcements.best(),
         is_catching_up=host.is_catching_up,
     )
@@ -181,12 +248,3 @@ def offsite_findings(backups: Backups) -> list[Finding]:
     is_established = any(state.now - each.time > FIRST_NOTE for each in backups.catalogue.records())
     sites = {each.site for each in host.members() if each.role is not Role.NONE}
     return [NO_COPY] if is_established and len(sites) < 2 else []
-
-
-def choose_writer(candidates: Sequence[PeerId], entries: Mapping[PeerId, Mapping[str, Any]]) -> PeerId | None:
-    """Return the one machine that writes the copy: of those that have the newest settings, the first."""
-    reports = {peer: Report.from_json(entries[peer]) for peer in candidates if peer in entries}
-    if not reports:
-        return None
-    setup = max(reports.values(), key=lambda each: (each.since, each.setup)).setup
-    return min(peer for peer, each in reports.items() if each.setup == setup)

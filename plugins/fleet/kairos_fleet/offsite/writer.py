@@ -6,18 +6,21 @@ import asyncio
 import logging
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
-from kairos_core import KairosError
+from kairos_core import KairosError, PeerId
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
+from kairos_fleet.offsite.cluster_file import fingerprint_of_files, is_sealed_by
 from kairos_fleet.offsite.copy import Copy
-from kairos_fleet.offsite.report import MAX_TEXT, TOPIC, Report, choose_writer, setup_id
+from kairos_fleet.offsite.report import MAX_TEXT, TOPIC, Report
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.store import Store
+from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.text import clean
 
@@ -27,7 +30,7 @@ FIRST_RETRY = 15.0
 """Seconds before the second attempt. The pause then doubles."""
 
 LAST_RETRY = 900.0
-"""The longest pause between two attempts. Some providers charge for each request."""
+"""The longest pause between two attempts of one machine. Some providers charge for each request."""
 
 CHECK_INTERVAL = 86400
 """Seconds between two checks of a random file."""
@@ -39,21 +42,19 @@ class Writer:
     def __init__(self, backups: Backups, settings: OffsiteSettings, cluster_uid: Callable[[], str]) -> None:
         self._backups = backups
         self._host = backups.host
+        self._me = backups.host.me.peer
         self._settings = settings
         self._cluster_uid = cluster_uid
         self._is_bucket = settings.destination.startswith("s3://")
         self._copied: Record | None = None
-        setup = setup_id(
-            settings.destination, settings.cluster_file.get_secret_value() if settings.cluster_file else ""
-        )
-        self._report = Report.from_json(self._host.published(TOPIC).get(self._host.me.peer, {}))
-        if self._report.setup != setup:
-            self._report = Report(
-                setup=setup, destination=clean(settings.destination, MAX_TEXT), since=int(self._now())
-            )
+        self._report = Report.from_json(self._host.published(TOPIC).get(self._me, {}))
+        if self._report.setup != setup_id(settings):
+            destination = clean(settings.destination, MAX_TEXT)
+            self._report = Report(setup=setup_id(settings), destination=destination, since=int(self._now()))
 
     async def run(self) -> None:
         """Copy and check until cancelled."""
+        self._compare_with_setup()
         pause = FIRST_RETRY
         while True:
             with suppress(TimeoutError):
@@ -68,28 +69,36 @@ class Writer:
                 self._fail(clean(str(error), MAX_TEXT))
                 with suppress(TimeoutError):
                     async with asyncio.timeout(pause):  # `kairos backup create` ends the pause
-                        await self._host.wait_until(partial(self._has_changed, record))
+                        await self._host.wait_until(partial(self._has_newer_backup, record))
                 pause = min(2 * pause, LAST_RETRY)
 
-    def _has_changed(self, record: Record) -> bool:
+    def _compare_with_setup(self) -> None:
+        """Note what has changed since `kairos backup mirror`. Such changes take effect only when the agent starts."""
+        sealed = self._settings.cluster_file
+        operator = self._host.operator
+        has_former_key = bool(sealed and operator and not is_sealed_by(sealed.get_secret_value(), operator))
+        files = fingerprint_of_files(self._host.config_paths, self._settings)
+        at_setup = self._report.files or files
+        self._report = replace(
+            self._report, has_former_key=has_former_key, files=at_setup, has_edited_files=files not in ("", at_setup)
+        )
+
+    def _has_newer_backup(self, failed: Record) -> bool:
         wanted = self._next()
-        return wanted is None or wanted.blob != record.blob
+        return wanted is not None and wanted.blob != failed.blob
 
     def _next(self) -> Record | None:
         """Publish the report, and return the backup that this machine should copy or check now."""
         seen = self._backups.announcements
         seen.update()
-        me = self._host.me.peer
-        if self._is_bucket and not seen.is_master(me):
+        if self._is_bucket and not seen.is_master(self._me):
             self._publish(None)
             return None
         self._publish(self._report)
-        masters = [peer for peer in (seen.cluster.masters if seen.cluster else ()) if seen.is_reachable(peer)]
-        if self._is_bucket and choose_writer(masters, self._host.published(TOPIC)) != me:
-            self._copied = None
-            self._note(error="", damaged="", checked=0)
-            return None
         record = seen.best(of_current_masters=True)
+        if (writer := self._writer()) != self._me:
+            self._stand_by(Report.from_json(self._queue().get(writer, {})), record)
+            return None
         # A machine may still hold the backups of a lost cluster with the same file. Its copy is not ours to change.
         if record is None or self._cluster_uid() not in ("", record.snapshot.cluster_uid):
             return None
@@ -98,9 +107,31 @@ class Writer:
             return None
         return record if any(map(seen.is_reachable, seen.holders(record))) else None
 
+    def _queue(self) -> dict[PeerId, Mapping[str, Any]]:
+        """Return the entries of the machines that may write. A directory has only one such machine."""
+        queue: dict[PeerId, Mapping[str, Any]] = {self._me: self._report.to_json()}  # a full ledger may lack it
+        if self._is_bucket:
+            is_master = self._backups.announcements.is_master
+            queue |= {peer: entry for peer, entry in self._host.published(TOPIC).items() if is_master(peer)}
+        return queue
+
+    def _writer(self) -> PeerId:
+        queue = self._queue()
+        online = list(filter(self._backups.announcements.is_reachable, queue))
+        return choose_writer(queue, online) or self._me
+
+    def _stand_by(self, writer: Report, newest: Record | None) -> None:
+        """Withdraw the observations that the work of another master has made obsolete."""
+        self._copied = None
+        if newest is not None and writer.backup == newest.id and not writer.error:
+            self._note(error="", undeleted="")
+        if self._is_check_due():
+            self._note(damaged="")
+
     async def _write(self, record: Record) -> None:
         settings = self._settings
         self._copied = None
+        self._note(position=front_position(self._queue(), self._me))
         fetch = partial(self._backups.fetch, record.blob, (*record.holders, record.master))
         async with Store(Destination.from_settings(settings), limit_mbit=settings.limit_mbit, clock=self._now) as store:
             copy = Copy(store, settings, record.snapshot.cluster_uid)
@@ -111,10 +142,14 @@ class Writer:
                 self._note(damaged=f"{outcome.lost[0]} is missing", checked=int(self._now()))
             elif outcome.is_first and self._report.backup:
                 self._note(damaged="its index was missing or not valid", checked=int(self._now()))
-            self._note(backup=record.id, time=record.time, checked=self._report.checked or int(self._now()))
-            await copy.delete(outcome.expired)
+            checked = self._report.checked or int(self._now())
+            self._note(backup=outcome.newest.id, time=outcome.newest.time, checked=checked, error="")
+            try:
+                await copy.delete(outcome.expired)
+                self._note(undeleted="")
+            except KairosError as error:  # the copy is complete all the same
+                self._note(undeleted=clean(str(error), MAX_TEXT))
         self._copied = record
-        self._note(error="")
 
     def _time_to_check(self) -> float:
         """Return the seconds until the next check. After a clock has gone back, that is still at most a day."""
@@ -129,7 +164,7 @@ class Writer:
     def _fail(self, error: str) -> None:
         if error != self._report.error:
             logger.warning("cannot copy the backups to %s: %s", self._report.destination, error)
-        self._note(error=error)
+        self._note(error=error, position=back_position(self._queue(), self._me))
 
     def _note(self, **changes: str | int) -> None:
         self._report = replace(self._report, **changes)  # type: ignore[arg-type]
@@ -137,6 +172,6 @@ class Writer:
 
     def _publish(self, report: Report | None) -> None:
         entry = report.to_json() if report else None
-        if entry != self._host.published(TOPIC).get(self._host.me.peer):
+        if entry != self._host.published(TOPIC).get(self._me):
             with suppress(KairosError):  # the ledger is full, which has its own finding, and must not stop the copy
                 self._host.publish(TOPIC, entry)

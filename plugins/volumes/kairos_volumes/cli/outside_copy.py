@@ -91,6 +91,8 @@ class OutsideCopy:
                     self._has_invalid_index = True
                     warning = f"Warning: {search.refused[0]} is ignored. It is damaged, forged, or for another key."
                     click.echo(printable(warning), err=True)
+                if limit := search.explain_limit():
+                    click.echo(printable(f"Warning: {limit}."), err=True)
                 if index := search.index:
                     age = format_age(time.time() - index.time)
                     say(f"The volumes of the cluster {uid} in {self.destination} were last updated {age}.")

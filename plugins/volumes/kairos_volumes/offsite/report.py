@@ -1,6 +1,6 @@
 """The ledger topic `volume-offsite`, from which every machine derives the findings about the copy of the volumes.
 
-Each machine with `p2p.offsite` has an entry with its "place", which is the same for the same destination. A writer adds
+Each machine with `p2p.offsite` has an entry with the fields that `kairos_sdk.offsite.writers` describes. A writer adds
 the result of its last run: {"time", "complete", "error", "undeleted", "invalid_index", "failed": [[claim, when it was
 last copied, reason], …], "damaged": [[claim, files], …], "more"}. Times are network time, and 0 means never.
 """
@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kairos_core import Finding, JobHost, PeerId, Severity, safe_name
+from kairos_core import Finding, JobHost, Metric, PeerId, Severity, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_sdk.text import clean, format_age
 from kairos_volumes.record import CLAIM
@@ -30,7 +30,7 @@ MAX_TEXT = 300
 """Characters of each reason in an entry."""
 
 _CHECK = "outside copy"
-_SET_UP = Command("kairos backup mirror")
+_CHANGE = Command("kairos backup mirror DESTINATION")
 
 
 def candidates(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
@@ -40,36 +40,57 @@ def candidates(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
     return {peer: entry for peer, entry in entries.items() if peer in masters} or entries
 
 
-def is_writer(host: JobHost, place: str) -> bool:
-    """Return True unless another online machine with the same destination comes first."""
-    rivals = (peer for peer, entry in candidates(host).items() if entry.get("place") == place and is_online(host, peer))
-    return min(rivals, default=host.me.peer) == host.me.peer
+def last_run(entries: Mapping[PeerId, Mapping[str, Any]]) -> tuple[PeerId, Mapping[str, Any]]:
+    """Return the machine that has made the last run, and its entry. "complete" may be from an earlier writer."""
+    peer = max(entries, key=lambda peer: _recency(peer, entries[peer]))
+    entry = entries[peer]
+    complete = max(
+        _number(each.get("complete")) for each in entries.values() if each.get("setup") == entry.get("setup")
+    )
+    return peer, {**entry, "complete": complete}
 
 
-def _last_writer(host: JobHost, entries: Mapping[PeerId, Mapping[str, Any]]) -> PeerId:
-    return max(entries, key=lambda peer: (_number(entries[peer].get("time")), is_online(host, peer), peer))
+def _recency(peer: PeerId, entry: Mapping[str, Any]) -> tuple[int, int, PeerId]:
+    return _number(entry.get("time")), _number(entry.get("since")), peer
 
 
 def offsite_summary(host: JobHost) -> str:
     """Say when a run has last found the copy complete, or return "" if no machine writes one."""
     if not (entries := candidates(host)):
         return ""
-    entry = entries[_last_writer(host, entries)]
+    _, entry = last_run(entries)
     if entry.get("failed") or entry.get("damaged"):
         return "outside copy incomplete"
-    if complete := _number(entry.get("complete")):
-        return f"outside copy updated {format_age(time.time() + host.clock_offset - complete)}"
+    if entry["complete"]:
+        return f"outside copy updated {format_age(time.time() + host.clock_offset - entry['complete'])}"
     return "no outside copy yet"
+
+
+def offsite_metrics(host: JobHost) -> list[Metric]:
+    """Return the Prometheus gauges, or none if no machine writes a copy."""
+    if not (entries := candidates(host)):
+        return []
+    wrong = sum(each.verdict is Severity.WRONG for each in offsite_findings(host))
+    metrics = [Metric("volume_offsite_problems", "Serious findings about the outside copy of the volumes", wrong)]
+    if complete := last_run(entries)[1]["complete"]:
+        age = max(0.0, time.time() + host.clock_offset - complete)
+        metrics.append(Metric("volume_offsite_age_seconds", "Time since the volumes were copied out", age))
+    return metrics
 
 
 def offsite_findings(host: JobHost) -> list[Finding]:
     """Return the problems of the last run, whichever machine has made it."""
     if not (entries := candidates(host)):
         return []
-    peer = _last_writer(host, entries)
+    peer, entry = last_run(entries)
+    if entry.get("error"):
+        # While the bucket is down, the masters take turns. A finding whose subject changed would be sent each time.
+        failing = [each for each in entries if entries[each].get("error") and is_online(host, each)]
+        peer = min(failing, default=peer)
+        entry = {**entry, "error": entries[peer]["error"]}
     name = safe_name(next((each.name for each in host.members() if each.peer == peer), ""), peer)
     now = time.time() + host.clock_offset
-    return list(findings_of(entries[peer], name, now, is_catching_up=host.is_catching_up))
+    return list(findings_of(entry, name, now, is_catching_up=host.is_catching_up))
 
 
 def findings_of(
@@ -79,7 +100,7 @@ def findings_of(
     complete = _number(entry.get("complete"))
     if error := clean(entry.get("error"), MAX_TEXT):
         message = f"{writer} cannot copy the volumes out of the cluster: {error}"
-        remedy = Remedy(f"fix the cause; {writer} keeps trying. To change the access key or the place: ", _SET_UP)
+        remedy = Remedy(f"fix the cause; {writer} keeps trying. To change the access key or the place: ", _CHANGE)
         yield Finding(_CHECK, _severity(complete, now), message, remedy, code="volume-offsite-failing", subject=writer)
     elif now - (complete or _number(entry.get("since")) or now) > LATE and not is_catching_up:
         message = f"the copy of the volumes outside the cluster is late: {_last_copy(complete, now)}"
@@ -94,7 +115,7 @@ def findings_of(
     yield from _damage(entry)
     if reason := clean(entry.get("undeleted"), MAX_TEXT):
         message = f"{writer} cannot delete expired backups of volumes from the copy outside the cluster: {reason}"
-        remedy = Remedy("allow it to delete, or add --keep-all to: ", _SET_UP)
+        remedy = Remedy("allow it to delete, or run: ", Command("kairos backup mirror --keep-all"))
         yield Finding(_CHECK, Severity.NOTE, message, remedy, code="volume-offsite-not-expired", subject=writer)
     if more := _number(entry.get("more")):
         message = f"the copies of {more} more volumes are late or damaged"

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import logging
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from kairos_core import KairosError
+from kairos_core import KairosError, PeerId
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.store import Store
+from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_volumes.offsite.copying import Outcome, copy_volumes, network_time
-from kairos_volumes.offsite.report import INTERVAL, MAX_ROWS, MAX_TEXT, is_writer
+from kairos_volumes.offsite.report import INTERVAL, MAX_ROWS, MAX_TEXT
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import HEALTH, OFFSITE, of_master, publish_entry
+from kairos_volumes.topics import HEALTH, OFFSITE, is_online, of_master, publish_entry
 
 logger = logging.getLogger(__name__)
 
@@ -41,11 +42,11 @@ class Writer:
         self._host = parts.host
         self._settings = settings
         self._next_check = 0.0
-        self._place = hashlib.sha256(repr((settings.destination, settings.endpoint)).encode()).hexdigest()[:16]
+        self._setup = setup_id(settings)
 
     async def run(self) -> None:
-        if self._entry().get("place") != self._place:
-            publish_entry(self._host, OFFSITE, {"place": self._place, "since": self._now()})
+        if self._entry().get("setup") != self._setup:
+            publish_entry(self._host, OFFSITE, {"setup": self._setup, "since": self._now()})
         retry = FIRST_RETRY
         while True:
             await self._host.wait_until(self._is_writer)
@@ -53,10 +54,12 @@ class Writer:
             if not self._is_writer():
                 continue
             recent = self._recent()
+            self._move_to(front_position(self._queue(), self._parts.me))
             if await self.copy():
                 retry = FIRST_RETRY
                 await self._rest(INTERVAL, recent)
             else:
+                self._move_to(back_position(self._queue(), self._parts.me))
                 await self._rest(retry, recent)
                 retry = min(2 * retry, LAST_RETRY)
 
@@ -93,15 +96,29 @@ class Writer:
         count = of_master(self._host, HEALTH)[1].get("recent")
         return count if isinstance(count, int) else 0
 
+    def _queue(self) -> dict[PeerId, Mapping[str, Any]]:
+        """Return the entries of the machines that may write: the masters, or the one machine with the directory."""
+        own = {self._parts.me: {"setup": self._setup, **self._entry()}}  # a full ledger may lack it
+        if not self._settings.destination.startswith("s3://"):
+            return dict(own)
+        masters = self._host.cluster.masters if self._host.cluster else frozenset()
+        return {peer: entry for peer, entry in {**self._host.published(OFFSITE), **own}.items() if peer in masters}
+
     def _is_writer(self) -> bool:
-        return is_writer(self._host, self._place)
+        queue = self._queue()
+        return choose_writer(queue, [peer for peer in queue if is_online(self._host, peer)]) == self._parts.me
+
+    def _move_to(self, position: int) -> None:
+        if position != self._entry().get("position", 0):
+            publish_entry(self._host, OFFSITE, {**self._entry(), "position": position})
 
     def _entry(self) -> dict[str, Any]:
         return dict(self._host.published(OFFSITE).get(self._parts.me, {}))
 
     def _publish(self, result: dict[str, Any]) -> None:
-        since = self._entry().get("since", self._now())
-        publish_entry(self._host, OFFSITE, {**result, "place": self._place, "since": since, "time": self._now()})
+        entry = self._entry()
+        queue = {"setup": self._setup, "since": entry.get("since", self._now()), "position": entry.get("position", 0)}
+        publish_entry(self._host, OFFSITE, {**result, **queue, "time": self._now()})
 
     def _clock(self) -> float:
         return network_time(self._parts)
