@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import commit, file_digest, make_directory, private, read_or_empty
@@ -72,6 +72,10 @@ class Directory:
     def delete(self, name: str) -> None:
         with disk_errors(f"delete {name} in {self._root}"):
             self._path(name).unlink(missing_ok=True)
+        # As in a bucket, no name of a deleted claim stays. The first two levels are shared with other writers.
+        with suppress(OSError):
+            for parent in PurePosixPath(name).parents[:-3]:
+                (self._root / parent).rmdir()
 
     def _path(self, name: str) -> Path:
         """Return the path of a name. The mount is checked each time, because a disk can be unplugged at any time."""

@@ -14,7 +14,7 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.backend import CHUNK, Source
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.pacing import Pacer
-from kairos_sdk.offsite.s3_client import Client
+from kairos_sdk.offsite.s3_client import PAUSES, Client
 from kairos_sdk.offsite.s3_refusals import Refusal
 from kairos_sdk.offsite.s3_transport import explain_connection, is_interruption
 
@@ -23,9 +23,6 @@ PART = 24 * 1024 * 1024
 
 MAX_PARTS = 1000
 """Parts of one file. AWS allows 10,000, but some services only this many."""
-
-MAX_RESUMES = 5
-"""Times that one download continues after its connection has broken."""
 
 
 def part_size(size: int) -> int:
@@ -38,6 +35,7 @@ class Bucket:
 
     def __init__(self, destination: Destination, pacer: Pacer) -> None:
         self._destination = destination
+        self._pacer = pacer
         self._bucket = destination.bucket
         self._prefix = destination.prefix
         try:
@@ -64,7 +62,7 @@ class Bucket:
     def get(self, name: str) -> Iterator[bytes]:
         offset = 0
         with self._errors("read from", "s3:GetObject"):
-            for remaining in reversed(range(MAX_RESUMES + 1)):
+            for pause in (*PAUSES, None):
                 response = self.client.get_object(
                     bucket_name=self._bucket, object_name=self._prefix + name, offset=offset
                 )
@@ -76,11 +74,12 @@ class Bucket:
                         yield chunk
                     return
                 except HTTPError as error:
-                    if not (remaining and is_interruption(error)):
+                    if pause is None or not is_interruption(error):
                         raise
                 finally:
                     response.close()
                     response.release_conn()
+                self._pacer.pause(pause)
 
     def files(self, directory: str) -> Iterator[tuple[str, int]]:
         return ((name, size) for name, size in self._list(directory, recursive=True) if not name.endswith("/"))

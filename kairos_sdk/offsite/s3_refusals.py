@@ -24,6 +24,8 @@ _ADVICE = {
     "InvalidAccessKeyId": "the service does not know the access key. Check the key's ID, and the endpoint",
     "SignatureDoesNotMatch": "the secret of the access key is wrong, or a reverse proxy changes the requests. "
     "Check the secret",
+    "InvalidObjectState": "a file is in an archive tier, such as Glacier. Restore the copy's files from there, and "
+    "remove the bucket's rule that moves them",
     "NoSuchBucket": "the bucket does not exist. Create it, or check its name and the endpoint",
     "RequestTimeTooSkewed": "the clocks of this machine and of the service differ. Set both to the right time",
 }

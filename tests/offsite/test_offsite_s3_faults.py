@@ -141,6 +141,7 @@ def signed_at(request):
         (refusal(507, "XMinioStorageFull"), "the bucket is full", False),
         (refusal(403, "AccessDenied", "Cannot upload files, storage cap exceeded."), "the bucket is full", False),
         (refusal(403, "AccessDenied", "No such key: KEYID hidden\x1b"), r"No such key: \*\*\* \*\*\*\?", False),
+        (refusal(403, "InvalidObjectState"), "in an archive tier", False),
         (refusal(403, "RequestTimeTooSkewed"), "the clocks .* differ", False),
         (refusal(400, "AuthorizationHeaderMalformed"), "in another region", False),
         (refusal(400, "Novel", "Why"), r"refuses the request \(Novel: Why\)", False),
@@ -229,6 +230,7 @@ def test_a_cut_download_continues_and_is_never_taken_for_a_short_file(service):
     half = (200, bytes(s3.CHUNK), {"Content-Length": s3.CHUNK + 1})
     assert b"".join(service.bucket(half, (206, b"x", {})).get("a")) == bytes(s3.CHUNK) + b"x"
     assert service.requests[1].headers["Range"] == f"bytes={s3.CHUNK}-"
+    assert service.pacer.pauses == [s3_client.PAUSES[0]], "a server that restarts needs a moment"
     with pytest.raises(OperationError, match="interrupted"):
         list(service.bucket(half).get("a"))
 
