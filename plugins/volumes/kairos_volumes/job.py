@@ -15,7 +15,16 @@ from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService
 from kairos_core.model import Command
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_volumes.settings import LOCAL_PATH, NAME, VolumeSettings
-from kairos_volumes.topics import HEALTH, HOLDERS, OFFSITE, RESTORES, has_volumes, of_master, publish_entry
+from kairos_volumes.topics import (
+    HEALTH,
+    HOLDERS,
+    OFFSITE,
+    OFFSITE_CLAIMS,
+    RESTORES,
+    has_volumes,
+    of_master,
+    publish_entry,
+)
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.job import Activity
@@ -58,10 +67,11 @@ class VolumesJob(Job):
 
     def _follow_offsite(self, host: JobHost) -> None:
         if self._offsite.destination and self._offsite.volumes and not host.is_bridge:
-            if self._count("count"):
+            if self._count("count") or host.published(OFFSITE):  # the copy may still have deleted claims
                 self.parts().copy_offsite(self._offsite)
         elif (entries := host.published(OFFSITE)) and host.me.peer in entries:  # from before a restart
             publish_entry(host, OFFSITE, None)
+            publish_entry(host, OFFSITE_CLAIMS, None)
 
     def parts(self) -> Parts:
         """Return the parts of the plugin on this machine. Raises ControlError unless the job is running."""
@@ -80,7 +90,7 @@ class VolumesJob(Job):
             findings.append(Finding("volumes", Severity.NOTE, message, _LIST, code="more-volume-problems"))
         if self._parts is not None:
             findings += self._parts.findings.values()
-        if self._running and self._running[0].published(OFFSITE) and self._count("count"):
+        if self._running and self._running[0].published(OFFSITE):
             from kairos_volumes.offsite.report import offsite_findings  # noqa: PLC0415 - most agents never need it
 
             findings += offsite_findings(self._running[0])

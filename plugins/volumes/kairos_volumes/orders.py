@@ -3,6 +3,7 @@
 volumes/CLUSTER/enable          true or false
 volumes/CLUSTER/backup/CLAIM    [ID-UID-TIME or ID-UID-TIME-accept, peer ID]: that machine takes one backup
 volumes/CLUSTER/forget/CLAIM    a Unix time: holders delete the backups from before it
+volumes/CLUSTER/expire/CLAIM    [a Unix time, the UID of a Kubernetes cluster]: the same for that cluster's outside copy
 volumes/CLUSTER/restore/CLAIM   the fields of `Restore`
 volumes/CLUSTER/move/CLAIM      the fields of `PlannedMove`, while a move takes its first backup
 volumes/CLUSTER/cancel/CLAIM    the ID of a `Restore`, which is cancelled with the others of its group
@@ -201,6 +202,20 @@ def planned_moves(signed_values: Callable[[str], Mapping[str, Any]], network_id:
 def cancellations(host: JobHost) -> set[str]:
     """Return the IDs of the orders that the operator has cancelled."""
     return {str(value) for value in host.signed_values(key(host.me.cluster, "cancel/")).values()}
+
+
+def expirations(host: JobHost, cluster_uid: str) -> dict[str, float]:
+    """Return the times before which a cluster's outside copy is to lose a claim's backups, by the order's key.
+
+    The ledger outlasts a restore. An order for the empty cluster before it must not reach the restored cluster's copy.
+    """
+    prefix = key(host.me.cluster, "expire/")
+    found = {}
+    for name, value in host.signed_values(prefix).items():
+        match value:
+            case [int(before) | float(before), str(uid)] if uid == cluster_uid:
+                found[prefix + name] = float(before)
+    return found
 
 
 def is_cancelled(host: JobHost, order: Restore) -> bool:

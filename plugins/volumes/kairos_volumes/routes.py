@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64decode
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from starlette.background import BackgroundTask
@@ -45,15 +46,20 @@ async def _volumes(call: Call) -> Response:
 
 
 async def _backups(call: Call) -> Response:
+    from kairos_volumes.outside_claims import newest_entry  # noqa: PLC0415 - keeps the agent's start fast
+
     body = _body(call)
     claim = body.get("claim", "")
     if not isinstance(claim, str):
         raise Refusal(400, "bad_body", "claim must be NAMESPACE/NAME, or empty")
     found = await _transfers(call).search(claim)
-    return json_response(found if body.get("detailed") is True else found["backups"])
+    if body.get("detailed") is not True:
+        return json_response(found["backups"])
+    return json_response({**found, "outside": newest_entry(parts_of(call.control.job(NAME)).host)})
 
 
 async def _hand_over(call: Call) -> Response:
+    from kairos_volumes.outside_claims import current_claims  # noqa: PLC0415 - keeps the agent's start fast
     from kairos_volumes.record import read_peers  # noqa: PLC0415 - keeps the agent's start fast
 
     body = _body(call)
@@ -61,10 +67,13 @@ async def _hand_over(call: Call) -> Response:
         [peer] = read_peers([body.get("peer")])
     except ProtocolError:
         raise Refusal(400, "bad_body", "peer must be a peer ID") from None
-    handover = parts_of(call.control.job(NAME)).handover
+    parts = parts_of(call.control.job(NAME))
+    answer: Mapping[str, Any]
     if body.get("is_given_up") is True:  # the machine is not asked, because it may be stolen or hung
-        return json_response({"state": "unreachable", "reason": "", "only": await handover.held_only_by(peer)})
-    return json_response(await handover.ask(peer, str(body.get("id")), is_trial=body.get("is_trial") is True))
+        answer = {"state": "unreachable", "reason": "", "only": await parts.handover.held_only_by(peer)}
+    else:
+        answer = await parts.handover.ask(peer, str(body.get("id")), is_trial=body.get("is_trial") is True)
+    return json_response({**answer, "outside": sorted(current_claims(parts.host))})
 
 
 async def _fetch(call: Call) -> Response:

@@ -13,6 +13,7 @@ volume-holders  a holder: {"short": [[claim, kind of shortage, reason], …], "o
 volume-restores a master: for each restore or move that it directs, by the ID of its first order, {"step",
                 "is_swapping", "is_waiting"}
 volume-offsite  a machine with `p2p.offsite`: the state of the copy outside the cluster; see `offsite/report.py`
+volume-offsite-claims  a machine that has written that copy: the claims in it; see `outside_claims.py`
 
 The list of volumes itself could exceed a ledger entry, so nodes ask the master for it.
 """
@@ -33,6 +34,7 @@ REPORTS = "volume-backups"
 HOLDERS = "volume-holders"
 RESTORES = "volume-restores"
 OFFSITE = "volume-offsite"
+OFFSITE_CLAIMS = "volume-offsite-claims"
 
 OWNERS = tuple(f"volume-owners-{number}" for number in range(16))
 """The buckets for the versions of many owners. Together, they have room for about 10,000."""

@@ -37,6 +37,10 @@ def facts(report=GOOD, **fields):
     return Facts(report=report, **known | good | fields)
 
 
+def test_backups_on_the_own_machine_are_no_problem_with_a_current_outside_copy():
+    assert problem_of(facts(GOOD._replace(holders=ONE.peer.short), outside={VOLUME.claim})) is None
+
+
 def test_the_machine_of_the_node_owns_a_new_volume():
     assert described(volume()) == VOLUME
 

@@ -41,6 +41,8 @@ def run(monkeypatch):
     [
         (done(copying=2), "other machines get copies of the backups that it holds: shop/db"),
         (done(lost=2), "LOST, because only it holds them: 2 of shop/db. node-3: it is full"),
+        (done(lost=2) | {"outside": ["shop/db"]}, "outside the cluster keeps a recent backup of: shop/db"),
+        (done(lost=2) | {"outside": ["shop/other"]}, "To keep them, first add a machine"),
         (done(short=2), "will lack a copy: shop/db"),
         ({"state": "unreachable", "reason": "", "only": ["shop/db"]}, "LOST, because only it holds them: shop/db"),
         ({"state": "unreachable", "reason": "no answer", "only": []}, "could not be checked: no answer"),

@@ -2,12 +2,14 @@
 
 import asyncio
 import hashlib
+import shutil
 from base64 import b64decode
 from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from kairos_volumes import orders
 from kairos_volumes.cli import outside_copy
 from kairos_volumes.cli.outside_copy import OutsideCopy, is_outside_copy
 from kairos_volumes.cli.restoring import restore
@@ -17,7 +19,7 @@ from kairos_volumes.offsite.contents import KIND, Contents
 from kairos_volumes.offsite.copying import Outcome, copy_volumes
 from kairos_volumes.topics import HEALTH, OFFSITE
 
-from kairos_core import ControlError, SecretStr
+from kairos_core import ControlError, SecretStr, TransportError
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.destination import parse_destination
 from kairos_sdk.offsite.index import IndexKey, read_index
@@ -36,15 +38,34 @@ class WatchedStore(Store):
         super().__init__(parse_destination(str(directory)))
         self.uploads = []
         self.refused = ()
+        self.is_full = False
+        self.archived = ()
         self.spool = spool
 
     async def put(self, name, source, *, sha256=""):
-        assert len(list(self.spool.iterdir())) == 1, "the writer holds one file at a time"
+        assert len(list(self.spool.iterdir())) <= 2, "the writer holds two files at a time"
         if source.read_bytes() in self.refused:
             raise OperationError("the bucket is full")
         if "/data/" in name:
             self.uploads.append(source.read_bytes())
         return await super().put(name, source, sha256=sha256)
+
+    async def write(self, name, data):
+        if self.is_full:
+            raise OperationError("the bucket is full")
+        return await super().write(name, data)
+
+    async def verify(self, name, expected):
+        self._require_readable(name)
+        return await super().verify(name, expected)
+
+    async def read(self, name, limit):
+        self._require_readable(name)
+        return await super().read(name, limit)
+
+    def _require_readable(self, name):
+        if any(part in name for part in self.archived):
+            raise OperationError("a file is in an archive tier")
 
 
 class World:
@@ -79,6 +100,11 @@ class World:
         for _ in range(3):
             await self.back_up(after=60)
             await self.copy(**options)
+
+    def forget(self, name="db", *, older_than=0):
+        """Order the copy, but not the holder, to forget backups."""
+        key = orders.key("kairos", "expire", f"default/{name}")
+        self.site.orders[key] = [self.site.now - older_than, self.site.uid]
 
     async def copied(self):
         index = (await read_index(self.store, self.site.uid, KIND, KEY)).index
@@ -166,6 +192,124 @@ async def test_a_deleted_claim_and_an_offline_holder_delete_nothing(world):
     for _ in range(4):
         assert "no online machine has its backup" in (await world.copy()).failed["default/db"]
     assert (set(await world.copied()), world.packs()) == (digests, {b"db", b"other"})
+
+
+async def test_the_last_claim_is_forgotten_after_its_deletion_even_in_a_full_bucket(world):
+    await world.back_up(b"old")
+    await world.copy()
+    world.site.delete()
+    assert [(each.claim, each.until) for each in (await world.copy()).claims] == [("default/db", 0)]
+    world.forget()
+    world.store.is_full = True
+    with pytest.raises(OperationError, match="full"):
+        await world.copy()
+    assert not list(world.nas.glob("*/volumes/*"))
+    world.store.is_full = False
+    outcome = await world.copy()
+    assert (outcome.claims, outcome.damaged, await world.copied()) == ([], {}, [])
+
+
+async def test_forgetting_old_backups_spares_newer_ones_and_other_claims(world):
+    world.assign("other")
+    other = await world.back_up(b"other", name="other")
+    await world.back_up(b"shared", b"old")
+    await world.copy()
+    newer = await world.back_up(b"shared", b"new", after=2 * DAY)
+    await world.copy()
+    world.forget(older_than=DAY)
+    assert not (await world.copy()).damaged
+    assert (set(await world.copied()), world.packs()) == ({other, newer}, {b"other", b"shared", b"new"})
+
+
+async def test_an_order_with_a_wrong_time_does_not_affect_later_backups(world):
+    await world.back_up(b"old")
+    await world.copy()
+    world.forget(older_than=-100 * DAY)
+    await world.copy()
+    assert not world.packs(), "the holder still has that backup, but it must not return"
+    newest = await world.back_up(b"new")
+    for _ in range(2):
+        await world.copy()
+    assert (await world.copied(), world.packs()) == ([newest], {b"new"})
+
+
+async def test_a_backup_that_only_looks_old_is_not_forgotten(world):
+    world.node.skew = -100 * DAY
+    digest = await world.back_up()
+    await world.copy()
+    world.forget(older_than=2 * DAY)
+    await world.copy()
+    assert await world.copied() == [digest]
+
+
+async def test_an_order_for_the_empty_cluster_before_a_restore_deletes_nothing_after_it(world):
+    digest = await world.back_up(b"old")
+    await world.copy()
+    world.site.uid = "empty"
+    world.forget()
+    world.site.forget(world.site.now)
+    world.site.uid = "one"
+    await world.copy()
+    assert (await world.copied(), world.packs()) == ([digest], {b"old"})
+
+
+async def test_an_order_is_ignored_with_keep_all_and_also_afterwards(world):
+    digest = await world.back_up(b"old")
+    await world.copy(keep_all=True)
+    world.forget()
+    await world.copy(keep_all=True)
+    await world.copy()
+    assert (await world.copied(), world.packs()) == ([digest], {b"old"})
+
+
+async def test_an_emptied_destination_gets_everything_again(world):
+    digest = await world.back_up(b"a", b"b")
+    await world.copy()
+    for pattern in ("*/volumes", "*"):
+        [directory] = world.nas.glob(pattern)
+        shutil.rmtree(directory)
+        assert not (await world.copy()).damaged
+        assert (await world.copied(), world.packs()) == ([digest], {b"a", b"b"})
+
+
+async def test_files_that_cannot_be_downloaded_are_reported_and_only_delay_the_expiry(world):
+    await world.back_up(b"old")
+    await world.copy()
+    world.store.archived = ["/volumes/default/"]
+    newest = await world.back_up(b"new", after=60)
+    assert "archive tier" in (await world.copy(check=True)).unreadable
+    assert await world.copied() == [newest]
+    world.store.archived = ()
+    for _ in range(3):
+        assert not (await world.copy(check=True)).unreadable
+    assert world.packs() == {b"new"}
+
+
+async def test_a_run_continues_after_the_holder_has_gone_offline_in_the_middle(world, monkeypatch):
+    first = await world.back_up(b"old")
+    await world.copy()
+    contents = [b"a", b"b", b"c", b"d", b"e"]
+    second = await world.back_up(*contents)
+    put = world.store.put
+
+    async def break_stream(stream, request):
+        raise TransportError("the connection is lost")
+
+    async def put_and_lose_holder(*arguments, **options):
+        world.holder.set_online(False)
+        patch.setattr(world.holder, "handle", break_stream)
+        return await put(*arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(world.store, "put", put_and_lose_holder)
+        assert "cannot fetch" in (await world.copy()).failed["default/db"]
+    uploaded = list(world.store.uploads)
+    for _ in range(4):
+        await world.copy()
+    assert (await world.copied(), world.packs()) == ([first], {b"old", *uploaded})
+    world.holder.set_online(True)
+    await world.copy()
+    assert (sorted(uploaded + world.store.uploads), await world.copied()) == (contents, [second])
 
 
 async def test_an_excluded_claim_is_not_copied(world):

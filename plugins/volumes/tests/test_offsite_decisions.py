@@ -56,6 +56,7 @@ def test_a_master_that_takes_over_and_fails_knows_when_the_copy_was_complete():
         ({"failed": [["shop/db", NOW - LATE - 1, "full"]]}, [("volume-offsite-late", Severity.WRONG)]),
         ({"damaged": [["shop/db", 1]]}, [("volume-offsite-damaged", Severity.WRONG)]),
         ({"invalid_index": "9.json"}, [("volume-offsite-damaged", Severity.WRONG)]),
+        ({"unreadable": "archived"}, [("volume-offsite-damaged", Severity.WRONG)]),
         ({"undeleted": "denied"}, [("volume-offsite-not-expired", Severity.NOTE)]),
         ({"more": 2}, [("more-volume-offsite-problems", Severity.NOTE)]),
         ({"complete": "x", "error": 1, "failed": [["a; b", 0, ""], [], 3], "damaged": {}, "more": -1}, []),

@@ -15,7 +15,10 @@ from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.cli.choices import owner_of
 from kairos_volumes.cli.client import VolumeClient, parse_claim, say
 from kairos_volumes.orders import BackupOrder, PlannedMove
+from kairos_volumes.outside_claims import claims_in
 from kairos_volumes.topics import report_key
+
+_KEPT = "The copy outside the cluster keeps its backups, because it was set up with --keep-all"
 
 claim_argument = click.argument("claim", callback=parse_claim)
 
@@ -185,7 +188,7 @@ def disable(api: str | None) -> None:
 @yes_option()
 @api_option
 def forget(claim: str, older_than: float, yes: bool, api: str | None) -> None:
-    """Delete the backups of a claim from all machines, also from those that are offline now."""
+    """Delete the backups of a claim from all machines, also from offline ones, and from the outside copy."""
     client = VolumeClient(api)
     if older_than and any(each.get("code") == "clock-skew" for each in client.status.get("findings", ())):
         raise ControlError(
@@ -195,12 +198,25 @@ def forget(claim: str, older_than: float, yes: bool, api: str | None) -> None:
     before = max(time.time() - older_than, 0)
     send = client.orders("delete backups")
     backups = client.backups(claim)
-    if not (count := sum(each.record.time <= before for each in backups)):
-        raise ControlError(f"no online machine has a backup of {claim} from before {format_time(before)}")
-    say(f"This deletes {count} of the {len(backups)} backups of {claim}: all from before {format_time(before)}.")
-    deleted = {each.record.id for each in backups if each.record.time <= before}
-    if (name := backups[0].record.before_break) in deleted:
-        say(f"That includes {name}, the last good backup from before a break in the data.")
+    outside = client.outside
+    deleted = [each.record.id for each in backups if each.record.time <= before]
+    # The list of the copy lacks a claim whose first upload is still running.
+    is_outside = bool(outside.get("cluster_uid") and (deleted or outside.get("more") or claim in claims_in(outside)))
+    is_kept = is_outside and bool(outside.get("keeps_all"))
+    if not deleted and (is_kept or not is_outside):
+        message = f"no online machine has a backup of {claim} from before {format_time(before)}"
+        raise ControlError(f"{message}. {_KEPT}" if is_kept else message)
+    if deleted:
+        count = f"{len(deleted)} of the {len(backups)}"
+        say(f"This deletes {count} backups of {claim}: all from before {format_time(before)}.")
+        if (name := backups[0].record.before_break) in deleted:
+            say(f"That includes {name}, the last good backup from before a break in the data.")
+    if is_kept:
+        say(f"{_KEPT}.")
+    elif is_outside:
+        say(f"The copy outside the cluster loses all its backups of {claim} from before {format_time(before)}.")
     confirm("Delete them permanently?", yes=yes)
     send("forget", claim, before)
+    if is_outside and not is_kept:
+        send("expire", claim, [before, outside["cluster_uid"]])
     say("The machines delete them now.")

@@ -94,6 +94,8 @@ class VolumeClient:
         """The machines that could hold backups, and were offline at the last call of `backups`."""
         self.masters: list[str] = []
         """The peer IDs of the masters, at the last call of `backups`."""
+        self.outside: Document = {}
+        """The entry of `outside_claims`, at the last call of `backups`. It is empty without an outside copy."""
 
     @cached_property
     def status(self) -> Document:
@@ -151,6 +153,7 @@ class VolumeClient:
             self._warn_of(found["silent"])
             self.offline = found["offline"]
             self.masters = found.get("masters", [])
+            self.outside = found.get("outside", {})
             found = found["backups"]
         return read_backups(found)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
@@ -23,6 +23,7 @@ from kairos_volumes.cli.fetch_restic import fetch_restic
 from kairos_volumes.cli.fetching import fetch, files
 from kairos_volumes.cli.restoring import move, restore
 from kairos_volumes.cli.survey import survey
+from kairos_volumes.outside_claims import CopiedClaim, claims_in
 from kairos_volumes.record import Record
 
 _EXAMPLES = examples(
@@ -45,13 +46,16 @@ def group() -> None:
 @json_option
 def list_command(claim: str | None, api: str | None, as_json: bool) -> None:
     """List the volumes with their newest backups, or all backups of one CLAIM."""
-    origins, backups, unlisted = survey(VolumeClient(api), claim or "")
+    client = VolumeClient(api)
+    origins, backups, unlisted = survey(client, claim or "")
+    outside = claims_in(client.outside)
     if unlisted:
         click.echo(printable(f"Only the backups are listed: {unlisted}"), err=True)
     if claim:
         rows = [_backup_row(origins, each) for each in backups]
     else:
         rows = _volume_rows(origins, backups, "unknown" if unlisted else "claim deleted")
+        rows = _with_outside(rows, outside, "unknown" if unlisted else "claim deleted")
     if as_json:
         print_json(rows)
     elif not rows:
@@ -60,6 +64,8 @@ def list_command(claim: str | None, api: str | None, as_json: bool) -> None:
         _print_backups(rows)
     else:
         _print_volumes(rows)
+    if not as_json and (copied := outside.get(claim or "")):
+        say(f"The newest backup in the copy outside the cluster is from {format_time(copied.time)}.")
 
 
 def _print_backups(rows: Sequence[Document]) -> None:
@@ -85,7 +91,7 @@ def _kind_cell(row: Document) -> str:
 
 
 def _print_volumes(rows: Sequence[Document]) -> None:
-    cells = [(row["claim"], row["node"], *_cells(row["backup"]), row["state"]) for row in rows]
+    cells = [(row["claim"], row["node"], *_newest_cells(row), row["state"]) for row in rows]
     click.echo(format_columns(("CLAIM", "NODE", "SIZE", "NEWEST BACKUP", "HOLDERS", "STATE"), cells))
     if groups := sorted({tuple(row["group"]) for row in rows if row["group"]}):
         click.echo()
@@ -124,6 +130,23 @@ def _volume_rows(origins: Origins, backups: Sequence[Backup], absent: str) -> li
         row["group"] = []
         rows.append(row)
     return rows
+
+
+def _with_outside(rows: Sequence[Document], outside: Mapping[str, CopiedClaim], absent: str) -> list[dict[str, Any]]:
+    """Add the claims that only the outside copy has, and describe each claim's newest backup there."""
+    empty: Document = {"node": "", "path": "", "problem": None, "failure": "", "backup": None, "group": []}
+    others = sorted(outside.keys() - {row["claim"] for row in rows})
+    described = []
+    for row in (*rows, *({"claim": claim, **empty, "state": absent} for claim in others)):
+        copied = outside.get(row["claim"])
+        described.append({**row, "outside_copy": copied and {"time": copied.time, "size": copied.size}})
+    return described
+
+
+def _newest_cells(row: Document) -> tuple[str, str, str]:
+    if row["outside_copy"] and not row["backup"]:
+        return _cells({**row["outside_copy"], "holders": ["outside copy"]})
+    return _cells(row["backup"])
 
 
 def _failure(volume: Document) -> str:

@@ -25,6 +25,7 @@ from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.catalog.export_plan import gap_of, reason_for_no_backup, wanted_ids, warnings_of
 from kairos_volumes.catalog.layout import list_of, placed, record_of, repository_of
 from kairos_volumes.catalog.origins import Origins, by_claim, has_name
+from kairos_volumes.cli.bucket_repositories import record_in_bucket
 from kairos_volumes.cli.client import VolumeClient, parse_claim, password_of, say
 from kairos_volumes.cli.downloads import download, route_of
 from kairos_volumes.cli.survey import survey
@@ -160,10 +161,17 @@ def _not_by_owner(backup: Backup) -> str:
 
 
 @click.command()
-@click.argument("repository", type=click.Path(exists=True, file_okay=False, path_type=Path))
-def password(repository: Path) -> None:
-    """Print the restic password of an exported repository. This needs only the operator key."""
-    if (record := next(_records(repository), None)) is None:
+@click.argument("repository", type=click.Path(file_okay=False))
+def password(repository: str | Path) -> None:
+    """Print the restic password of a repository in an export or the outside copy. This needs only the operator key.
+
+    REPOSITORY is a directory, or s3:ENDPOINT/BUCKET/PATH as for restic.
+    """
+    if str(repository).startswith("s3:"):
+        record = record_in_bucket(str(repository))
+    elif (found := next(_records(Path(repository)), None)) is not None:
+        record = found
+    else:
         raise ControlError(f"{repository} is not an exported repository. Those are at DIRECTORY/NAMESPACE/CLAIM/NAME")
     say(password_of(record).decode(errors="replace"))
 

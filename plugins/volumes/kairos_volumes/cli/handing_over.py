@@ -111,8 +111,10 @@ def _describe(plan: Document) -> Iterator[str]:
     elif plan["state"] == "unreachable":
         if plan["only"]:
             yield f"Backups of these volumes will be LOST, because only it holds them: {_names(plan['only'])}"
+            yield from _outside(plan, plan["only"])
     else:
-        yield from _losses(plan["claims"], "will")
+        yield from _losses(plan)
+        yield from _shortages(plan["claims"], "will")
         if copying := _names(each["claim"] for each in plan["claims"] if each["copying"]):
             yield f"First, other machines get copies of the backups that it holds: {copying}"
 
@@ -128,7 +130,7 @@ def _copy(client: ApiClient, peer: str, planned: Sequence[Document], progress: P
     if lost := [each for each in result["claims"] if each["lost"] and each["claim"] not in announced]:
         names = _names(each["claim"] for each in lost)
         raise _refusal(peer, f"backups of {names} would be lost. {lost[0]['reason']}. Fix that, and run this again")
-    for line in _losses([each for each in result["claims"] if not each["lost"]], "still"):
+    for line in _shortages([each for each in result["claims"] if not each["lost"]], "still"):
         say(line)
     if not result["claims"]:
         say("Other machines now hold its backups.")
@@ -143,11 +145,24 @@ def _refusal(peer: str, reason: str) -> ControlError:
     return ControlError(printable(f"nothing was removed, because {reason}. {anyway}"))
 
 
-def _losses(claims: Sequence[Document], adverb: str) -> Iterator[str]:
-    if lost := [each for each in claims if each["lost"]]:
+def _losses(plan: Document) -> Iterator[str]:
+    if lost := [each for each in plan["claims"] if each["lost"]]:
         names = _names(f"{each['lost']} of {each['claim']}" for each in lost)
         yield f"These backups will be LOST, because only it holds them: {names}. {lost[0]['reason']}."
-        yield "To keep them, first add a machine, or run: kairos volume export DIRECTORY"
+        claims = [each["claim"] for each in lost]
+        yield from _outside(plan, claims)
+        if set(claims) <= set(plan.get("outside", ())):
+            yield "It may be hours older than the newest one. To keep that too, run: kairos volume export DIRECTORY"
+        else:
+            yield "To keep them, first add a machine, or run: kairos volume export DIRECTORY"
+
+
+def _outside(plan: Document, claims: Iterable[str]) -> Iterator[str]:
+    if names := _names(claim for claim in claims if claim in plan.get("outside", ())):
+        yield f"The copy outside the cluster keeps a recent backup of: {names}"
+
+
+def _shortages(claims: Sequence[Document], adverb: str) -> Iterator[str]:
     if short := [each for each in claims if each["short"]]:
         names = _names(each["claim"] for each in short)
         yield f"Backups of these volumes {adverb} lack a copy: {names}. {short[0]['reason']}".strip()

@@ -62,6 +62,8 @@ class Facts:
     unix_now: float
     ordered: Collection[str] = ()
     """The UIDs of the claims that have a restore order."""
+    outside: Collection[str] = ()
+    """The claims whose copy outside the cluster is current."""
 
     @property
     def copies(self) -> list[str]:
@@ -203,8 +205,8 @@ def _of_backups(it: Facts) -> Problem | None:
     if report.live and it.volume.mode != "live":
         reason = f"has a backup that may be inconsistent, because {report.live}"
         return Problem(False, reason, again, code="volume-backup-inconsistent")
-    if it.copies == [it.volume.owner[-8:]]:
-        remedy = Remedy("add a machine, or run: ", Command("kairos volume export DIRECTORY"))
+    if it.copies == [it.volume.owner[-8:]] and it.volume.claim not in it.outside:
+        remedy = Remedy("add a machine, or run: ", Command("kairos backup mirror DESTINATION"))
         return Problem(False, "has backups only on its own machine", remedy, code="volume-no-copy")
     return None
 

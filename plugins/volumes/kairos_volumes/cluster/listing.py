@@ -3,7 +3,7 @@
 {"request": "volumes", "skip", "after", "only_mine", "claim"}  {"volumes", "more", "is_enabled"}
 with "claim" and "is_fresh"                                    also {"group", "workloads", "nodes", "joining"}
 with "claim" and "with_pods"                                   also {"pods"}
-with "with_uid"                                                also {"cluster_uid"}, unless it has no volumes
+with "with_uid"                                                also {"cluster_uid"}
 with a list of "claims"                                        only those, and {"is_selection": true}; 0.3.0 lists all
 
 A page starts `after` a claim, so that the deletion of an earlier one hides no volume. Version 0.3.0 knows only `skip`.

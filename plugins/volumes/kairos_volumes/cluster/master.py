@@ -93,12 +93,14 @@ class Master:
             from kairos_volumes.cluster.answers import Answers  # noqa: PLC0415 - only a master with volumes needs it
 
             reply = await Answers(self._host, self._tracker, self._restores).answer(caller, request)
-            if request.get("with_uid"):
-                namespace = await self.connect().get("Namespace", "", NAMESPACE) or {}
-                return {**reply, "cluster_uid": namespace.get("metadata", {}).get("uid")}
-            return reply
-        is_on_by_default = await self.connect().get("ConfigMap", NAMESPACE, ON_BY_DEFAULT) is not None
-        return {"volumes": [], "more": False, "is_enabled": is_enabled(self._parts, is_on_by_default=is_on_by_default)}
+        else:
+            is_on_by_default = await self.connect().get("ConfigMap", NAMESPACE, ON_BY_DEFAULT) is not None
+            is_on = is_enabled(self._parts, is_on_by_default=is_on_by_default)
+            reply = {"volumes": [], "more": False, "is_enabled": is_on}
+        if request.get("with_uid"):
+            namespace = await self.connect().get("Namespace", "", NAMESPACE) or {}
+            return {**reply, "cluster_uid": namespace.get("metadata", {}).get("uid")}
+        return reply
 
     def _volume_of(self, uid: str) -> Volume | None:
         return self._tracker.inventory.by_uid.get(uid) if self._tracker else None

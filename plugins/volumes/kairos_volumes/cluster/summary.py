@@ -13,6 +13,7 @@ from kairos_core import JobHost, Member
 from kairos_volumes import orders
 from kairos_volumes.cluster.discovery import Inventory
 from kairos_volumes.cluster.health import Facts, facts_of, summarize
+from kairos_volumes.outside_claims import current_claims
 from kairos_volumes.reports import read_reports
 from kairos_volumes.topics import report_key
 from kairos_volumes.volume import Volume
@@ -70,6 +71,7 @@ class Summary:
         short = {peer[-8:] for peer in members}
         shared = {"is_enabled": is_enabled, "has_key": self._host.operator is not None, "members": short}
         shared["ordered"] = {each.uid for each in orders.restores(self._host).values()}
+        shared["outside"] = current_claims(self._host)
         if has_time_passed or shared != self._shared:
             stale.update(self._known)
         else:

@@ -154,7 +154,11 @@ def latest(histories: Histories) -> Iterator[tuple[Series, Entry]]:
 
 def is_forgotten(entry: Entry, before: float, unix_now: float) -> bool:
     """Return True if an order to forget the backups from `before` a time means this one. Both clocks must agree."""
-    times = [entry.time, entry.arrival - CLOCK_SLACK]
+    return are_before([entry.time, entry.arrival - CLOCK_SLACK], before, unix_now)
+
+
+def are_before(times: Sequence[float], before: float, unix_now: float) -> bool:
+    """Return True if no believable time among those of a backup is after `before`."""
     if unix_now >= before:  # otherwise this clock is behind, and cannot tell what the future is
         times = [time for time in times if time < unix_now + FAR_FUTURE]
     return bool(times) and max(times) <= before

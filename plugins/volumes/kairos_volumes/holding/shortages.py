@@ -8,6 +8,7 @@ from typing import Any
 from kairos_core import Finding, JobHost, Member, Severity, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_sdk.text import clean
+from kairos_volumes.outside_claims import current_claims
 from kairos_volumes.record import CLAIM
 from kairos_volumes.topics import COPYING, DAMAGED, FEW, HOLDERS, OWN_MACHINE, is_node, is_online
 
@@ -18,9 +19,10 @@ MAX_SHOWN = 20
 def shortages(host: JobHost, mentioned: Collection[str]) -> list[Finding]:
     """Return a finding for each claim that has a shortage. The master has `mentioned` some claims already."""
     found: dict[str, Finding] = {}
+    outside = current_claims(host)
     for claim, kind, reason, holder in sorted(_published(host), key=lambda each: each[1] not in (OWN_MACHINE, COPYING)):
-        is_repeated = kind == OWN_MACHINE and not reason and claim in mentioned
-        if not is_repeated and (finding := _finding(claim, kind, reason, holder)):
+        is_needless = kind == OWN_MACHINE and not reason and (claim in mentioned or claim in outside)
+        if not is_needless and (finding := _finding(claim, kind, reason, holder)):
             found.setdefault(claim, finding)
     findings = list(found.values())[:MAX_SHOWN]
     # Two holders may count the same claim.
@@ -41,7 +43,7 @@ def _finding(claim: str, kind: str, reason: str, holder: str) -> Finding | None:
         return Finding("volumes", Severity.WRONG, message, remedy, code="volume-copy-failed", subject=claim)
     if kind == OWN_MACHINE:  # the cluster has no other machine
         message = f"the volume {claim} has backups only on its own machine"
-        remedy = Remedy("add a machine, or run: ", Command("kairos volume export DIRECTORY"))
+        remedy = Remedy("add a machine, or run: ", Command("kairos backup mirror DESTINATION"))
         return Finding("volumes", Severity.NOTE, message, remedy, code="volume-no-copy", subject=claim)
     if kind == FEW:
         message = f"the volume {claim} has backups that lack their second copy. {reason}"

@@ -16,6 +16,8 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.index import Index, cluster_directory
 from kairos_sdk.offsite.retention import retained
 from kairos_volumes.catalog.layout import rank, repository_of
+from kairos_volumes.holding.retention import are_before
+from kairos_volumes.offsite.report import LATE
 from kairos_volumes.record import CLAIM, Record
 
 KIND = "volumes"
@@ -48,6 +50,8 @@ class Contents:
     """The files that an unreadable index may name, such as one for an earlier operator key. They are never deleted."""
     damaged: Collection[str] = frozenset()
     """The files whose download did not match their hash, until they are written again."""
+    obeyed: Collection[str] = frozenset()
+    """The orders to forget backups that need no more work. So none affects later backups, whatever the clocks say."""
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -55,6 +59,7 @@ class Contents:
             "unused": dict(self.unused),
             "protected": sorted(self.protected),
             "damaged": sorted(self.damaged),
+            "obeyed": sorted(self.obeyed),
         }
 
     @staticmethod
@@ -69,6 +74,7 @@ class Contents:
                 unused={name: int(count) for name, count in content["unused"].items()},
                 protected=frozenset(content["protected"]),
                 damaged=frozenset(content["damaged"]),
+                obeyed=frozenset(content.get("obeyed", ())),
             )
         except (ProtocolError, ValueError, TypeError, LookupError, AttributeError):
             raise OperationError("this version cannot read the copy's list of volumes. Upgrade Kairos") from None
@@ -110,6 +116,14 @@ def kept_backups(backups: Sequence[Copied], wanted: Collection[tuple[str, str]])
     return [each for each in backups if each in kept or _freeze(each.record) in freezes]
 
 
+def is_forgotten(backup: Copied, before: float, unix_now: float) -> bool:
+    """Return True if an order to forget the backups from `before` a time means this one.
+
+    The writer's clock must agree, because a node whose clock is behind makes new backups look old.
+    """
+    return are_before([backup.record.time, backup.time - LATE], before, unix_now)
+
+
 def _freeze(record: Record) -> tuple[object, str]:
     return record.author, record.group
 
@@ -128,5 +142,10 @@ def count_unused(unnamed: Iterable[str], before: Mapping[str, int], unfinished: 
 
 def deletable(unused: Mapping[str, int]) -> list[str]:
     """Return the files that no retained index names, in an order after which restic can open what is left."""
-    matches = (_FILE.fullmatch(name) for name, count in unused.items() if count >= KEPT_INDEXES)
-    return [match[0] for match in sorted(filter(None, matches), key=lambda match: -rank(match["path"]))]
+    return in_deletion_order(name for name, count in unused.items() if count >= KEPT_INDEXES)
+
+
+def in_deletion_order(names: Iterable[str]) -> list[str]:
+    """Sort the files of repositories so that none is deleted before a file that needs it. Others are left out."""
+    matches = filter(None, map(_FILE.fullmatch, names))
+    return [match[0] for match in sorted(matches, key=lambda match: -rank(match["path"]))]

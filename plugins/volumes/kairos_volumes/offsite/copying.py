@@ -6,21 +6,20 @@ import asyncio
 import hashlib
 import json
 import secrets
-import shutil
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.blobs.store import Blob
-from kairos_sdk.blobs.transfer import Blobs
-from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.index import Index, IndexKey, IndexSearch, delete_old_indexes, read_index, write_index
 from kairos_sdk.offsite.store import Store, StoredFile
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Backup, Document, format_time, read_backups
 from kairos_volumes.catalog.export_plan import wanted_ids
 from kairos_volumes.catalog.layout import list_of, placed, record_of
@@ -33,14 +32,17 @@ from kairos_volumes.offsite.contents import (
     claim_of,
     count_unused,
     deletable,
+    in_deletion_order,
+    is_forgotten,
     kept_backups,
     repository_in,
     volumes_directory,
 )
+from kairos_volumes.offsite.report import LATE
+from kairos_volumes.offsite.spool import Spool, open_spool
+from kairos_volumes.outside_claims import CopiedClaim
 from kairos_volumes.record import Record, parse_files
 from kairos_volumes.shared_parts import SharedParts
-
-_SPOOL = "offsite-spool"
 
 
 @dataclass(slots=True, kw_only=True)
@@ -57,6 +59,11 @@ class Outcome:
     """An index that is not authentic, and that sorts after the newest valid one."""
     undeleted: str = ""
     """Why expired files are still there."""
+    unreadable: str = ""
+    """Why the service has not returned a file that it lists."""
+    cluster_uid: str = field(default="", compare=False)
+    claims: Sequence[CopiedClaim] = field(default=(), compare=False)
+    """All claims that have a backup in the copy."""
 
 
 def network_time(parts: SharedParts) -> float:
@@ -69,39 +76,25 @@ async def copy_volumes(parts: SharedParts, settings: OffsiteSettings, store: Sto
     key = IndexKey.from_settings(settings)
     # First, so that it names no backup that is too new to be found.
     listing = await ask_master(parts, is_fresh=True, with_uid=True)
-    if not listing["volumes"]:
-        return Outcome()
     if not isinstance(uid := listing.get("cluster_uid"), str):
         raise OperationError("the master runs an older Kairos, which does not say which cluster it has. Upgrade it")
     search = await read_index(store, uid, KIND, key)
-    async with _open_spool(parts) as spool:
+    if not (listing["volumes"] or search.index):
+        return Outcome()
+    async with open_spool(parts) as spool:
         run = _Run(parts, store, spool, uid, search)
         await run.survey(check=check)
+        await run.forget(keep_all=settings.keep_all)
         await run.add_newest(listing["volumes"])
     await run.finish(key, keep_all=settings.keep_all)
     return run.outcome
 
 
-@asynccontextmanager
-async def _open_spool(parts: SharedParts) -> AsyncIterator[Blobs]:
-    directory = parts.directory / _SPOOL
-    await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)  # a power cut may have left a file
-    spool = parts.open_store(directory)
-    spool.client = parts.client
-    spool.store.is_durable = False
-    try:
-        async with parts.client.keep_open():
-            yield spool
-    finally:
-        parts.stores.remove(spool)
-        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
-
-
 class _Run:
     """`_files` and `_backups` become the next index. `_stored` has the sizes of the files that are in the store."""
 
-    def __init__(self, parts: SharedParts, store: Store, spool: Blobs, uid: str, search: IndexSearch) -> None:
-        self.outcome = Outcome()
+    def __init__(self, parts: SharedParts, store: Store, spool: Spool, uid: str, search: IndexSearch) -> None:
+        self.outcome = Outcome(cluster_uid=uid)
         self._parts = parts
         self._store = store
         self._spool = spool
@@ -112,6 +105,9 @@ class _Run:
         self._files = dict(search.index.files) if search.index else {}
         self._damaged = set(self._before.damaged)
         self._protected = set(self._before.protected)
+        self._obeyed = set(self._before.obeyed)
+        self._forgotten: dict[str, float] = {}
+        self._continued: set[str] = set()
         self._stored: dict[str, int] = {}
         self._wanted: set[tuple[str, str]] = set()
         self._unfinished_files: set[str] = set()
@@ -125,10 +121,44 @@ class _Run:
         suspects = sorted(self._damaged & self._stored.keys() & self._files.keys())
         if check and self._files:
             for name in dict.fromkeys((*suspects, secrets.choice(list(self._files)))):
-                if await self._store.verify(name, self._files[name]):
-                    self._damaged.discard(name)
-                else:
-                    self._damaged.add(name)
+                await self._check(name)
+
+    async def _check(self, name: str) -> None:
+        try:
+            if await self._store.verify(name, self._files[name]):
+                self._damaged.discard(name)
+            else:
+                self._damaged.add(name)
+        except OperationError as error:  # an old file in an archive tier must not keep new backups out
+            self.outcome.unreadable = str(error)
+
+    async def forget(self, *, keep_all: bool) -> None:
+        """Carry out the operator's new orders to forget backups.
+
+        Their files are deleted before anything is written, so this also frees a full bucket. The orders count as new
+        until the next index, so the next run completes an interrupted deletion.
+        """
+        if self._search.refused:
+            return
+        host = self._parts.host
+        given = orders.expirations(host, self._uid)
+        new = {key: before for key, before in given.items() if f"{key} {before}" not in self._obeyed}
+        self._obeyed.update(f"{key} {before}" for key, before in new.items())
+        if keep_all or not new:
+            return
+        self._forgotten = new
+        self._backups = [each for each in self._backups if not self._is_forgotten(each)]
+        await self._release_files()
+        claims = {each for each in set(map(claim_of, self._stored)) if self._key_of(each) in new}
+        unnamed = self._stored.keys() - self._files.keys() - self._protected
+        await self._delete(in_deletion_order(name for name in unnamed if claim_of(name) in claims))
+
+    def _key_of(self, claim: str) -> str:
+        return orders.key(self._parts.host.me.cluster, "expire", claim)
+
+    def _is_forgotten(self, backup: Copied) -> bool:
+        before = self._forgotten.get(self._key_of(backup.record.claim))
+        return before is not None and is_forgotten(backup, before, network_time(self._parts))
 
     async def add_newest(self, volumes: Sequence[Document]) -> None:
         """Copy the backups that a restore of these volumes would want, and repair earlier ones."""
@@ -141,6 +171,7 @@ class _Run:
         for claim, volume in sorted(origins.volumes.items()):
             if volume["mode"] == "no":
                 continue
+            self._continued.add(claim)
             ids = wanted.get(claim, set())
             self._wanted.update((claim, name) for name in ids)
             held = list(filter(origins.is_credible, latest.get(claim, ())))
@@ -157,6 +188,8 @@ class _Run:
         copied = {each.record for each in self._backups if each.record.claim == claim}
         for backup in reversed(held):
             record = backup.record
+            if record not in copied and self._is_forgotten(Copied(record, 0)):
+                continue  # its holder has yet to delete it
             if record in copied and is_damaged:
                 with suppress(KairosError):  # the damage is reported
                     await self._upload(backup)
@@ -177,19 +210,15 @@ class _Run:
         """Upload the missing files of a backup, and then add all of them to the index. Raises KairosError."""
         record = backup.record
         sources = [PeerId.parse(each) for each in backup.holders]
-        async with self._fetched(record.files, sources) as path:
-            with disk_errors(f"read {path}"):
-                listed = await asyncio.to_thread(path.read_bytes)
+        listed = await self._spool.read(record.files, sources)
         blobs = await asyncio.to_thread(self._blobs_of, record, listed)
         files = {name: StoredFile(blob.size, blob.digest) for name, blob in blobs.items()}
         # Only `config` and the lists have names that other bytes can have too.
         if name := next((name for name, file in files.items() if self._files.get(name, file) != file), None):
             raise OperationError(f"the backup {record.id} would replace {name}, which earlier backups need")
         self._unfinished_files.update(files)
-        for name, blob in blobs.items():
-            if not self._has(name, blob.size):
-                async with self._fetched(blob, sources) as path:
-                    self._note(name, await self._store.put(name, path, sha256=blob.digest))
+        missing = [(name, blob) for name, blob in blobs.items() if not self._has(name, blob.size)]
+        await self._spool.pass_on(missing, sources, self._put)
         name = f"{repository_in(self._uid, record)}/{record_of(record)}"
         if name not in self._files or not self._has(name, self._files[name].size):
             files[name] = await self._store.write(name, json.dumps(record.to_json()).encode())
@@ -197,23 +226,14 @@ class _Run:
         self._files |= files
         self._unfinished_files.difference_update(files)
 
+    async def _put(self, name: str, blob: Blob, path: Path) -> None:
+        self._note(name, await self._store.put(name, path, sha256=blob.digest))
+
     def _blobs_of(self, record: Record, listed: bytes) -> dict[str, Blob]:
         """Return the files of a backup and its list, by their names in the store. Raises ProtocolError."""
         repository = repository_in(self._uid, record)
         blobs = placed(parse_files(listed)) | {list_of(record): record.files}
         return {f"{repository}/{path}": blob for path, blob in blobs.items()}
-
-    @asynccontextmanager
-    async def _fetched(self, blob: Blob, sources: Sequence[PeerId]) -> AsyncIterator[Path]:
-        """Provide a verified file. This machine may run from a memory card, so it keeps only one at a time."""
-        for each in tuple(self._parts.stores):  # this machine may be a holder
-            if await each.store.is_intact(blob):
-                yield each.store.path(blob)
-                return
-        try:
-            yield await self._spool.fetch(blob, sources)
-        finally:
-            self._spool.store.remove(blob)
 
     def _has(self, name: str, size: int) -> bool:
         return self._stored.get(name) == size and name not in self._damaged
@@ -229,7 +249,8 @@ class _Run:
         """Write the index if anything has changed, and then delete the files that no retained index names."""
         unused: Mapping[str, int] = {}
         if not keep_all:
-            await self._expire()
+            self._backups = kept_backups(self._backups, self._wanted)
+            await self._release_files()
             unnamed = self._stored.keys() - self._files.keys() - self._protected - self._unfinished_files
             unused = count_unused(sorted(unnamed), self._before.unused, self.outcome.failed)
         contents = Contents(
@@ -237,12 +258,15 @@ class _Run:
             unused=unused,
             protected=self._protected & self._stored.keys(),
             damaged=self._damaged & self._files.keys(),
+            obeyed=self._obeyed,
         )
         self.outcome.copied = {each.record.claim: each.time for each in reversed(self._backups)}
         self.outcome.damaged = dict(self._count_damage())
+        newest = {each.record.claim: each for each in reversed(self._backups)}
+        self.outcome.claims = [self._describe(each) for each in newest.values()]
         index = self._search.index
         content = contents.to_json()
-        if self._search.refused or content != self._before.to_json():
+        if self._search.refused or content != self._before.to_json() or (index and index.files != self._files):
             now = network_time(self._parts)
             draft = Index(cluster_uid=self._uid, kind=KIND, time=now, files=self._files, content=content)
             index = await write_index(self._store, draft, key, index)
@@ -251,26 +275,40 @@ class _Run:
         later = (name for name in self._search.refused if int(PurePosixPath(name).stem) > index.number)
         self.outcome.invalid_index = next(later, "")
         if not (keep_all or self._search.refused):
-            await self._delete(index, deletable(unused))
+            await self._delete(deletable(unused), newest=index)
 
-    async def _expire(self) -> None:
-        """Drop the expired backups, and the files that only they need."""
-        kept = kept_backups(self._backups, self._wanted)
-        expired = set(self._backups).difference(kept)
-        self._backups = kept
-        for repository in {repository_in(self._uid, each.record) for each in expired}:
-            remaining = [each.record for each in kept if repository_in(self._uid, each.record) == repository]
+    def _describe(self, newest: Copied) -> CopiedClaim:
+        claim = newest.record.claim
+        until = int(network_time(self._parts)) + LATE
+        if claim in self.outcome.damaged or claim not in self._continued:
+            until = 0
+        elif claim in self.outcome.failed:
+            until = newest.time + LATE
+        return CopiedClaim(claim, newest.record.time, newest.record.size, until)
+
+    async def _release_files(self) -> None:
+        """Take the files that no remaining backup needs out of the index."""
+        records: dict[str, Record] = {}
+        for each in self._backups:
+            records[f"{repository_in(self._uid, each.record)}/{record_of(each.record)}"] = each.record
+        dropped = (name for name in self._files if name.endswith(".json") and name not in records)
+        for repository in {name.rpartition("/kairos/")[0] for name in dropped}:
+            remaining = [record for name, record in records.items() if name.startswith(f"{repository}/")]
             if (needed := await self._needed_by(remaining)) is not None:
                 for name in [name for name in self._files if name.startswith(f"{repository}/") and name not in needed]:
                     del self._files[name]
 
     async def _needed_by(self, records: Sequence[Record]) -> set[str] | None:
-        """Return the files of some backups in the copy, or None if a list of files is missing or damaged."""
+        """Return the files of some backups in the copy, or None if a list of files cannot be read."""
         needed: set[str] = set()
         for record in records:
             repository = repository_in(self._uid, record)
             name = f"{repository}/{list_of(record)}"
-            listed = await self._store.read(name, record.files.size) or b""
+            try:
+                listed = await self._store.read(name, record.files.size) or b""
+            except OperationError as error:
+                self.outcome.unreadable = str(error)
+                return None
             if hashlib.sha256(listed).hexdigest() != record.files.digest:
                 self._damaged.add(name)
                 return None
@@ -278,10 +316,13 @@ class _Run:
             needed.add(f"{repository}/{record_of(record)}")
         return needed
 
-    async def _delete(self, index: Index, names: Sequence[str]) -> None:
+    async def _delete(self, names: Sequence[str], *, newest: Index | None = None) -> None:
+        """Delete files. With the `newest` index, first delete the old ones."""
         try:
-            await delete_old_indexes(self._store, index)
+            if newest:
+                await delete_old_indexes(self._store, newest)
             for name in names:
                 await self._store.delete(name)
+                self._stored.pop(name, None)
         except OperationError as error:  # the copy is complete all the same
             self.outcome.undeleted = str(error)

@@ -1,8 +1,8 @@
 """The ledger topic `volume-offsite`, from which every machine derives the findings about the copy of the volumes.
 
 Each machine with `p2p.offsite` has an entry with the fields that `kairos_sdk.offsite.writers` describes. A writer adds
-the result of its last run: {"time", "complete", "error", "undeleted", "invalid_index", "failed": [[claim, when it was
-last copied, reason], …], "damaged": [[claim, files], …], "more"}. Times are network time, and 0 means never.
+the result of its last run: {"time", "complete", "error", "undeleted", "unreadable", "invalid_index", "failed": [[claim,
+when it was last copied, reason], …], "damaged": [[claim, files], …], "more"}. Times are network time; 0 means never.
 """
 
 from __future__ import annotations
@@ -131,6 +131,10 @@ def _damage(entry: Mapping[str, Any]) -> Iterator[Finding]:
         )
         remedy = "check that storage, and who can write to it. This ends when the backups with those files expire"
         yield Finding(_CHECK, Severity.WRONG, message, remedy, code="volume-offsite-damaged", subject=claim)
+    if reason := clean(entry.get("unreadable"), MAX_TEXT):
+        message = f"a restore from the copy outside the cluster may fail: {reason}"
+        remedy = "fix the cause; the next run downloads a file again"
+        yield Finding(_CHECK, Severity.WRONG, message, remedy, code="volume-offsite-damaged")
     if name := clean(entry.get("invalid_index"), MAX_TEXT):
         message = f"the copy outside the cluster has an index that is damaged or forged: {name}"
         remedy = "check who can write to that storage, and delete the file. Until then, no backup of a volume expires"

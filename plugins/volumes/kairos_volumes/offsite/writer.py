@@ -14,10 +14,12 @@ from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_volumes import orders
 from kairos_volumes.offsite.copying import Outcome, copy_volumes, network_time
 from kairos_volumes.offsite.report import INTERVAL, MAX_ROWS, MAX_TEXT
+from kairos_volumes.outside_claims import describe_claims
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import HEALTH, OFFSITE, is_online, of_master, publish_entry
+from kairos_volumes.topics import HEALTH, OFFSITE, OFFSITE_CLAIMS, is_online, of_master, publish_entry
 
 logger = logging.getLogger(__name__)
 
@@ -35,7 +37,7 @@ CHECK_INTERVAL = 86400.0
 
 
 class Writer:
-    """Copies when it starts, every six hours, and when one more volume has got a backup."""
+    """Copies when it starts, every six hours, when one more volume has got a backup, and after `volume forget`."""
 
     def __init__(self, parts: SharedParts, settings: OffsiteSettings) -> None:
         self._parts = parts
@@ -43,6 +45,7 @@ class Writer:
         self._settings = settings
         self._next_check = 0.0
         self._setup = setup_id(settings)
+        self._known_orders: Mapping[str, Any] = {}
 
     async def run(self) -> None:
         if self._entry().get("setup") != self._setup:
@@ -55,6 +58,7 @@ class Writer:
                 continue
             recent = self._recent()
             self._move_to(front_position(self._queue(), self._parts.me))
+            self._known_orders = self._orders()
             if await self.copy():
                 retry = FIRST_RETRY
                 await self._rest(INTERVAL, recent)
@@ -77,8 +81,9 @@ class Writer:
                 logger.warning("cannot copy the volumes out of the cluster: %s", text)
             self._publish({**self._entry(), "error": text})
             return False
-        if check:
+        if check and not outcome.unreadable:
             self._next_check = time.monotonic() + CHECK_INTERVAL
+        self._publish_claims(outcome)
         self._publish({"complete": self._now(), **_describe(outcome)})
         return not outcome.failed
 
@@ -87,7 +92,7 @@ class Writer:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 async for _ in self._host.changes():
-                    if self._recent() > recent:
+                    if self._recent() > recent or self._orders() != self._known_orders:
                         return
                     recent = self._recent()
 
@@ -104,6 +109,9 @@ class Writer:
         masters = self._host.cluster.masters if self._host.cluster else frozenset()
         return {peer: entry for peer, entry in {**self._host.published(OFFSITE), **own}.items() if peer in masters}
 
+    def _orders(self) -> Mapping[str, Any]:
+        return self._host.signed_values(orders.key(self._host.me.cluster, "expire/"))
+
     def _is_writer(self) -> bool:
         queue = self._queue()
         return choose_writer(queue, [peer for peer in queue if is_online(self._host, peer)]) == self._parts.me
@@ -119,6 +127,10 @@ class Writer:
         entry = self._entry()
         queue = {"setup": self._setup, "since": entry.get("since", self._now()), "position": entry.get("position", 0)}
         publish_entry(self._host, OFFSITE, {**result, **queue, "time": self._now()})
+
+    def _publish_claims(self, outcome: Outcome) -> None:
+        copy = {"setup": self._setup, "cluster_uid": outcome.cluster_uid, "keeps_all": self._settings.keep_all}
+        publish_entry(self._host, OFFSITE_CLAIMS, {**copy, "time": self._now(), **describe_claims(outcome.claims)})
 
     def _clock(self) -> float:
         return network_time(self._parts)
@@ -137,5 +149,6 @@ def _describe(outcome: Outcome) -> dict[str, Any]:
         "damaged": damaged[:MAX_ROWS],
         "more": len(failed[MAX_ROWS:]) + len(damaged[MAX_ROWS:]),
         "invalid_index": outcome.invalid_index,
+        "unreadable": outcome.unreadable[:MAX_TEXT],
         "undeleted": outcome.undeleted[:MAX_TEXT],
     }
