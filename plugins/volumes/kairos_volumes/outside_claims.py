@@ -1,6 +1,6 @@
 """The ledger topic `volume-offsite-claims`, which tells all machines and commands what the outside copy has.
 
-A writer replaces its entry after each complete run: {"setup", "time", "cluster_uid", "keeps_all", "claims": [the fields
+A writer replaces its entry after each complete run: {"time", "cluster_uid", "keeps_all", "claims": [the fields
 of a `CopiedClaim`, …], "more": true if some do not fit}.
 """
 
@@ -43,14 +43,10 @@ def describe_claims(claims: Iterable[CopiedClaim]) -> dict[str, Any]:
 
 
 def newest_entry(host: JobHost) -> Mapping[str, Any]:
-    """Return the entry of the last run to a destination that is still in use, or {}. No worker overrules a master."""
-    writers = {peer: entry for peer, entry in host.published(OFFSITE).items() if is_node(host, peer)}
-    masters = host.cluster.masters & writers.keys() if host.cluster else ()
-    entries = [
-        entry
-        for peer, entry in host.published(OFFSITE_CLAIMS).items()
-        if peer in (masters or writers) and entry.get("setup") == writers[peer].get("setup")
-    ]
+    """Return the entry of the last run by a machine that still has `p2p.offsite`, or {}. Masters come first."""
+    writers = {peer for peer in host.published(OFFSITE) if is_node(host, peer)}
+    masters = host.cluster.masters & writers if host.cluster else ()
+    entries = [entry for peer, entry in host.published(OFFSITE_CLAIMS).items() if peer in (masters or writers)]
     return max((each for each in entries if _is_number(each.get("time"))), key=lambda each: each["time"], default={})
 
 

@@ -18,7 +18,7 @@ DELETED = {"cluster_uid": "one", "claims": [["shop/old", 86400, 5000, 0]]}
 def publish(machine, *, valid_for=100, number=1):
     claims = describe_claims([CopiedClaim("default/db", 1, 1, int(time.time() + valid_for))])
     machine.publish(OFFSITE, {"setup": "here"})
-    machine.publish(OFFSITE_CLAIMS, {"setup": "here", "time": number, **claims})
+    machine.publish(OFFSITE_CLAIMS, {"time": number, **claims})
 
 
 async def test_the_only_machine_lacks_a_copy_unless_the_outside_copy_is_current(tmp_path, monkeypatch):
@@ -31,7 +31,7 @@ async def test_the_only_machine_lacks_a_copy_unless_the_outside_copy_is_current(
         assert (finding.code, "kairos backup mirror" in finding.remedy) == ("volume-no-copy", True)
         publish(site.master)
         assert node.findings() == []
-        site.master.publish(OFFSITE, {"setup": "another destination"})
+        site.master.publish(OFFSITE, None)
         assert node.findings() == [finding]
         publish(site.master, valid_for=-100)
         publish(node, number=2)

@@ -129,7 +129,7 @@ class Writer:
         publish_entry(self._host, OFFSITE, {**result, **queue, "time": self._now()})
 
     def _publish_claims(self, outcome: Outcome) -> None:
-        copy = {"setup": self._setup, "cluster_uid": outcome.cluster_uid, "keeps_all": self._settings.keep_all}
+        copy = {"cluster_uid": outcome.cluster_uid, "keeps_all": self._settings.keep_all}
         publish_entry(self._host, OFFSITE_CLAIMS, {**copy, "time": self._now(), **describe_claims(outcome.claims)})
 
     def _clock(self) -> float:
