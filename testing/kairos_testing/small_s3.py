@@ -71,6 +71,16 @@ class SmallS3:
         """Give an access key all rights."""
         (self._directory / "keys" / access_key).write_text(secret_key)
 
+    def remove_key(self, access_key: str) -> None:
+        """Revoke an access key."""
+        (self._directory / "keys" / access_key).unlink()
+
+    def refuse(self, **codes: str) -> None:
+        """Refuse only the requests with these methods from now on, as in `refuse(PUT="QuotaExceeded")`."""
+        draft = self._directory / "refusals.new"
+        draft.write_text(json.dumps(codes))
+        draft.replace(draft.with_suffix(""))
+
     def changes(self, start: int = 0) -> list[Change]:
         """Return all changes so far, except the first `start`."""
         lines = (self._directory / "changes").read_text().split("\n")[start:-1]
@@ -99,7 +109,7 @@ class _Bucket:
         self._objects: dict[str, tuple[str, int]] = {}  # the hash and the size, by name
 
     def answer(self, request: _Request) -> tuple[int, bytes]:
-        if code := self._refusal(request):
+        if code := self._refusal(request) or self._ordered_refusal(request):
             return _error(403, code)
         bucket, _, name = unquote(request.path).removeprefix("/").partition("/")
         query = dict(parse_qsl(request.query, keep_blank_values=True))
@@ -127,6 +137,10 @@ class _Bucket:
             return "RequestTimeTooSkewed"
         signature = _signature(request, file.read_text(), scope=found[2], signed=found[3])
         return "" if signature == found[4] else "SignatureDoesNotMatch"
+
+    def _ordered_refusal(self, request: _Request) -> str:
+        file = self._directory / "refusals"
+        return str(json.loads(file.read_text()).get(request.method, "")) if file.exists() else ""
 
     def _change(self, request: _Request, name: str) -> tuple[int, bytes]:
         digest = ""

@@ -10,12 +10,13 @@ from pathlib import Path
 import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch, until
-from kairos_testing.lab import Lab
+from kairos_testing.lab import Lab, Machine
 from tests.system.browser import DEADLINE, FAILURE, PHONE, URL, Operator, open_browser
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
 KEY_FILE = "/etc/kairos/operator.key"
+NAS = "/var/lib/nas"
 
 
 @pytest.fixture
@@ -40,6 +41,14 @@ async def operator(lab: Lab, network: Network, tmp_path: Path) -> AsyncIterator[
 async def roles(operator: Operator) -> dict[str, str]:
     """Return the name of one machine for each role."""
     return {each["role"]: each["name"] for each in (await operator.ask("status"))["machines"] if each["role"]}
+
+
+async def show_outside_copy(operator: Operator, node: Machine) -> None:
+    node.path(NAS).mkdir()
+    command = ("kairos", "backup", "mirror", NAS, "--node", node.name, "--config", CONFIG, "--yes")
+    await operator.laptop.run(*command, env={"KAIROS_OPERATOR_KEY": KEY_FILE}, timeout=DEADLINE)
+    await operator.sees(f"outside copy: .* ago in {NAS}", "#backup-summary")
+    await operator.inspect("outside-copy")
 
 
 async def test_an_administrator_reads_logs_backs_up_restarts_and_removes_a_machine(
@@ -72,6 +81,7 @@ async def test_with_the_master_dead_the_dashboard_uses_the_words_of_kairos_statu
     await launch(list(nodes.values()), network)
     await operator.sees("^All 3 machines are ready$")
     await operator.take_backup()
+    await show_outside_copy(operator, nodes["node-1"])
     offered = operator.page.locator(":is(#do-restore, #do-upgrade, #do-backup):visible")
     await operator.page.locator("#do-upgrade").wait_for()
     assert await offered.all_inner_texts() == ["Upgrade…", "Back up now"]

@@ -31,7 +31,7 @@ RECENT_WITH_KEEP_ALL = 100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """A backup in an index. `term` changes with each restore, and with each other change of the masters."""
+    """A backup in an index. `term` changes with each restore, each change of the masters, and the operator key."""
 
     id: str
     file: str
@@ -158,7 +158,7 @@ class Copy:
             time=record.time,
             scope=record.scope,
             version=record.snapshot.version,
-            term=f"{record.generation}-{record.master.short}",
+            term=f"{record.generation}-{record.master.short}-{record.recipient.short}",
             serial=record.serial,
         )
 

@@ -102,6 +102,8 @@ class Writer:
         # A machine may still hold the backups of a lost cluster with the same file. Its copy is not ours to change.
         if record is None or self._cluster_uid() not in ("", record.snapshot.cluster_uid):
             return None
+        if record.recipient != self._host.operator:  # it belongs to the former key's index, so it must not expire here
+            return None
         is_copied = self._copied is not None and self._copied.blob == record.blob
         if is_copied and not self._is_check_due():
             return None
