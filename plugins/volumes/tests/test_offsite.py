@@ -221,6 +221,19 @@ async def test_forgetting_old_backups_spares_newer_ones_and_other_claims(world):
     assert (set(await world.copied()), world.packs()) == ({other, newer}, {b"other", b"shared", b"new"})
 
 
+async def test_forgetting_old_backups_spares_an_interrupted_upload(world):
+    await world.back_up(b"old")
+    await world.copy()
+    await world.back_up(b"a", b"b")
+    world.store.refused = [max(b"a", b"b", key=lambda each: hashlib.sha256(each).digest())]
+    await world.copy()
+    refused = world.store.refused
+    world.store.refused = ()
+    world.forget(older_than=DAY)
+    await world.copy()
+    assert world.store.uploads == refused
+
+
 async def test_an_order_with_a_wrong_time_does_not_affect_later_backups(world):
     await world.back_up(b"old")
     await world.copy()

@@ -148,10 +148,14 @@ class _Run:
             return
         self._forgotten = new
         self._backups = [each for each in self._backups if not self._is_forgotten(each)]
+        earlier = {*self._files, *self._before.unused}
         await self._release_files()
         claims = {each for each in set(map(claim_of, self._stored)) if self._key_of(each) in new}
+        emptied = claims - {each.record.claim for each in self._backups}
         unnamed = self._stored.keys() - self._files.keys() - self._protected
-        await self._delete(in_deletion_order(name for name in unnamed if claim_of(name) in claims))
+        # A file that no index has named may belong to the interrupted upload of a newer backup.
+        names = [name for name in unnamed if claim_of(name) in (claims if name in earlier else emptied)]
+        await self._delete(in_deletion_order(names))
 
     def _key_of(self, claim: str) -> str:
         return orders.key(self._parts.host.me.cluster, "expire", claim)
