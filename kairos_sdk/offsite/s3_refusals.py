@@ -30,6 +30,9 @@ _ADVICE = {
     "RequestTimeTooSkewed": "the clocks of this machine and of the service differ. Set both to the right time",
 }
 
+_GARAGE = {"Forbidden: Invalid signature": "SignatureDoesNotMatch", "Forbidden: No such key": "InvalidAccessKeyId"}
+"""The usual codes for some messages of Garage, which gives them all the code `AccessDenied`."""
+
 
 class Refusal(Exception):
     """An error response. It never leaves the store's child process."""
@@ -67,8 +70,9 @@ class Refusal(Exception):
         return f"{self._advice(right)} ({clean(quoted, 160)})"
 
     def _advice(self, right: str) -> str:
+        code = next((code for start, code in _GARAGE.items() if self.message.startswith(start)), self.code)
         cases = (
-            (self.code in _ADVICE, _ADVICE.get(self.code, "")),
+            (code in _ADVICE, _ADVICE.get(code, "")),
             (self.is_full, "the bucket is full. Raise its quota, or free some space"),
             (self.is_throttled, "the service limits the rate of requests. Try again later, or set a speed limit"),
             (self.code in _WRONG_REGION, "the bucket is in another region. Check the region and the endpoint"),

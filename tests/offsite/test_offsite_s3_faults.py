@@ -141,6 +141,8 @@ def signed_at(request):
         (refusal(507, "XMinioStorageFull"), "the bucket is full", False),
         (refusal(403, "AccessDenied", "Cannot upload files, storage cap exceeded."), "the bucket is full", False),
         (refusal(403, "AccessDenied", "No such key: KEYID hidden\x1b"), r"No such key: \*\*\* \*\*\*\?", False),
+        (refusal(403, "AccessDenied", "Forbidden: Invalid signature"), "the secret .* is wrong", False),
+        (refusal(403, "AccessDenied", "Forbidden: No such key: KEYID"), "does not know the access key", False),
         (refusal(403, "InvalidObjectState"), "in an archive tier", False),
         (refusal(403, "RequestTimeTooSkewed"), "the clocks .* differ", False),
         (refusal(400, "AuthorizationHeaderMalformed"), "in another region", False),
