@@ -21,8 +21,8 @@ def outside_copy_is_current(model: Model, seen: Observation) -> Iterator[str]:
     live = {name for name, machine in seen.machines.items() if machine.is_on}
     for claim, view in sorted(seen.volumes.items()):
         held = [each for name in live for each in view.backups.get(name, ())]
-        if not held or not view.holders(max(held).id) >= {view.node} or view.node not in live:
-            continue  # the other invariants first ask for the volume's restore, or for its machine
+        if not held:
+            continue
         due = max((each.time for each in held if seen.unix_now - each.time > VOLUME_INTERVAL), default=0)
         if not any(each.claim == claim and each.time >= due for each in copy.volume_backups):
             yield f"the copy lacks a recent backup of {claim}"

@@ -21,7 +21,7 @@ def test_the_copy_and_its_access_key_follow_a_moved_master(runner):
 
 async def a_life_with_a_mutation(lab, target, replacement, life):
     world = await new_world(lab, 1, is_verbose=False)
-    world.engine.patience = 30
+    world.engine.patience = 15
     with mock.patch(target, replacement):
         return await play_in(world, 1, moves(life))
 
@@ -43,10 +43,6 @@ def do_nothing(*_):
     pass
 
 
-def expire_everything(present, kept):
-    return list(present)
-
-
 def note_damage(writer, **changes):
     writer._report = replace(writer._report, **{**changes, "damaged": "a file is missing"})
     writer._publish(writer._report)
@@ -63,7 +59,7 @@ def note_damage(writer, **changes):
             "lacks the newest backup",
         ),
         ("kairos_volumes.offsite.writer.Writer.copy", write_nothing, "mirror:0 volume-backup:0", "lacks a recent"),
-        ("kairos_fleet.offsite.copy._between", expire_everything, "mirror:0", "outside_copy_is_whole"),
+        ("kairos_sdk.offsite.store.Store.put", write_nothing, "mirror:0", "outside_copy_is_whole"),
         ("kairos_fleet.first_start._delete_prepared_settings", do_nothing, "mirror:0 move-master:1", "is no master"),
         ("kairos_fleet.offsite.writer.Writer._note", note_damage, "mirror:0", "outside_copy_is_reported"),
     ],
