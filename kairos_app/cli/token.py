@@ -14,10 +14,10 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import json_option
 from kairos_app.cli.output import print_result
 from kairos_app.cli.progress import WholeSeconds
-from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, Token, format_token, new_token
+from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, Token, format_token, new_token, parse_token
 from kairos_core.model import PeerId
 
-__all__ = ["new_cloud_config"]
+__all__ = ["new_cloud_config", "token_for_nodes"]
 
 _interval = click.argument("interval", type=WholeSeconds(1, 2**63 - 1), default=3600)
 _nodes = click.option(
@@ -87,6 +87,15 @@ def new_cloud_config(nodes: int, avoid: Iterable[IPv4Network] = ()) -> str:
 
     pool = random_pool(nodes, [*local_routes(), *avoid])
     return "\n".join(_config_lines(_token(3600, nodes, ensure_key().peer_id), nodes, pool)) + "\n"
+
+
+def token_for_nodes(text: str, nodes: int) -> str:
+    """Return a token of the same network with the quorum for another number of nodes. Raises ConfigError.
+
+    All machines need the same quorum, so this is only for a cluster that starts anew.
+    """
+    token = parse_token(text)
+    return format_token(replace(token, kairos=replace(token.kairos or Terms(), nodes=nodes, quorum=nodes // 2 + 1)))
 
 
 def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> Iterator[str]:

@@ -10,6 +10,7 @@ from pathlib import Path
 import yaml
 
 from kairos_app.api.clusters import new_cluster_file
+from kairos_app.cli.token import token_for_nodes
 from kairos_app.doctor.config_summary import ConfigSummary, summarize_config
 from kairos_core import ConfigError, load_yaml
 from kairos_core.host.files import read_text_file, write_whole
@@ -17,6 +18,11 @@ from kairos_sdk.host.files import create_file, read_or_empty
 
 RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
 """Matches a k3s version, as opposed to the name of a release channel."""
+
+START_ALONE = "# Start alone. Remove this line on machines to which you copy this file by hand."
+"""The comment above `minimum_nodes: 1`."""
+
+_TOKEN = re.compile(r"""(?m)^( +)network_token: *["']?([A-Za-z0-9+/=]+)["']? *(?:#.*)?$""")
 
 
 def default_path() -> Path:
@@ -76,6 +82,25 @@ class ConfigFile:
         """Return a key of the engine's `install` section, such as `version`, or "" if it is unset."""
         install = getattr(self.summary.settings.get(self.summary.engine), "install", None)
         return str(getattr(install, key, None) or "")
+
+    def for_nodes(self, nodes: int) -> ConfigFile:
+        """Return a copy with which this many machines start a new cluster. Keeps comments. Raises ConfigError."""
+
+        def rewrite(found: re.Match[str]) -> str:
+            indent = found[1]
+            line = found[0].replace(found[2], token_for_nodes(found[2], nodes))
+            return f"{line}\n{indent}{START_ALONE}\n{indent}minimum_nodes: 1" if nodes == 1 else line
+
+        text = re.sub(rf"(?m)^ +(?:minimum_nodes:.*|{re.escape(START_ALONE)})\n", "", self.text)
+        text = re.sub(r"(?<=quorum for --nodes )\d+", str(nodes), text)
+        with suppress(ConfigError):
+            changed = ConfigFile.parse(self.path, _TOKEN.sub(rewrite, text))
+            if changed.summary.nodes == nodes and changed.summary.nodes_to_start <= nodes:
+                return changed
+        raise ConfigError(
+            "cannot change the number of machines, because the file's token is not on a line of its own. Omit --nodes. "
+            "Or let kairos deploy create a new file, and add --force to kairos restore."
+        )
 
     def with_k3s_version(self, version: str) -> ConfigFile:
         """Return a copy that sets `k3s.install.version` and no release channel. Keeps comments. Raises ConfigError."""

@@ -129,9 +129,14 @@ def _fetch(path: Path, choices: Choices, source: str, service: dict[str, str]) -
     if path.exists():
         raise ConfigError(f"{path} exists, and was not changed. Name a new file with --config.")
     config = ConfigFile.parse(path, fetch_cluster_file(source, name=choices.name or "", **service))
+    if choices.nodes is not None:
+        config = config.for_nodes(choices.nodes)
     choices.check_against(config)
     config.save()
     click.echo(f"Wrote {path}. Keep it secret: it contains the network token.", err=True)
+    if choices.nodes is None and (needed := config.summary.nodes_to_start) > 1:
+        advice = "For fewer, delete the file, and run this command again with --nodes N."
+        click.echo(f"The new cluster needs at least {needed} machines. {advice}", err=True)
     _suggest_deploy(path)
     options = [f"--{name}={value}" for name, value in service.items() if value]
     click.echo(runnable(f"Then: kairos restore {shlex.join([source, *options])}"), err=True)

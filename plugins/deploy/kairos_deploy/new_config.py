@@ -15,7 +15,7 @@ import click
 from kairos_app.cli.options import cluster_option
 from kairos_app.cli.token import new_cloud_config
 from kairos_core import ConfigError, load_yaml
-from kairos_deploy.config_file import RELEASE, ConfigFile
+from kairos_deploy.config_file import RELEASE, START_ALONE, ConfigFile
 from kairos_deploy.processes import DeployError, run_kairos
 from kairos_sdk.engine.release_names import release_name
 
@@ -174,7 +174,7 @@ def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str]) 
     yield "  # The name of the cluster, and of its kubectl context. Do not change it later."
     yield f"  network_id: {json.dumps(choices.name or 'kairos')}"
     if choices.nodes == 1:
-        yield "  # Start alone. Remove this line on machines to which you copy this file by hand."
+        yield f"  {START_ALONE}"
         yield "  minimum_nodes: 1"
     yield "  # DNS names such as node-2.kairos, for machines and applications."
     yield f"  dns: {json.dumps(choices.dns is not False)}"

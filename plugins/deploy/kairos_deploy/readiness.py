@@ -119,7 +119,8 @@ async def wait_for_other_machines(machines: Sequence[Machine], needed: int) -> N
             raise DeployError(
                 f"Kairos is installed, but has found no cluster, and a new cluster needs {needed} machines. Deploy "
                 "the other machines. If the cluster exists, allow TCP and UDP port 7373 between its nodes and these "
-                "machines."
+                "machines. To rebuild a lost cluster on fewer machines, delete its file here, fetch it again with "
+                f"`kairos init --from DESTINATION --nodes {len(machines)}`, and add --update to this command."
             )
         await asyncio.sleep(POLL)
 

@@ -190,3 +190,31 @@ def test_user_data_is_saved_only_in_a_new_private_file(tmp_path: Path) -> None:
 def test_a_new_cluster_has_a_fixed_vpn_port() -> None:
     init("--engine=kubeadm")
     assert yaml.safe_load(written().text)["p2p"]["vpn"]["port"] == 7376
+
+
+def fetch(monkeypatch: pytest.MonkeyPatch, text: str, *arguments: str) -> str:
+    monkeypatch.setattr(init_command, "fetch_cluster_file", lambda *_, **__: text)
+    return init("--from=/mnt/nas", *arguments).output
+
+
+@pytest.mark.parametrize(("lost", "new", "quorum"), [(3, 1, 1), (5, 2, 2), (1, 3, 2), (1, 1, 1)])
+def test_a_lost_cluster_can_start_again_on_another_number_of_machines(monkeypatch, tmp_path, lost, new, quorum) -> None:
+    old = new_config(tmp_path / "lost.yaml", Choices(nodes=lost, name="home", k3s_version=VERSION))
+    assert "needs at least" not in fetch(monkeypatch, old.text, f"--nodes={new}")
+    config = written()
+    assert (config.summary.nodes, config.summary.quorum, config.summary.nodes_to_start) == (new, quorum, quorum)
+    assert config.summary.network == old.summary.network, "its backups belong to that network"
+    assert (config.summary.network_id, config.install_setting("version")) == ("home", VERSION)
+    assert f"quorum for --nodes {new}." in config.text
+    assert config.text.count("Start alone") == (new == 1)
+
+
+def test_a_fetched_file_is_unchanged_and_says_how_many_machines_it_needs(monkeypatch) -> None:
+    assert "needs at least 2 machines" in fetch(monkeypatch, P2P)
+    assert written().text == P2P
+
+
+def test_a_file_whose_number_of_machines_cannot_be_changed_is_not_written(monkeypatch) -> None:
+    text = yaml.safe_dump(yaml.safe_load(P2P), default_flow_style=True)
+    assert "cannot change the number of machines" in fetch(monkeypatch, text, "--nodes=1")
+    assert not default_path().exists()
