@@ -32,4 +32,5 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("image", lambda: import_module("kairos_images.cli.commands").group)
+    register("after-loss.images", lambda: import_module("kairos_images.cli.after_loss").name_missing_images)
     register("before-loss.images", lambda: import_module("kairos_images.cli.before_loss").save_images)

@@ -10,7 +10,7 @@ from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_images.catalog import CURRENT, Image
 from kairos_images.cli.tags import Tags
-from kairos_images.records import OWNER, QUERIES, Inventory
+from kairos_images.records import OWNER, QUERIES, Inventory, Record
 from kairos_images.uses import Users
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient
@@ -51,7 +51,8 @@ def unused(images: Sequence[Image], users: Mapping[str, Users]) -> list[Image]:
     return [image for image in images if image.reference in users and not users[image.reference].count]
 
 
-async def _list_users(client: KubernetesClient, images: Sequence[Image]) -> dict[str, Users]:
+async def list_records(client: KubernetesClient) -> list[Table[Record]]:
+    """Return a table for each kind of object that names images. Raises KairosError."""
     tables = []
     for kind, query in QUERIES.items():
         table = Table(query.kind, query.keep, query.index)
@@ -60,7 +61,11 @@ async def _list_users(client: KubernetesClient, images: Sequence[Image]) -> dict
         if table.problems:
             raise OperationError(f"cannot read the {kind} {min(table.problems)}")
         tables.append(table)
-    inventory = Inventory(tables, images)
+    return tables
+
+
+async def _list_users(client: KubernetesClient, images: Sequence[Image]) -> dict[str, Users]:
+    inventory = Inventory(await list_records(client), images)
     tagged = {image.reference for image in images if image.state == CURRENT}
     return {
         image.reference: inventory.users_of(image.name, image.digest, has_tag=image.reference in tagged)
