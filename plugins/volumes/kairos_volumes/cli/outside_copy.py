@@ -6,7 +6,7 @@ import asyncio
 import shlex
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -29,10 +29,16 @@ from kairos_volumes.cli.export import is_uploaded, upload
 from kairos_volumes.offsite.contents import KIND, Contents, repository_in
 from kairos_volumes.record import Record, parse_files
 
+_NO_FILE = "0" * 64
+"""A hash that no file has."""
+
 
 def is_outside_copy(directory: Path) -> bool:
     """Return True if `kairos backup mirror` writes to a directory, so that it must not be read as an export."""
-    return any(directory.glob(f"cluster-*/{KIND}/*/*/*/kairos")) or any(directory.glob("cluster-*/indexes/*/*.json"))
+    if any(directory.glob(f"cluster-*/{KIND}/*/*/*/kairos")) or any(directory.glob("cluster-*/indexes/*/*.json")):
+        return True
+    # Its files may have been deleted. But an export has such a directory too, for a namespace like cluster-tools.
+    return any(directory.glob("cluster-*/")) and not any(directory.glob("*/*/*/kairos/*.json"))
 
 
 class OutsideCopy:
@@ -70,7 +76,25 @@ class OutsideCopy:
         message = f"{self.destination} has no complete backup of {claim}"
         if self._has_invalid_index:
             message += ". If it was written for an earlier operator key, name that key's file in $KAIROS_OPERATOR_KEY"
+        elif not self._indexes:
+            message += ". It has no volumes at all: they were left out, were not copied yet, or have been deleted"
         return message
+
+    def require_room(self, client: VolumeClient, records: Sequence[Record]) -> None:
+        """Raise ControlError unless the agent or bridge can hold these backups at once. Downloads only their lists.
+
+        Without room, it would delete the first files of a long download to store the last ones.
+        """
+        with disk_errors("use a temporary file"), tempfile.TemporaryDirectory(prefix="kairos-") as directory:
+            blobs = asyncio.run(self._list_files(records, Path(directory) / "file"))
+        if not (size := sum(blob.size for blob in blobs if not is_uploaded(client, blob))):
+            return
+        try:
+            # The agent checks the room for a whole file first. It then stores nothing, because the offset is wrong.
+            client.api.put({"offset": 1, "data": ""}, *route_of(Blob(_NO_FILE, size)))
+        except ControlError as error:
+            claims = ", ".join(record.claim for record in records)
+            raise ControlError(f"the backups of {claims} must pass through this computer, but {error}") from None
 
     @contextmanager
     def uploaded(self, client: VolumeClient, record: Record) -> Iterator[None]:
@@ -98,12 +122,23 @@ class OutsideCopy:
                     say(f"The volumes of the cluster {uid} in {self.destination} were last updated {age}.")
                     self._indexes |= {each.record: index for each in Contents.of(index).backups}
 
+    async def _list_files(self, records: Sequence[Record], file: Path) -> set[Blob]:
+        blobs: set[Blob] = set()
+        async with Store(self.destination) as store:
+            for record in records:
+                blobs.update((await self._read_list(store, record, file)).values())
+        return blobs
+
+    async def _read_list(self, store: Store, record: Record, file: Path) -> dict[str, Blob]:
+        """Download the list of a backup's files into `file`, and return them by their paths in the repository."""
+        await self._download(store, record, list_of(record), record.files, file)
+        return placed(parse_files(await asyncio.to_thread(file.read_bytes)))
+
     async def _pass_on(self, client: VolumeClient, record: Record, file: Path) -> list[Blob]:
         """Download each file of a backup into `file`, and upload it from there. Return all of them."""
         progress = Progress()
         async with Store(self.destination) as store:
-            await self._download(store, record, list_of(record), record.files, file)
-            files = placed(parse_files(await asyncio.to_thread(file.read_bytes)))
+            files = await self._read_list(store, record, file)
             upload(client, record.files, file)
             for done, (path, blob) in enumerate(files.items()):
                 progress.report(f"{record.claim}: downloading: {done * 10 // len(files) * 10} % of {len(files)} files")

@@ -97,5 +97,10 @@ class OutsideSource(Source):
     def explain_absence(self, claim: str) -> str:
         return self._copy.explain_absence(claim)
 
+    def serve(self, plan: Plan, stack: ExitStack) -> Plan:
+        if records := [each.backup.record for each in plan.items if each.backup and not each.backup.holders]:
+            self._copy.require_room(self._client, records)
+        return super().serve(plan, stack)
+
     def _upload(self, record: Record, stack: ExitStack) -> None:
         stack.enter_context(self._copy.uploaded(self._client, record))
