@@ -166,11 +166,17 @@ class Fleet:
             raise FleetError("the agent has stopped the operation. Try again")
         return {"done": True, "result": task.result()}
 
+    def _served_uid(self) -> str | None:
+        """Return the cluster's UID, "" if it is unknown, and None while a restore may be bringing another one."""
+        definition = self.definitions.current()
+        cluster = self.host.cluster
+        return definition.uid if cluster is None or definition.origin == cluster.origin else None
+
     async def _keep_offsite_copy(self) -> None:
         if self._offsite.destination and not self.host.is_bridge:
             from kairos_fleet.offsite.writer import Writer  # noqa: PLC0415 - most machines write no copy
 
-            await Writer(self.backups, self._offsite, lambda: self.definitions.current().uid).run()
+            await Writer(self.backups, self._offsite, self._served_uid).run()
         elif self.host.me.peer in self.host.published(OFFSITE_TOPIC):
             self.host.publish(OFFSITE_TOPIC, None)
 

@@ -37,9 +37,13 @@ CHECK_INTERVAL = 86400
 
 
 class Writer:
-    """Copies each new backup while this machine is the one that should. `cluster_uid` returns "" if it is unknown."""
+    """Copies each new backup while this machine is the one that should.
 
-    def __init__(self, backups: Backups, settings: OffsiteSettings, cluster_uid: Callable[[], str]) -> None:
+    `cluster_uid` returns "" if it is unknown, and None during a restore. A new, empty cluster gets the settings of the
+    lost one before its data, and must not add its own backup to the copy meanwhile.
+    """
+
+    def __init__(self, backups: Backups, settings: OffsiteSettings, cluster_uid: Callable[[], str | None]) -> None:
         self._backups = backups
         self._host = backups.host
         self._me = backups.host.me.peer
