@@ -54,8 +54,13 @@ async def restart_with(node, settings):
 
 
 async def download(nas, wanted=None):
-    place = Destination(url=str(nas))
-    return (await asyncio.to_thread(offsite_restore.download_backup, place, wanted, "", nas.parent / "got")).entry.id
+    return await download_from(Destination(url=str(nas)), wanted, nas.parent / "got")
+
+
+async def download_from(place, wanted, path):
+    found = await asyncio.to_thread(offsite_restore.find_backup, place, wanted, "")
+    await asyncio.to_thread(offsite_restore.download_backup, place, found, path)
+    return found.entry.id
 
 
 def stored(nas):
@@ -140,6 +145,15 @@ async def test_the_backup_of_another_cluster_is_not_copied(network, nas):
     settings = settings_for(nas, network.operator)
     assert writer.Writer(boss.backups, settings, lambda: "another")._next() is None
     assert writer.Writer(boss.backups, settings, lambda: "uid")._next() == record
+
+
+async def test_the_backup_of_an_empty_cluster_is_not_copied_while_a_restore_replaces_it(network, nas):
+    [boss] = await network.with_master()
+    record = await boss.take()
+    part = writer.Writer(boss.backups, settings_for(nas, network.operator), boss.fleet._served_uid)
+    assert part._next() == record
+    network.elect(boss, origin="restore")
+    assert part._next() is None
 
 
 async def test_a_restore_accepts_only_what_a_valid_index_names(network, nas):
@@ -286,4 +300,4 @@ async def test_one_master_writes_to_a_bucket_and_another_takes_over_when_it_is_l
         assert worker.peer not in worker.published(TOPIC)
         assert not codes(worker)
         for record in records:
-            await asyncio.to_thread(offsite_restore.download_backup, place, record.id, "", tmp_path / "got")
+            await download_from(place, record.id, tmp_path / "got")

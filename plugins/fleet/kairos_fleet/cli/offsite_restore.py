@@ -62,45 +62,60 @@ def absolute(destination: str) -> str:
     return destination if "://" in destination else str(Path(destination).absolute())
 
 
-def download_backup(place: Destination, wanted: str | None, scope: str, path: Path) -> Found:
-    """Save the backup whose ID starts with `wanted`, or the newest. See `choose_backup`. Raises KairosError."""
+def find_backup(place: Destination, wanted: str | None, scope: str, running: str = "") -> Found:
+    """Read the indexes of a copy, and choose a backup. See `choose_backup`. Raises KairosError."""
 
-    async def download() -> Found:
+    async def read() -> list[Index]:
         async with Store(place) as store:
-            indexes = await _indexes(store, _operator_keys())
-            found = choose_backup(indexes, wanted, scope)
-            _say(f"Downloading the backup {found} from {place}.")
-            try:
-                await store.get(found.entry.file, path, found.index.files[found.entry.file])
-            except FleetError as error:
-                others = [each for each in _backups([found.index]) if each.entry != found.entry]
-                advice = f". To restore another backup, add --backup with its ID:{_listing(others)}" if others else ""
-                raise FleetError(f"{str(error).rstrip('.')}{advice}") from None
-            return found
+            return await _indexes(store, _operator_keys())
 
-    return asyncio.run(download())
+    return choose_backup(asyncio.run(read()), wanted, scope, running)
 
 
-def choose_backup(indexes: Sequence[Index], wanted: str | None, scope: str) -> Found:
-    """Return the backup with an ID, or else the newest of the only cluster that fits `scope`. Raises FleetError."""
+def download_backup(place: Destination, found: Found, path: Path) -> None:
+    """Save a backup of the copy as `path`. Raises KairosError."""
+
+    async def download() -> None:
+        async with Store(place) as store:
+            await store.get(found.entry.file, path, found.index.files[found.entry.file])
+
+    _say(f"Downloading the backup {found} from {place}.")
+    try:
+        asyncio.run(download())
+    except FleetError as error:
+        others = [each for each in _backups([found.index]) if each.entry != found.entry]
+        advice = f". To restore another backup, add --backup with its ID:{_listing(others)}" if others else ""
+        raise FleetError(f"{str(error).rstrip('.')}{advice}") from None
+
+
+def choose_backup(indexes: Sequence[Index], wanted: str | None, scope: str, running: str = "") -> Found:
+    """Return the backup whose ID starts with `wanted`, or else the newest of the only cluster that fits `scope`.
+
+    `running` is the UID of the cluster that runs now. Raises FleetError.
+    """
     backups = _backups(indexes)
     if wanted is not None:
         matches = [each for each in backups if wanted and each.entry.id.startswith(wanted[:8])]
         if len(matches) != 1:
-            raise FleetError(f"{wanted!a} is not the ID of one backup in the copy. It has:{_listing(backups)}")
+            raise FleetError(f"{wanted!a} is not the ID of one backup in the copy. It has:{_listing(backups, running)}")
         return matches[0]
     newest = [_backups([index])[0] for index in indexes]
-    newest = [each for each in newest if each.entry.scope == scope] or newest
-    if len(newest) > 1:  # the latest may be that of the new, empty cluster
-        raise FleetError(f"the copy has backups of several clusters. Add --backup with one ID:{_listing(newest)}")
-    return newest[0]
+    fitting = [each for each in newest if each.entry.scope == scope] or newest
+    if len(fitting) > 1:  # the running cluster may be the new, empty one, or the one that was restored
+        listing = _listing(fitting, running)
+        raise FleetError(f"the copy has backups of several clusters. Add --backup with one ID:{listing}")
+    if others := [each for each in newest if each is not fitting[0]]:
+        _say("The copy also has clusters with another file. To restore one of them, add --force, and --backup with:")
+        click.echo(_listing(others).lstrip("\n"), err=True)
+    return fitting[0]
 
 
 async def _fetch_cluster_file(place: Destination, keys: Sequence[Identity], name: str) -> str:
     files: dict[tuple[str, str], tuple[Index, str]] = {}
     problem = f"{place} has no file of a cluster" + (f" with the name {name!a}" if name else "")
     async with Store(place) as store:
-        for index in sorted(await _indexes(store, keys), key=lambda each: each.time):
+        indexes = await _indexes(store, keys)
+        for index in sorted(indexes, key=lambda each: each.time):
             if not (named := index.content.get("cluster_file")):
                 continue
             data = await store.read(named["file"], index.files[named["file"]].size)
@@ -117,8 +132,16 @@ async def _fetch_cluster_file(place: Destination, keys: Sequence[Identity], name
     if len(names := sorted({each for each, _ in files})) > 1:
         raise FleetError(printable(f"{place} has several clusters: {', '.join(names)}. Choose one with --name"))
     index, text = max(files.values(), key=lambda each: each[0].time)
-    _say(f"The newest backup of this cluster in {place} is {_backups([index])[0]}.")
+    _say_newest(place, index, indexes)
     return text
+
+
+def _say_newest(place: Destination, index: Index, indexes: Sequence[Index]) -> None:
+    """Name the newest backup of the cluster whose file is fetched. That may be an empty successor of the lost one."""
+    _say(f"The newest backup of this cluster in {place} is {_backups([index])[0]}.")
+    if others := [_backups([each])[0] for each in indexes if each is not index]:
+        _say("The copy also has other clusters. To restore one of them, give kairos restore --backup with its ID:")
+        click.echo(_listing(others).lstrip("\n"), err=True)
 
 
 async def _indexes(store: Store, keys: Sequence[Identity]) -> list[Index]:
@@ -145,8 +168,8 @@ async def _indexes(store: Store, keys: Sequence[Identity]) -> list[Index]:
             "forged, or it needs another key, such as an earlier one. See: kairos operator recover --help"
         )
     raise FleetError(
-        f"{store.destination} has no copy of a cluster. Give the same destination as to kairos backup mirror. For a "
-        "directory of p2p.backup.mirror, name one of its files: kairos restore FILE"
+        f"{store.destination} has no copy of a cluster. Give the same destination as to kairos backup mirror, and "
+        "mount it if it is a disk. For a directory of p2p.backup.mirror, name one of its files: kairos restore FILE"
     )
 
 
@@ -160,8 +183,12 @@ def _backups(indexes: Sequence[Index]) -> list[Found]:
     return [Found(index, entry) for index in indexes for entry in entries_of(index)]
 
 
-def _listing(backups: Sequence[Found]) -> str:
-    return "".join(f"\n  {each}" for each in backups[:SHOWN])
+def _listing(backups: Sequence[Found], running: str = "") -> str:
+    lines = []
+    for each in backups[:SHOWN]:
+        mark = ": the cluster that runs now" if each.index.cluster_uid == running else ""
+        lines.append(f"\n  {each}{mark}")
+    return "".join(lines)
 
 
 def _say(line: str) -> None:

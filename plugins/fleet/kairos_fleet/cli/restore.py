@@ -21,7 +21,7 @@ from kairos_app.cli.plugin_commands import run_after_loss
 from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, PeerId
 from kairos_fleet.cli.backup_client import BackupClient
-from kairos_fleet.cli.offsite_restore import absolute, download_backup
+from kairos_fleet.cli.offsite_restore import absolute, download_backup, find_backup
 from kairos_fleet.cli.restore_choices import Machine, choose_additional, choose_target, restarted_pods
 from kairos_fleet.cli.restore_colleagues import Colleagues
 from kairos_fleet.cli.restore_definition import Rollback
@@ -46,6 +46,10 @@ _PROBE = "0"
 
 _FETCH_KUBECONFIG = "Fetch your kubeconfig again: kairos get-kubeconfig --merge"
 
+_REPLACE_KUBECONFIG = "kairos get-kubeconfig --merge --replace"
+
+_VOLUMES_FOLLOW = "The volumes of lost machines are restored next, from {}. Other volumes stay as they are."
+
 _STARTING = f"The masters are starting. To follow them: kairos status --watch\n{_FETCH_KUBECONFIG}"
 
 
@@ -53,7 +57,7 @@ _STARTING = f"The masters are starting. To follow them: kairos status --watch\n{
 class _Choice:
     """The backup and the machine that the user has named, if any. For the other fields, see `Rollback`.
 
-    `label` names a temporary file in the plan.
+    `label` names a temporary file in the plan, which has come from the outside copy `copy`.
     """
 
     backup: str | None = None
@@ -62,6 +66,7 @@ class _Choice:
     needs_version: bool = False
     place: str | None = None
     label: str = ""
+    copy: str = ""
 
 
 _EXAMPLES = examples(
@@ -99,23 +104,49 @@ def restore(yes: bool, dry_run: bool, api: str | None, timeout: float = START, *
     if "://" in backup or os.path.isdir(backup):
         destination = ask_destination(absolute(backup), **service)
         _restore_outside_copy(ApiClient(api), destination, wanted, _Choice(**choice), options)
+    elif os.sep in backup and not os.path.exists(backup):
+        raise ControlError(
+            f"{backup} does not exist. Name a downloaded backup, or mount the disk with the outside copy"
+        )
     elif wanted is not None or any(service.values()):
         raise click.UsageError("--backup, --endpoint, --region and --ca need s3://BUCKET/PREFIX or a directory.")
     else:
         _restore(ApiClient(api), _Choice(**choice), options)
-    run_after_loss(api, yes=yes, destination=destination)
+    if not dry_run:
+        run_after_loss(api, yes=yes, destination=destination)
 
 
 def _restore_outside_copy(
     client: ApiClient, destination: Destination, wanted: str | None, choice: _Choice, options: Options
 ) -> None:
     scope = client.get("backups")["scope"]
+    running = _running_uid(client)
+    found = find_backup(destination, wanted, scope, running)
+    if wanted is None and found.index.cluster_uid == running:
+        # A repeated command must not undo what has happened since the first one.
+        _say(f"The cluster in {destination} is running already, so its objects stay as they are.")
+        _say(f"To take them back to the newest backup, add: --backup {found.entry.id}")
+        _say(f"If kubectl does not reach it: {_REPLACE_KUBECONFIG}")
+        _say(_VOLUMES_FOLLOW.format(destination))
+        return
+    # After the loss of all machines, the new ones have formed another cluster with the same file.
+    has_same_file = found.entry.scope == scope
+    choice = replace(choice, label=found.entry.id, copy=destination.url, force=choice.force or has_same_file)
     with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
         path = Path(directory, "backup.age")
-        entry = download_backup(destination, wanted, scope, path).entry
-        # After the loss of all machines, the new ones have formed another cluster with the same file.
-        force = choice.force or entry.scope == scope
-        _restore(client, replace(choice, backup=str(path), label=entry.id, force=force), options)
+        download_backup(destination, found, path)
+        _restore(client, replace(choice, backup=str(path)), options)
+    if running not in ("", found.index.cluster_uid):  # the network's ledger was lost with its machines
+        click.echo("Notifications, DNS names, HTTPS and WireGuard guests are not in the copy. Set up yours again.")
+    if not has_same_file:
+        click.echo("The copy still has the file of the lost cluster. To replace it, run again: kairos backup mirror")
+
+
+def _running_uid(client: ApiClient) -> str:
+    """Return the UID of the cluster if one of its masters is ready, and otherwise ""."""
+    if not Session(client, "restore the cluster", _say).cluster.ready_masters:
+        return ""
+    return str(RolloutClient(client).definition.get("uid", ""))
 
 
 def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bool:
@@ -201,9 +232,10 @@ def _restore_backup(session: Session, choice: _Choice, target: Machine, options:
         )
     when = f"{datetime.fromtimestamp(made, UTC):%Y-%m-%d %H:%M} UTC, {format_age(time.time() - made)}"
     verb = "remains" if set(session.cluster.master_peers) == {target.peer} else "becomes"
+    volumes = _VOLUMES_FOLLOW.format(choice.copy) if choice.copy else "The data in volumes does not go back."
     lines = [
         f"This restores the backup {name} ({when}) on {target.name}, which {verb} the only master.",
-        "- All changes to Kubernetes objects since then are lost. The data in volumes does not go back.",
+        f"- All changes to Kubernetes objects since then are lost. {volumes}",
         "- All running pods are replaced." if is_foreign else "- Workers keep the pods that are in the backup.",
         *rollback.plan(),
         *_side_effects(session, target),

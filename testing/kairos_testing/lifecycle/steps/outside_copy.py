@@ -55,6 +55,8 @@ async def restore(world: World) -> None:
     else:
         expected = volumes.write_number(world, claim, host)
         target = world.random.choice(await world.masters())
+        if "--backup" not in words:  # without it, a running cluster keeps its objects
+            words += ["--backup", backup.id]
     await perform(world, "restore", *words, "--to", target.name, "--yes", seconds=15, needs=world.live)
     await backups.require_restored(world, backup, target)
     await volumes.require_data(world, claim, expected)

@@ -1,0 +1,110 @@
+"""The decisions and messages of `kairos restore DESTINATION`. tests/system/deploy/test_rebuild.py runs all of it."""
+
+from dataclasses import asdict
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+from kairos_fleet.cli import offsite_restore
+from kairos_fleet.cli import restore as commands
+from kairos_fleet.cli.backup_client import BackupClient, BackupFile
+from kairos_fleet.offsite.copy import KIND, Entry
+from kairos_fleet.restore_requests import Progress
+
+from kairos_app.cli.signing import Signer
+from kairos_core import Snapshot
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.offsite.index import Index
+from kairos_sdk.offsite.store import StoredFile
+from plugins.fleet.tests.test_restore_commands import MASTER
+
+SNAPSHOT = Snapshot(engine="k3s", version="v1.33.0", kind="sqlite", cluster_uid="lost", node_name="boss")
+
+
+def index_of(uid, backup, scope="scope"):
+    entry = Entry(id=backup, file=f"{backup}.age", time=1, scope=scope, version="v1.33.0", term="1")
+    files = {entry.file: StoredFile(1, "1" * 64)}
+    return Index(cluster_uid=uid, kind=KIND, time=1, files=files, content={"backups": [asdict(entry)]})
+
+
+@pytest.fixture
+def world(monkeypatch, tmp_path):
+    """A new cluster of one master, whose agent accepts only dry runs, and a copy of the lost cluster."""
+    world = SimpleNamespace(uid="empty", is_ready=True, indexes=[index_of("lost", "aaaaaaaa")], after_loss=[])
+
+    def get(*route):
+        if route == ("rollouts",):
+            return {"cluster": "kairos", "machines": [], "rollouts": [], "definition": {"uid": world.uid}}
+        if route in (("backups",), ("fleet", "candidates")):
+            return {"scope": "scope", "peers": []}
+        if route == ("ledger", "roles"):
+            return {}
+        progress = asdict(Progress(is_ready=world.is_ready, generation=1))
+        machines = [{"peer": str(MASTER), "name": "new", "role": "master", "progress": progress}]
+        return {"id": "c", "generation": 1, "master_peers": [str(MASTER)], "machines": machines}
+
+    def post(body, *_):
+        assert body["dry_run"]
+
+    async def indexes(*_):
+        return world.indexes
+
+    def restore(*options):
+        result = CliRunner().invoke(commands.restore, [str(tmp_path), *options], input="n\n")
+        return result.output + str(result.exception or "")
+
+    file = BackupFile(blob=Blob("1" * 64, 1), key="key", time=1, snapshot=SNAPSHOT)
+    monkeypatch.setattr(commands, "ApiClient", lambda _: SimpleNamespace(get=get, post=post))
+    monkeypatch.setattr(commands, "download_backup", lambda place, found, path: path.touch())
+    monkeypatch.setattr(commands, "run_after_loss", lambda api, yes, destination: world.after_loss.append(destination))
+    monkeypatch.setattr(offsite_restore, "read_operator_keys", lambda: ["key"])
+    monkeypatch.setattr(offsite_restore, "_indexes", indexes)
+    monkeypatch.setattr(Signer, "find", lambda *_: None)
+    monkeypatch.setattr(BackupClient, "inspect", lambda *_: file)
+    monkeypatch.setattr(BackupClient, "listing", lambda _: [])
+    world.restore = restore
+    return world
+
+
+@pytest.mark.parametrize("uid", ["empty", "lost"])
+def test_a_dry_run_announces_the_volumes_and_restores_none(world, uid):
+    world.uid = uid
+    assert "The volumes of lost machines are restored next" in world.restore("--dry-run", "--yes")
+    assert not world.after_loss
+
+
+def test_a_repeated_command_keeps_the_objects_and_continues_with_the_volumes(world):
+    world.uid = "lost"
+    said = world.restore()
+    assert "its objects stay as they are" in said
+    assert "--backup aaaaaaaa" in said
+    assert len(world.after_loss) == 1
+    assert "This restores the backup aaaaaaaa" in world.restore("--backup=aaaaaaaa")
+
+
+def test_a_cluster_whose_master_is_not_ready_is_restored_again(world):
+    world.uid = "lost"
+    world.is_ready = False
+    assert "This restores the backup aaaaaaaa" in world.restore()
+
+
+@pytest.mark.parametrize(("uid", "backup"), [("empty", "bbbbbbbb"), ("lost", "aaaaaaaa")])
+def test_the_user_chooses_between_the_lost_cluster_and_its_successor(world, uid, backup):
+    world.uid = uid
+    world.indexes.append(index_of("empty", "bbbbbbbb"))
+    said = world.restore("--yes")
+    [marked] = [line for line in said.splitlines() if line.endswith("the cluster that runs now")]
+    assert marked.split()[0] == backup
+    assert "Add --backup" in said
+    assert not world.after_loss
+
+
+def test_a_lost_cluster_with_another_file_is_named_if_the_copy_also_has_the_running_one(world):
+    world.indexes = [index_of("lost", "aaaaaaaa", scope="other"), index_of("empty", "bbbbbbbb")]
+    assert "add --force, and --backup with:\n  aaaaaaaa" in world.restore()
+
+
+@pytest.mark.parametrize("options", [(), ("--backup=aaaaaaaa",)])
+def test_a_mistyped_directory_is_reported_as_missing(tmp_path, options):
+    result = CliRunner().invoke(commands.restore, [str(tmp_path / "nsa"), *options])
+    assert "nsa does not exist. Name a downloaded backup, or mount" in str(result.exception)
