@@ -84,6 +84,19 @@ wait
 """A checkpoint in each second recycles the log, so two claims from different moments do not fit together."""
 
 
+async def start_postgresql(cluster, node):
+    """Run pgbench on a node, with the data and the log on two claims. A third claim has no backups."""
+    names = ("pg-data", "pg-wal", "pg-cache")
+    deployment = workload("pg", POSTGRES, names, user=1000, prefers=[node])
+    has_begun = f"{TOOLS}; [ $(psql -Atc 'select count(*) from pgbench_history') -gt 0 ]"
+    probe = {"exec": {"command": ["sh", "-c", has_begun]}, "periodSeconds": 2, "timeoutSeconds": 20}
+    container_of(deployment)["readinessProbe"] = probe
+    claims = list(map(claim_object, names))
+    claims[-1]["metadata"]["annotations"] = {"kairos.io/backup": "no"}
+    await cluster.kubectl.apply(deployment, *claims)
+    await cluster.kubectl.run("wait", "--for=condition=Available", "deploy/pg", "--timeout=300s", timeout=TIMEOUT)
+
+
 async def audit(cluster, pod):
     """Check the tables, their indexes and pgbench's balances, and return the number of transactions."""
     script = f'{TOOLS}; pg_amcheck --install-missing --heapallindexed && psql -At -F" " -c "{BALANCES}"'
@@ -98,15 +111,7 @@ async def test_postgresql_on_two_claims_starts_from_every_backup_and_survives_a_
     assert list(Path("/usr/lib/postgresql").glob("*/bin/pgbench")), "install the package postgresql"
     async with cluster_of(forks, 3, elects=False, p2p=await settings()) as cluster:
         await asyncio.gather(*(import_host_image(each.machine) for each in cluster.agents))
-        names = ("pg-data", "pg-wal", "pg-cache")
-        deployment = workload("pg", POSTGRES, names, user=1000, prefers=[cluster.workers[0].name])
-        has_begun = f"{TOOLS}; [ $(psql -Atc 'select count(*) from pgbench_history') -gt 0 ]"
-        probe = {"exec": {"command": ["sh", "-c", has_begun]}, "periodSeconds": 2, "timeoutSeconds": 20}
-        container_of(deployment)["readinessProbe"] = probe
-        claims = list(map(claim_object, names))
-        claims[-1]["metadata"]["annotations"] = {"kairos.io/backup": "no"}
-        await cluster.kubectl.apply(deployment, *claims)
-        await cluster.kubectl.run("wait", "--for=condition=Available", "deploy/pg", "--timeout=300s", timeout=TIMEOUT)
+        await start_postgresql(cluster, cluster.workers[0].name)
 
         backups = []
         for _ in range(10):

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import os
 import platform
+import secrets
 import shlex
 import shutil
 import sys
@@ -92,6 +93,11 @@ class Site:
     async def add(self, name: str, *, sudo: str = "NOPASSWD: ALL", is_known: bool = True) -> Machine:
         """Add a machine with sshd and the user pi."""
         machine = await self.lab.add(name)
+        await self.adopt(machine, sudo=sudo, is_known=is_known)
+        return machine
+
+    async def adopt(self, machine: Machine, *, sudo: str = "NOPASSWD: ALL", is_known: bool = True) -> None:
+        """Give a blank machine sshd and the user pi."""
         await machine.run("sh", "-c", "rm -rf /opt/kairos /usr/local/bin/kairos /usr/local/bin/k3s")  # in the overlay
         machine.path("/usr/local/bin/dd").write_text(_UNMEASURABLE_DD)
         machine.path("/usr/local/bin/dd").chmod(0o755)
@@ -101,9 +107,8 @@ class Site:
         with self.file(".ssh/known_hosts").open("a") as known_hosts:
             known_hosts.write(host_key if is_known else "")
         with self.file(".ssh/config").open("a") as config:
-            config.write(f"Host {name} 10.0.0.{9 + machine.link.host}\n  HostName {machine.ipv4}\n  User pi\n")
+            config.write(f"Host {machine.name} 10.0.0.{9 + machine.link.host}\n  HostName {machine.ipv4}\n  User pi\n")
         self.machines.append(machine)
-        return machine
 
     async def install_kubernetes(self, distribution: Distribution | None = None) -> None:
         """Give the machines kubeadm and containerd, and the laptop kubectl."""
@@ -157,17 +162,32 @@ class Site:
 async def site(archive_for: Callable[[str], Path]) -> AsyncIterator[Site]:
     archive = await asyncio.to_thread(archive_for, ARCH)
     async with Lab(systemd=True) as lab:
-        laptop = await lab.add("laptop")
-        site = Site(lab, laptop, await add_user(laptop, "admin", UID), archive)
-        await laptop.run("install", "-d", "-m700", f"-o{UID}", f"/run/user/{UID}")
-        await asyncio.to_thread(_share_build_cache, archive, laptop.directory / f"disk{site.home}/.cache")
-        # A clone in /root would otherwise hide the programs in root's cache.
-        await _expose(laptop, {ROOT, Path(sys.prefix), Path(sys.base_prefix), cache_directory()})
-        await site.sh(
-            "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519 && touch .ssh/config .ssh/known_hosts && mkdir bin && "
-            f"git config --global safe.directory {shlex.quote('*')}"
-        )
-        yield site
+        yield await new_site(lab, await lab.add("laptop"), archive)
+
+
+async def new_site(lab: Lab, laptop: Machine, archive: Path) -> Site:
+    """Give a blank laptop its user, who knows no machine yet."""
+    site = Site(lab, laptop, await add_user(laptop, "admin", UID), archive)
+    await laptop.run("install", "-d", "-m700", f"-o{UID}", f"/run/user/{UID}")
+    await asyncio.to_thread(_share_build_cache, archive, laptop.directory / f"disk{site.home}/.cache")
+    # A clone in /root would otherwise hide the programs in root's cache.
+    await _expose(laptop, {ROOT, Path(sys.prefix), Path(sys.base_prefix), cache_directory()})
+    await site.sh(
+        "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519 && touch .ssh/config .ssh/known_hosts && mkdir bin && "
+        f"git config --global safe.directory {shlex.quote('*')}"
+    )
+    return site
+
+
+async def erase(machine: Machine) -> None:
+    """Cut a machine's power, and start it with a blank disk."""
+    await machine.power_off()
+    for part in ("disk", "overlays"):
+        await asyncio.to_thread(shutil.rmtree, machine.directory / part)
+    (machine.directory / "disk").mkdir()
+    machine.machine_id = secrets.token_hex(16)
+    machine.on_boot = []
+    await machine.power_on()
 
 
 def _share_build_cache(archive: Path, target: Path) -> None:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import shutil
 
 import pytest
 import yaml
@@ -10,18 +9,14 @@ import yaml
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab.sshd import add_user, start_sshd
+from tests.system.deploy.conftest import erase
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1500)]
 
 
 async def reinstall(site, machine, distribution) -> None:
     """Destroy a machine's disk, and prepare the blank machine for a deployment."""
-    await machine.power_off()
-    for part in ("disk", "overlays"):
-        await asyncio.to_thread(shutil.rmtree, machine.directory / part)
-    (machine.directory / "disk").mkdir()
-    machine.machine_id, machine.on_boot = "ab" * 16, []
-    await machine.power_on()
+    await erase(machine)
     await machine.run("sh", "-c", "rm -rf /opt/kairos /usr/local/bin/kairos /usr/local/bin/k3s")  # in the overlay
     await add_user(machine, "pi", 4242, site.file(".ssh/id_ed25519.pub").read_text())
     machine.path("/etc/sudoers").write_text("root ALL=(ALL) ALL\npi ALL=(ALL) NOPASSWD: ALL\n")
