@@ -171,7 +171,7 @@ def _problems(name: str, report: Report, *, is_urgent: bool) -> Iterator[Finding
         message = f"the copy in {place} is damaged: {report.damaged}"
         remedy = Remedy("check that storage, and who can write to it. Then run: ", _SET_UP)
         yield Finding(CHECK, Severity.WRONG, message, remedy, code="backup-offsite-damaged", subject=name)
-    if report.undeleted:
+    if report.undeleted and not report.error:
         message = f"{name} cannot delete expired backups: {report.undeleted}"
         remedy = Remedy("allow it to delete, or run: ", Command("kairos backup mirror --keep-all"))
         yield Finding(CHECK, Severity.NOTE, message, remedy, code="backup-offsite-not-expired", subject=name)

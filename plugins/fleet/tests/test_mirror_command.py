@@ -1,0 +1,60 @@
+"""The decisions of `kairos backup mirror`: which options it keeps, and which clusters it refuses."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import click
+import pytest
+from kairos_fleet.apply.layers import Layer, Selector
+from kairos_fleet.cli import backup_mirror
+from kairos_fleet.cli.mirror_settings import Given, as_values, choose_options, choose_place, read_setup
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.planning import Machine
+from kairos_fleet.settings import FleetSettings
+
+from kairos_core import Identity
+from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.index import IndexKey
+
+OPERATOR = Identity(b"o" * 32)
+PLACE = Destination(
+    url="s3://bucket/home", endpoint="https://s3.test", region="north", access_key="007", secret_key="old", ca="A\nB\n"
+)
+OPTIONS = {"keep_all": True, "limit_mbit": 5, "volumes": False}
+
+
+@pytest.fixture
+def old(monkeypatch):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "007")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "new")
+    values = {**PLACE.to_settings(), **IndexKey.of_cluster(OPERATOR, "uid").to_settings(), **OPTIONS}
+    return read_setup([Layer(Selector(role="master"), as_values(values))]).settings
+
+
+def test_only_a_named_destination_takes_another_access_key(old):
+    assert choose_place(Given(), old) == PLACE
+    assert choose_place(Given(destination="s3://bucket/home/"), old) == replace(PLACE, secret_key="new")
+    with pytest.raises(click.UsageError, match="need the DESTINATION"):
+        choose_place(Given(endpoint="https://other.test"), old)
+
+
+@pytest.mark.parametrize("changes", [{"endpoint": "https://other.test"}, {"region": "", "ca": ""}])
+def test_the_region_and_the_ca_end_with_another_service_or_an_empty_value(old, changes):
+    place = choose_place(Given(destination=PLACE.url, **changes), old)
+    assert (place.region, place.ca) == ("", "")
+
+
+def test_an_omitted_option_keeps_its_value(old):
+    assert choose_options(Given(), old, PLACE, yes=True) == OPTIONS
+    changes = {"keep_all": False, "limit_mbit": 0, "volumes": True}
+    assert choose_options(Given(**changes), old, PLACE, yes=True) == changes
+    assert choose_options(Given(), old, Destination(url="s3://other"), yes=False) == {**OPTIONS, "volumes": True}
+
+
+def test_an_older_master_or_bridge_is_refused():
+    current = Machine(peer=OPERATOR.peer_id, name="new", accepts=FleetSettings().accepts)
+    older = replace(current, name="old", accepts=("turns", "definition", "settings"))
+    with pytest.raises(FleetError, match=r"nothing was changed, .* needs Kairos 0.4.0 .* on old\. To upgrade"):
+        backup_mirror._require_current_agents(SimpleNamespace(get=lambda _: {"offsite": {}}), [current, older])
+    with pytest.raises(FleetError, match=r"the bridge or agent .* is older"):
+        backup_mirror._require_current_agents(SimpleNamespace(get=lambda _: {}), [current])
