@@ -36,6 +36,7 @@ MAX_SKEW = 900.0
 """Seconds by which the time of a signature may differ from the server's."""
 
 _DIRECTORY = "/var/log/s3"
+_UNSIGNED = "UNSIGNED-PAYLOAD"
 _AUTHORIZATION = re.compile(r"AWS4-HMAC-SHA256 Credential=([^/]+)/(\S+), ?SignedHeaders=(\S+), ?Signature=(\w+)")
 
 
@@ -174,6 +175,8 @@ def _signature(request: _Request, secret_key: str, *, scope: str, signed: str) -
     query = "&".join(sorted(request.query.split("&"), key=lambda pair: pair.split("=")))
     headers = "".join(f"{name}:{request.headers.get(name, '')}\n" for name in signed.split(";"))
     body = hashlib.sha256(request.body).hexdigest()
+    if request.headers.get("x-amz-content-sha256") == _UNSIGNED:  # behind a proxy that ends TLS
+        body = _UNSIGNED
     canonical = "\n".join((request.method, request.path, query, headers, signed, body))
     text = ("AWS4-HMAC-SHA256", request.headers["x-amz-date"], scope, hashlib.sha256(canonical.encode()).hexdigest())
     key = f"AWS4{secret_key}".encode()

@@ -7,6 +7,7 @@ import hashlib
 import os
 import struct
 import sys
+import time
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import IO, Any
@@ -89,7 +90,8 @@ class _SshKey(bytes):
 def _encrypt(source: IO[bytes], target: IO[bytes], recipients: Sequence[str]) -> None:
     """Write a file that is not secret, but lets `_decrypt` check its recipients and its integrity."""
     data = source.read()
-    target.write(f"{'|'.join(recipients)}\n--- {hashlib.sha256(data).hexdigest()}\n".encode() + data)
+    nonce = time.time_ns()  # age never writes the same file twice
+    target.write(f"{'|'.join(recipients)} {nonce}\n--- {hashlib.sha256(data).hexdigest()}\n".encode() + data)
 
 
 def _decrypt(source: IO[bytes], target: IO[bytes], identities: Sequence[_AgeKey | _SshKey]) -> None:
