@@ -37,6 +37,9 @@ _LISTENERS = tuple(f"{part}.port{kind}" for part in ("s3", "filer", "master", "v
 _LAB_PORTS = range(8333, 8333 + len(_LISTENERS))
 _LAB_DIRECTORY = "/var/log/seaweedfs"
 
+_WITH_OWN_TMP = 'cd "$1"; shift; mount --no-mtab -t tmpfs tmpfs /tmp; exec ./weed "$@"'
+"""The server's parts talk through sockets in /tmp, named after their ports. Another lab's server would take them."""
+
 
 def seaweedfs_program() -> Path:
     """Return the path of `weed`. It is downloaded once. Raises LabError."""
@@ -64,7 +67,9 @@ class SeaweedFS:
         """Start the server on a machine that stays on, and wait until it stores files. Raises LabError."""
         program = await asyncio.to_thread(seaweedfs_program)
         _write_users(machine.path(_LAB_DIRECTORY))
-        process = await machine.start(str(program), *_arguments(_LAB_DIRECTORY, _LAB_PORTS, str(machine.ipv4)))
+        arguments = _arguments(_LAB_DIRECTORY, _LAB_PORTS, str(machine.ipv4))
+        command = ("unshare", "--mount", "sh", "-ec", _WITH_OWN_TMP, "-", str(program.parent), *arguments)
+        process = await machine.start(*command, log="weed")
         deadline = time.monotonic() + START_TIMEOUT
         while not await machine.call(lambda: _prepare(str(machine.ipv4), _LAB_PORTS[0])):
             if not process.is_running or time.monotonic() > deadline:
