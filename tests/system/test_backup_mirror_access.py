@@ -86,13 +86,13 @@ async def test_a_typed_access_key_and_a_private_ca_work_and_the_key_is_shown_now
     assert SECRET_KEY not in screen
 
     shown = await fleet.kairos("backup", "mirror", "--keep-all", "--config", CONFIG, "--yes")
-    await provider.freeze()  # so the process that accesses the bucket stays
+    await provider.link.block([master.machine.link.host])  # so the process that accesses the bucket stays
     await fleet.kairos("backup", "create")
     processes = ""
     async with asyncio.timeout(120):
         while WORKER not in processes:
             processes = (await master.machine.run("sh", "-c", PROCESSES, check=False)).stdout
-    await provider.resume()
+    await provider.link.block([])
     shown += processes
     for words in ("apply", "cluster definition --json", "rollout status --json", "backup list --outside --json"):
         shown += await fleet.kairos(*words.split())
