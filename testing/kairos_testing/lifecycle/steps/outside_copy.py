@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 from kairos_app.cli.operator_key import parse_phrase
@@ -20,6 +21,8 @@ from kairos_testing.small_s3 import SmallS3
 
 _MIRROR_TIME = 25.0
 """The usual seconds until the first copy is complete, over which faults are spread."""
+
+_IF_LOST = re.compile("If that machine is lost: kairos (volume restore .* --from .*)")
 
 
 async def mirror(world: World) -> None:
@@ -57,8 +60,10 @@ async def restore(world: World) -> None:
         target = world.random.choice(await world.masters())
         if "--backup" not in words:  # without it, a running cluster keeps its objects
             words += ["--backup", backup.id]
-    await perform(world, "restore", *words, "--to", target.name, "--yes", seconds=15, needs=world.live)
+    output = await perform(world, "restore", *words, "--to", target.name, "--yes", seconds=15, needs=world.live)
     await backups.require_restored(world, backup, target)
+    if lost and (advice := _IF_LOST.search(output)):  # a cluster that knows the machine waits for its return
+        await world.terminal.run(*advice[1].split(), "--yes")
     await volumes.require_data(world, claim, expected)
     await backups.clear_away(world, lost)
 
