@@ -61,7 +61,7 @@ WITHOUT_JSON = {
         plugins install, plugins new, plugins remove, name add, name remove,
         rollout abort, rollout pause, rollout resume, rollout undo, vpn approve-routes, vpn peer remove,
         volume backup, volume disable, volume enable, volume export, volume fetch, volume forget,
-        volume cancel, volume move, volume restore
+        volume cancel, volume move, volume restore, backup mirror
     """,
 }
 """The commands that print no data, by reason. Every other command needs `json_option`."""
