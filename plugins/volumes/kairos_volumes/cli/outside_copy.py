@@ -32,6 +32,9 @@ from kairos_volumes.record import Record, parse_files
 _NO_FILE = "0" * 64
 """A hash that no file has."""
 
+_LARGEST_FILE = (1 << 40) - 1
+"""The most bytes that an agent accepts as the size of a file."""
+
 
 def is_outside_copy(directory: Path) -> bool:
     """Return True if `kairos backup mirror` writes to a directory, so that it must not be read as an export."""
@@ -91,7 +94,7 @@ class OutsideCopy:
             return
         try:
             # The agent checks the room for a whole file first. It then stores nothing, because the offset is wrong.
-            client.api.put({"offset": 1, "data": ""}, *route_of(Blob(_NO_FILE, size)))
+            client.api.put({"offset": 1, "data": ""}, *route_of(Blob(_NO_FILE, min(size, _LARGEST_FILE))))
         except ControlError as error:
             claims = ", ".join(record.claim for record in records)
             raise ControlError(f"the backups of {claims} must pass through this computer, but {error}") from None
