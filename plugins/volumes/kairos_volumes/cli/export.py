@@ -28,6 +28,7 @@ from kairos_volumes.catalog.origins import Origins, by_claim, has_name
 from kairos_volumes.cli.bucket_repositories import record_in_bucket
 from kairos_volumes.cli.client import VolumeClient, parse_claim, password_of, say
 from kairos_volumes.cli.downloads import download, route_of
+from kairos_volumes.cli.path_type import PathParamType, is_bucket
 from kairos_volumes.cli.survey import survey
 from kairos_volumes.record import Record, parse_files
 
@@ -161,13 +162,13 @@ def _not_by_owner(backup: Backup) -> str:
 
 
 @click.command()
-@click.argument("repository", type=click.Path(file_okay=False))
+@click.argument("repository", type=PathParamType(exists=True, file_okay=False, path_type=Path))
 def password(repository: str | Path) -> None:
     """Print the restic password of a repository in an export or the outside copy. This needs only the operator key.
 
     REPOSITORY is a directory, or s3:ENDPOINT/BUCKET/PATH as for restic.
     """
-    if str(repository).startswith("s3:"):
+    if is_bucket(repository):
         record = record_in_bucket(str(repository))
     elif (found := next(_records(Path(repository)), None)) is not None:
         record = found

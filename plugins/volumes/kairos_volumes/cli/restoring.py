@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -25,6 +24,7 @@ from kairos_volumes.cli.client import Application, VolumeClient, parse_claim, pa
 from kairos_volumes.cli.directing import can_ask, carry_out, start, wait_for_pods
 from kairos_volumes.cli.new_claims import provide_claim
 from kairos_volumes.cli.outside_copy import OutsideCopy, is_outside_copy
+from kairos_volumes.cli.path_type import PathParamType, is_bucket
 from kairos_volumes.cli.plans import (
     Item,
     Plan,
@@ -43,17 +43,6 @@ _replace_option = click.option(
     is_flag=True,
     help="Go on even if a node has data that the backup lacks. It stays on the disk.",
 )
-
-
-class PathParamType(click.Path):
-    """Checks a path as click does, and leaves the URL of a bucket as text. click derives the name `Path` from this."""
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        return value if _is_bucket(value) else super().convert(value, param, ctx)
-
-
-def _is_bucket(place: object) -> bool:
-    return str(place).lower().startswith("s3://")
 
 
 @click.command()
@@ -139,12 +128,12 @@ def restore(  # noqa: PLR0913 - one parameter for each option
 
 
 def _open_source(client: VolumeClient, place: Path | str | None, service: Mapping[str, str]) -> Source:
-    if any(service.values()) and not _is_bucket(place):
+    if any(service.values()) and not is_bucket(place):
         raise click.UsageError("--endpoint, --region and --ca need --from s3://BUCKET/PREFIX")
     client.orders("restore a volume")  # a missing key comes before any question
     if place is None:
         return Source(client)
-    if _is_bucket(place):
+    if is_bucket(place):
         return OutsideSource(client, OutsideCopy(ask_destination(str(place), **service)))
     if is_outside_copy(Path(place)):
         return OutsideSource(client, OutsideCopy(ask_destination(str(Path(place).resolve()))))
