@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 from kairos_volumes.cli import backing_up, commands
+from kairos_volumes.cli.sources import Source
 from kairos_volumes.outside_claims import CopiedClaim, claims_in, current_claims, describe_claims
 from kairos_volumes.topics import MAX_ENTRY, OFFSITE, OFFSITE_CLAIMS
 
@@ -77,6 +78,12 @@ def test_a_claim_that_only_the_copy_has_is_listed(run):
     assert " ".join(row.split()).endswith("1970-01-02 00:00:00 UTC outside copy claim deleted")
     assert json.loads(run(DELETED, "list", "--json")[0])[0]["outside_copy"] == {"time": 86400, "size": 5000}
     assert "outside the cluster is from 1970-01-02" in run(DELETED, "list", "shop/old")[0]
+
+
+def test_a_restore_points_to_the_copy_if_only_that_has_a_backup():
+    holders = Source(SimpleNamespace(outside=DELETED))
+    assert holders.explain_absence("shop/old").endswith("kairos volume restore shop/old --from DESTINATION")
+    assert holders.explain_absence("shop/typo") == ""
 
 
 def test_a_claim_that_only_the_copy_has_can_be_forgotten(run):

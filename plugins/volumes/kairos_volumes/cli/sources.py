@@ -7,11 +7,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import ControlError
-from kairos_volumes.catalog.backups import Backup
+from kairos_volumes.catalog.backups import Backup, format_time
 from kairos_volumes.cli.client import Application, VolumeClient
 from kairos_volumes.cli.export import exported_backups, uploaded
 from kairos_volumes.cli.outside_copy import OutsideCopy
 from kairos_volumes.cli.plans import Plan
+from kairos_volumes.outside_claims import claims_in
 from kairos_volumes.record import Record
 
 
@@ -31,8 +32,13 @@ class Source:
         return self._client.backups(claim)
 
     def explain_absence(self, claim: str) -> str:
-        """Say why there is no backup of a claim, if that is not because its holders are offline."""
-        return ""
+        """Say why there is no backup of a claim, if there is more to say than that its holders are offline."""
+        if (copied := claims_in(self._client.outside).get(claim)) is None:
+            return ""
+        return (
+            f"no online machine has a backup of {claim}, but the copy outside the cluster has one from "
+            f"{format_time(copied.time)}. To restore it: kairos volume restore {claim} --from DESTINATION"
+        )
 
     def of(self, application: Application) -> dict[str, list[Backup]]:
         """Return the backups of each claim of an application."""
