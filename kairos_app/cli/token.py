@@ -92,7 +92,7 @@ def new_cloud_config(nodes: int, avoid: Iterable[IPv4Network] = ()) -> str:
 def token_for_nodes(text: str, nodes: int) -> str:
     """Return a token of the same network with the quorum for another number of nodes. Raises ConfigError.
 
-    All machines need the same quorum, so this is only for a cluster that starts anew.
+    All machines need the same quorum, so this is only for a cluster that starts again from nothing.
     """
     token = parse_token(text)
     return format_token(replace(token, kairos=replace(token.kairos or Terms(), nodes=nodes, quorum=nodes // 2 + 1)))

@@ -29,7 +29,7 @@ Entries = Mapping[PeerId, Mapping[str, Any]]
 
 
 def setup_id(settings: OffsiteSettings) -> str:
-    """Return a name for one run of `kairos backup mirror`, which encrypts the cluster's file anew each time."""
+    """Return a name for one run of `kairos backup mirror`, which encrypts the cluster's file again each time."""
     cluster_file = settings.cluster_file.get_secret_value() if settings.cluster_file else ""
     return hashlib.sha256(f"{settings.destination} {cluster_file}".encode()).hexdigest()[:16]
 
