@@ -220,6 +220,7 @@ async def errors_links_and_listings_name_the_paths_of_the_process(directory):
     with pytest.raises(FileNotFoundError) as raised:
         (directory / "missing").read_text()
     assert raised.value.filename == str(directory / "missing")
+    assert error_of(os.stat, "") == "ENOENT"
     (directory / "file").write_text("text")
     (directory / "link").symlink_to(directory / "file")
     assert (directory / "link").readlink() == directory / "file"

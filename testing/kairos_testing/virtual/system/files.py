@@ -64,7 +64,7 @@ def resolve(path: Any) -> Any:
     if text.startswith(f"{LAB}/") or text == LAB:
         return disks.directory + text[len(LAB) :]
     root = kernel.process.computer.root
-    if not root or text.startswith(disks.shared):
+    if not root or not text or text.startswith(disks.shared):  # an empty path names nothing
         return text
     if text == "/proc/self/stat":
         return f"{root}/proc/{kernel.process.pid}/stat"
