@@ -1,7 +1,4 @@
-"""The commands of "Keep a complete copy outside the cluster" bring back PostgreSQL after the loss of everything.
-
-Needs Debian's package postgresql on the host.
-"""
+"""The commands of "Keep a complete copy outside the cluster" bring back PostgreSQL after the loss of everything."""
 
 import asyncio
 import json
