@@ -361,7 +361,7 @@ class JobHost(ABC):
         return False
 
     def is_alive(self, peer: PeerId) -> bool:
-        """Return True if the peer answers probes. Faster than `members`."""
+        """Return True if a peer answers probes. Faster than `members`. An agent does not probe itself."""
         return any(each.peer == peer and each.alive for each in self.members())
 
     def dropped(self, name: str) -> None:  # noqa: B027 - optional

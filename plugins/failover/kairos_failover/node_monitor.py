@@ -151,11 +151,12 @@ class NodeMonitor:
 
     def _live_nodes(self) -> set[str]:
         """Ask gossip again, since `_nodes` is as old as the last request that hangs."""
-        return {
-            each.name
-            for each in self._nodes
-            if (self._host.is_alive(each.machine.peer) if each.machine else each.is_ready)
-        }
+        return {each.name for each in self._nodes if self._is_alive(each)}
+
+    def _is_alive(self, node: NodeView) -> bool:
+        if node.machine is None:
+            return node.is_ready
+        return node.machine.peer == self._host.me.peer or self._host.is_alive(node.machine.peer)
 
     async def _remove_if_stale(self, name: str, taint: str, renewal: str) -> None:
         if taint != renewal:

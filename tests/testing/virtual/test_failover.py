@@ -132,6 +132,19 @@ def test_the_replaceable_pods_of_a_lost_worker_go_and_its_taint_ends_with_its_re
     runner.run(lose_a_worker)
 
 
+async def lose_the_only_worker_that_takes_pods(lab):
+    cluster = Cluster(lab)
+    _, cordoned, worker = await cluster.form([""] * 3)
+    await cluster.ask("PATCH", f"/api/v1/nodes/{cordoned.name}", {"spec": {"unschedulable": True}})
+    await worker.machine.power_off()
+    await cluster.seconds_until_replaced(worker)
+    assert await cluster.pods() == {"node-1", "node-2"}
+
+
+def test_a_pod_is_replaced_if_only_the_master_may_run_it(runner):
+    runner.run(lose_the_only_worker_that_takes_pods)
+
+
 async def stop_an_agent_and_cut_the_power_briefly(lab):
     cluster = Cluster(lab)
     _, _, worker = await cluster.form([""] * 3)
