@@ -107,7 +107,7 @@ def run_after_loss(api: str | None, *, yes: bool, destination: Destination | Non
 def fetch_cluster_file(destination: str, *, name: str, endpoint: str, region: str, ca: str) -> str:
     """Return the text of the cluster's file from the copy outside the cluster. Raises KairosError."""
     if (offer := find_plugin_command("init.from")) is None:
-        raise PluginError("--from needs the plugin fleet. Install the package kairos-fleet")
+        raise PluginError("--from needs the plugin fleet. Run: kairos plugins install --official fleet")
     options = {"name": name, "endpoint": endpoint, "region": region, "ca": ca}
     return str(click.get_current_context().invoke(offer.create(), destination=destination, **options))
 
