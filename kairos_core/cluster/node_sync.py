@@ -302,11 +302,13 @@ def _assign(it: Machines, node: Node, earlier: Record | None, member: NodeEntry)
     present = {(taint["key"], taint["effect"]) for taint in node.taints}
     taints = [taint for taint in earlier.taints if (taint["key"], taint["effect"]) not in present]
     spec: dict[str, Any] = {"taints": [*node.taints, *taints]} if taints else {}
+    labels: dict[str, str | None] = {key: value for key, value in earlier.labels.items() if key not in node.labels}
     if node.is_cordoned and not earlier.was_cordoned and earlier.uid == node.uid:
         spec["unschedulable"] = None
     elif earlier.was_cordoned and earlier.uid != node.uid and earlier.machine == member.peer:
         spec["unschedulable"] = True  # a former master, which has registered again as a worker
-    labels = {key: value for key, value in earlier.labels.items() if key not in node.labels}
+        # A rollout may have cordoned the new Node first. With its label, it would undo the user's cordon too.
+        labels |= {key: None for key in node.labels if key.startswith(_CORDONED_BY)}
     patch = {"metadata": {"labels": labels}, "spec": spec} if labels or spec else {}
     return Verdict(Action.KEEP, record, patch=patch)
 

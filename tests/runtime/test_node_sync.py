@@ -166,6 +166,21 @@ async def test_a_former_master_keeps_the_users_cordon_but_not_that_of_a_rollout(
     assert (await cluster.api.node("two")).is_cordoned is (not labels)
 
 
+async def test_a_rollout_that_cordons_a_former_master_first_does_not_end_the_users_cordon(cluster):
+    cluster.join(OLD, "two", "control-plane")
+    cluster.store.patch("two", is_cordoned=True, labels={})
+    await cluster.check()
+    cluster.restore()
+    for _ in range(2):
+        await cluster.check()
+    cluster.join(OLD, "two")
+    cluster.store.patch("two", is_cordoned=True, labels={"kairos.io/cordoned-by-rollout": "true"})
+    await cluster.check()
+    node = await cluster.api.node("two")
+    assert node.is_cordoned
+    assert "kairos.io/cordoned-by-rollout" not in node.labels
+
+
 async def test_after_all_machines_were_lost_their_nodes_go_and_a_namesake_gets_the_labels(cluster):
     cluster.join(OLD, "two")
     cluster.join(lost := PeerId(b"\4" * 32), "three")
