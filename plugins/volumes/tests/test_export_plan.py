@@ -54,7 +54,7 @@ def cluster(monkeypatch, tmp_path):
         assert isinstance(result.exception, ControlError | None), repr(result.exception)
         return result.output, str(result.exception or "")
 
-    client = SimpleNamespace(listing=listing, backups=backups, masters=[peer(MASTER)])
+    client = SimpleNamespace(listing=listing, backups=backups, masters=[peer(MASTER)], outside={})
     for module in (commands, export):
         monkeypatch.setattr(module, "VolumeClient", lambda _: client)
     monkeypatch.setattr(export, "_export", copy)
