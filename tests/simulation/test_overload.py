@@ -29,7 +29,7 @@ def test_overloaded_machines_form_one_cluster():
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     ("module", "name", "value", "seed"),
-    [(election, "STALLED", 1.5, 0), (failure_detector, "MAX_DELAY", 0.0, 16)],  # few seeds expose the second
+    [(election, "STALLED", 1.5, 0), (failure_detector, "MAX_DELAY", 0.0, 2)],  # few seeds expose the second
     ids=["rounds time out", "late answers are dropped"],
 )
 def test_the_overload_scenario_fails_with_timeouts_that_are_too_short(monkeypatch, module, name, value, seed):
