@@ -287,6 +287,11 @@ async def test_the_advice_for_the_cordon_of_an_abandoned_removal_clears_the_find
     async def kubectl(*words: str) -> str:
         return (await cluster.master.machine.run("k3s", "kubectl", *words)).stdout
 
+    # The master would end the cordon of a ready machine by itself.
+    admin = [Agent(cluster.admin)]
+    await kairos(worker.machine, "engine", "stop")
+    await until([cluster.master], lambda seen: seen[0]["verdict"]["code"] == "machines-stopped", TIMEOUT, "the stop")
+
     # The state of a backup that is so old that the network has forgotten the Node's machine.
     records = ("configmap", "kairos-nodes", "--namespace=kube-system")
     data = json.loads(await kubectl("get", *records, "-o", "json"))["data"]
@@ -298,9 +303,9 @@ async def test_the_advice_for_the_cordon_of_an_abandoned_removal_clears_the_find
     cluster.master.machine.path("/run/records.json").write_text(json.dumps(changed))
     await kubectl("delete", *records)
     await kubectl("create", "-f", "/run/records.json")
-    await kairos(worker.machine, "engine", "stop")
+    await cluster.master.stop()  # it checks the Nodes when it starts, as after a restore
+    await cluster.master.start()
 
-    admin = [Agent(cluster.admin)]
     [status] = await until(admin, lambda seen: seen[0]["verdict"]["code"] == "stale-cordon", TIMEOUT, "the finding")
     await kubectl(*status["verdict"]["commands"][0].split()[1:])
     await until(admin, lambda seen: seen[0]["verdict"]["code"] == "machines-stopped", TIMEOUT, "it has cleared")
