@@ -24,7 +24,7 @@ from kairos_sdk.offsite.store import Store, StoredFile
 from kairos_sdk.offsite_settings import OffsiteSettings
 
 OPERATOR = Identity(b"o" * 32)
-STRANGER = Identity(b"s" * 32)
+OUTSIDER = Identity(b"s" * 32)
 KEY = IndexKey.derive(OPERATOR, b"1" * 16)
 INDEX = Index(
     cluster_uid="a", kind="volumes", time=1000, files={"cluster-a/x": StoredFile(1, "0" * 64)}, content={"claims": 1}
@@ -43,7 +43,7 @@ async def test_the_operator_key_alone_finds_the_newest_index_even_after_a_wrong_
     first = await write_index(store, INDEX, KEY, None)
     second = await write_index(store, replace(INDEX, time=5), KEY, first)
     assert await list_clusters(store) == ["a"]
-    assert await read_index(store, "a", "volumes", [STRANGER, OPERATOR]) == IndexSearch(second)
+    assert await read_index(store, "a", "volumes", [OUTSIDER, OPERATOR]) == IndexSearch(second)
     assert (second.files, second.content) == (INDEX.files, INDEX.content)
     assert json.loads((tmp_path / NAME).read_text())["index"]["time"] == 1000
 
@@ -52,7 +52,7 @@ async def test_forged_cut_and_replayed_indexes_leave_the_last_valid_one(store):
     old = await write_index(store, INDEX, KEY, None)
     good = await write_index(store, INDEX, KEY, old)
     planted = {
-        2000: encode_index(INDEX, 2000, IndexKey.derive(STRANGER, KEY.salt)),
+        2000: encode_index(INDEX, 2000, IndexKey.derive(OUTSIDER, KEY.salt)),
         2001: encode_index(INDEX, 2001, KEY)[:-20],
         2002: encode_index(INDEX, old.number, KEY),
         2003: encode_index(replace(INDEX, cluster_uid="b", files={}), 2003, KEY),
@@ -84,7 +84,7 @@ async def test_an_index_names_only_files_of_its_cluster(store, name):
 
 
 async def test_only_old_indexes_with_the_same_key_and_cluster_are_deleted(store):
-    await write_index(store, replace(INDEX, time=7), IndexKey.derive(STRANGER), None)
+    await write_index(store, replace(INDEX, time=7), IndexKey.derive(OUTSIDER), None)
     await write_index(store, replace(INDEX, cluster_uid="b", files={}, time=8), KEY, None)
     newest = None
     for _ in range(5):
@@ -96,7 +96,7 @@ async def test_only_old_indexes_with_the_same_key_and_cluster_are_deleted(store)
 def test_each_setup_of_a_cluster_gives_the_same_key_until_the_operator_key_changes():
     key = IndexKey.of_cluster(OPERATOR, "a")
     assert key == IndexKey.of_cluster(OPERATOR, "a") == IndexKey.derive(OPERATOR, key.salt)
-    assert key.salt not in (IndexKey.of_cluster(OPERATOR, "b").salt, IndexKey.of_cluster(STRANGER, "a").salt)
+    assert key.salt not in (IndexKey.of_cluster(OPERATOR, "b").salt, IndexKey.of_cluster(OUTSIDER, "a").salt)
 
 
 def test_the_key_passes_through_the_settings_and_is_never_shown():

@@ -21,7 +21,7 @@ from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_testing.seaweedfs import KEEPING_BUCKET, SeaweedFS
 
 DAY = 86400
-STRANGER = Identity(b"s" * 32)
+OUTSIDER = Identity(b"s" * 32)
 
 
 @pytest.fixture
@@ -158,7 +158,7 @@ async def test_the_backup_of_an_empty_cluster_is_not_copied_while_a_restore_repl
 
 async def test_a_restore_accepts_only_what_a_valid_index_names(network, nas):
     [boss] = await network.with_master()
-    await copy_all(boss, settings_for(nas, STRANGER), [of_cluster(boss, "planted")])
+    await copy_all(boss, settings_for(nas, OUTSIDER), [of_cluster(boss, "planted")])
     with pytest.raises(FleetError, match=r"no index in .* is valid"):
         await download(nas)
 
@@ -166,7 +166,7 @@ async def test_a_restore_accepts_only_what_a_valid_index_names(network, nas):
     genuine = boss.record(time=2)
     planted = boss.record(time=3)
     await copy_all(boss, settings_for(nas, network.operator), [older, genuine])
-    await copy_all(boss, settings_for(nas, STRANGER), [planted])
+    await copy_all(boss, settings_for(nas, OUTSIDER), [planted])
     assert await download(nas) == genuine.id
     with pytest.raises(FleetError, match="is not the ID of one backup"):
         await download(nas, planted.id)
@@ -195,9 +195,9 @@ async def test_the_clusters_file_needs_the_operators_signature(network, nas):
     [index] = nas.rglob("*.json")
     named = json.loads(index.read_bytes())["index"]["content"]["cluster_file"]
     data = (nas / named["file"]).read_bytes()
-    assert open_cluster_file(data, bytes.fromhex(named["signature"]), [STRANGER, network.operator]) == "p2p: {}"
+    assert open_cluster_file(data, bytes.fromhex(named["signature"]), [OUTSIDER, network.operator]) == "p2p: {}"
     with pytest.raises(FleetError, match="has not signed it"):
-        open_cluster_file(data, STRANGER.sign(b"kairos cluster file 1" + data), [network.operator])
+        open_cluster_file(data, OUTSIDER.sign(b"kairos cluster file 1" + data), [network.operator])
 
 
 async def test_a_copy_is_late_after_two_missed_backups_unless_the_machine_has_just_woken(network):
