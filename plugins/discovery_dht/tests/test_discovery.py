@@ -1,4 +1,5 @@
 import asyncio
+import functools
 import json
 import selectors
 import socket
@@ -55,15 +56,23 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         return socket.getaddrinfo(host, port, type=type, flags=socket.AI_NUMERICHOST)
 
 
-def test_dht_discovery_passes_the_discovery_contract_tests():
-    async def check():
-        wire = Wire()
-        server = await running(make(SERVER), FakeDiscoveryHost("of somebody else", 6881, wire=wire))
-        await check_discovery(lambda: make(SERVER), wire=wire)
-        await ended(server)
+def in_virtual_time(test):
+    """Run an asynchronous test on a VirtualTimeLoop."""
 
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        runner.run(check())
+    @functools.wraps(test)
+    def run(**fixtures):
+        with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+            runner.run(test(**fixtures))
+
+    return run
+
+
+@in_virtual_time
+async def test_dht_discovery_passes_the_discovery_contract_tests():
+    wire = Wire()
+    server = await running(make(SERVER), FakeDiscoveryHost("of somebody else", 6881, wire=wire))
+    await check_discovery(lambda: make(SERVER), wire=wire)
+    await ended(server)
 
 
 async def test_a_disabled_dht_is_reported_and_sends_nothing(caplog):
@@ -79,6 +88,7 @@ async def test_a_disabled_dht_is_reported_and_sends_nothing(caplog):
     await ended(task)
 
 
+@in_virtual_time
 async def test_doctor_reports_an_unresponsive_bootstrap_node():
     discovery = make(SERVER)
     assert not discovery.examine(), "there are no findings before the discovery runs"
@@ -89,6 +99,7 @@ async def test_doctor_reports_an_unresponsive_bootstrap_node():
     await ended(task)
 
 
+@in_virtual_time
 async def test_responding_dht_nodes_are_saved_across_restarts(tmp_path):
     class Saving(FakeDiscoveryHost):
         state_directory = tmp_path
@@ -107,6 +118,7 @@ async def test_responding_dht_nodes_are_saved_across_restarts(tmp_path):
     await ended(*servers)
 
 
+@in_virtual_time
 async def test_a_running_node_does_not_keep_writing_its_dht_nodes(tmp_path, monkeypatch):
     class Saving(FakeDiscoveryHost):
         state_directory = tmp_path
