@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import io
+import os
 import sys
 
 import click
 
 from kairos_app.cli.group import LazyGroup
 from kairos_app.cli.options import cluster_option
+from kairos_app.cli.output import printable
 from kairos_core.version import __version__
 
 
@@ -26,4 +29,19 @@ def main() -> None:
         for stream in (sys.stdin, sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper):
                 stream.reconfigure(encoding="utf-8", errors=stream.errors)
-    kairos(prog_name="kairos")
+    try:
+        kairos(prog_name="kairos")
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        _discard_unwritable_output()
+        target = f" to {printable(error.filename)}" if error.filename else ""
+        sys.exit(f"Error: cannot write{target}: {error.strerror}. Free some space, and run the command again")
+
+
+def _discard_unwritable_output() -> None:
+    """Keep Python from reporting a full disk again, when it flushes the standard output at exit."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -289,3 +289,13 @@ def test_a_question_without_a_terminal_says_how_to_continue(
     assert result.exit_code == 1
     assert advice in result.output
     assert CliRunner().invoke(kairos, ["asks", name], input="y\n").exit_code == 0
+
+
+@pytest.mark.parametrize("words", [["--help"], ["completion", "bash"]])
+def test_output_to_a_full_disk_gets_an_error_of_one_line(words):
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}
+    with open("/dev/full", "w") as full:
+        command = [sys.executable, "-m", "kairos_core.cli", *words]
+        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, env=environment, text=True, check=False)
+    error = "Error: cannot write: No space left on device. Free some space, and run the command again\n"
+    assert (done.returncode, done.stderr) == (1, error)
