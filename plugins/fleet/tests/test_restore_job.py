@@ -73,6 +73,29 @@ async def test_a_restore_request_must_be_signed_and_name_the_current_cluster_gen
     assert "cannot restore backups" in answer.message
 
 
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["while it runs", "while its agent is stopped"])
+async def test_a_node_stops_reporting_work_whose_request_is_withdrawn(tmp_path, monkeypatch, is_restarted):
+    async def never_end(request, host, staging):
+        await asyncio.Future()
+
+    async def until_state_is(state):
+        async with asyncio.timeout(30):
+            await host.wait_until(lambda: host.published(TOPIC).get(host.me.peer, {}).get("state") == state)
+
+    monkeypatch.setattr("kairos_fleet.restore.tasks.carry_out", never_end)
+    host = Host(tmp_path)
+    host.signed["c"] = request("interrupted")
+    async with running(RestoreJob(), host):
+        await until_state_is("working")
+        if not is_restarted:
+            host.signed.clear()
+            host.wake()
+            await until_state_is("")
+    host.signed.clear()
+    async with running(RestoreJob(), host):
+        await until_state_is("")
+
+
 async def test_after_a_reboot_only_the_complete_snapshot_of_the_ordered_restore_is_kept(tmp_path: Path) -> None:
     staging = Staging(tmp_path)
     for origin in ("ordered", "withdrawn", "incomplete"):

@@ -41,6 +41,7 @@ class RestoreJob(Job):
         self._request = None
         staging = Staging(host.state_directory)
         self._progress = Progress.from_json(host.published(TOPIC).get(host.me.peer, {}))
+        self._clear_abandoned_work(host)
         await staging.load()
         async with asyncio.TaskGroup() as tasks:
             work: asyncio.Task[None] | None = None
@@ -93,9 +94,10 @@ class RestoreJob(Job):
         """Carry out a request of a restore, move or grow command, after the previous request has ended."""
         if previous is not None:
             await asyncio.wait([previous])
+            self._clear_abandoned_work(host)
         if request is None or request != self._request:
             return
-        if self._progress.request != request.id or self._progress.state == State.WORKING:  # else: before a restart
+        if self._progress.request != request.id:  # else it was answered before a restart
             await self._carry_out(host, staging, request)
         if request.task is Task.STAGE and not request.is_test and self._progress.state == State.DONE:
             await self._await_order(host, staging, request)
@@ -125,6 +127,11 @@ class RestoreJob(Job):
             await _until_ordered(host, request)
         if request.id not in staging.staged:
             await self._carry_out(host, staging, request)
+
+    def _clear_abandoned_work(self, host: JobHost) -> None:
+        """Stop reporting work that a withdrawn request or a restart has ended. Call this only while none runs."""
+        if self._progress.state == State.WORKING:
+            self._publish(host, request="", state="")
 
     def _publish(self, host: JobHost, **changes: object) -> None:
         progress = replace(self._progress, **changes)  # type: ignore[arg-type]
