@@ -28,13 +28,10 @@ from kairos_notify.samples import Sample
 from kairos_notify.saved_record import SavedRecord
 from kairos_notify.senders import Sender, senders_of, topic_of
 from kairos_notify.tracker import Tracker
+from kairos_notify.turn import Turn
 
-TAKE_OVER = 97.0
-"""Seconds that a sender gives each earlier one. That covers the offset between their checks, and a slow delivery.
-
-It is no multiple of the time between checks. Senders that have restarted together check at the same moments, and one
-would take over just as the other delivers.
-"""
+TAKE_OVER = 90.0
+"""Seconds that a sender gives each earlier one. That covers the offset between their checks, and a slow delivery."""
 
 WARM_UP = 60.0
 """Seconds after a start or a freeze in which a sender only listens, since its record may be outdated."""
@@ -68,6 +65,7 @@ class Channel:
         self._me = host.me.peer
         self._endpoint = Endpoint(host, destination, key)
         self.heartbeat = Heartbeat(host, destination, self._endpoint)
+        self.turn = Turn(host, destination.id)
         self._tracker = Tracker()
         self._sample = Sample()
         self._observed = 0.0  # seconds without a gap
@@ -123,13 +121,17 @@ class Channel:
             self._changed.clear()
             self._follow()
             self._publish()
-            at, work = min(self._next_message(), self._next_beat(), key=lambda plan: plan[0])
-            if at <= time.monotonic():
-                self._note(await work())
-                continue
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(at - time.monotonic(), LAST_RETRY)):
-                    await self._changed.wait()
+            message_at, deliver = self._next_message()
+            message_at = max(message_at, self.turn.yields_until)
+            beat_at, beat = self._next_beat()
+            if (seconds := min(message_at, beat_at) - time.monotonic()) > 0:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(min(seconds, LAST_RETRY)):
+                        await self._changed.wait()
+            elif message_at <= beat_at:
+                await self._take_turn(deliver)
+            else:
+                self._note(await beat())
 
     async def cancel_silence(self) -> bool:
         """Cancel ntfy's scheduled message. Return False if that keeps failing."""
@@ -245,6 +247,17 @@ class Channel:
         asked = [] if self._failure else earlier  # only an attempt of its own can end this sender's failure
         return at, lambda: self.heartbeat.take_turn(asked, self._senders)
 
+    async def _take_turn(self, deliver: Callable[[], Awaitable[Answer]]) -> None:
+        """Deliver, unless another sender just does or has done so. Then this one's wait begins again."""
+        versions = self._record.versions
+        with self.turn.taken():
+            is_granted = await self.turn.is_granted_by(self._earlier())
+            self._follow()
+            if is_granted and self._record.versions == versions:
+                self._note(await deliver())
+            else:
+                self._due_since = None
+
     async def _test(self) -> Answer:
         answer, has_silence = await self._endpoint.test()
         if not answer.reason:
@@ -275,6 +288,7 @@ class Channel:
         # The stored form has shorter texts. With it, this sender's record equals the others' copies.
         self._record = read_record(record.advanced(str(self._me), network_time(self._host)).to_entry())
         self._due_since = None
+        self.turn.note_delivery()
 
     def _note(self, answer: Answer) -> None:
         """Schedule the next attempt. One failure alone is not published, unless somebody waits for it."""

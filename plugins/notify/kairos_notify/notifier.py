@@ -84,6 +84,8 @@ class Notifier:
             return {"key": seal_key(peer, channel.key).hex()}
         if request.get("request") == "beating":
             return {"is_beating": channel.heartbeat.is_beating}
+        if request.get("request") == "take-over":
+            return channel.turn.answer()
         raise ControlError("the Kairos version on this machine does not know the request. Upgrade Kairos")
 
     def _interval(self) -> float:

@@ -10,6 +10,8 @@ from kairos_testing.lifecycle.sequence import without
 from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, new_world, play_virtual
 from kairos_testing.virtual import VirtualRunner
 
+pytestmark = pytest.mark.timeout(900)
+
 
 def moves(text):
     return [Move.parse(word) for word in text.split()]
@@ -68,7 +70,7 @@ def test_a_lasting_problem_without_a_message_fails_a_life(runner):
 
 
 @pytest.mark.thorough
-def test_senders_that_have_restarted_together_do_not_send_the_same_message(runner):
+def test_a_sender_does_not_take_over_a_message_that_the_first_one_is_delivering(runner):
     life = (
         "volume-export:685 apply:236 lasting-power-cut:309 apply:334 interrupt:872 during-volume-move:24+partition "
         "replace:994 add:786+wrong-clock image-push:256 undo:370 notify:711+lost-disk restore-elsewhere:601+suspend "
