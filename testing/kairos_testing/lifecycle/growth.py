@@ -15,6 +15,7 @@ SLACK = {"entries": 4, "tasks": 3, "sockets": 3, "files": 3, "items": 8, "bytes"
 """For each unit, a further amount. It covers work in progress, and the few objects that the user adds in a year."""
 
 LIMITS = {
+    "Enrollment._away": 3 + 2 * 3,  # after a jump in time, both peers are listed; a former peer would exceed it
     "Gossip._nonces": 2 * REPLAY_MEMORY + 2,  # a pair of sets
     "MemberState.overdue": 3 * 4 * 3,  # for each of three peers, four pairs; those of former peers would exceed it
     "SystemClock._heard": MAX_CLOCKS,
