@@ -67,10 +67,10 @@ def test_machines_behind_all_kinds_of_routers_become_one_cluster() -> None:
     names = header.split()[1:]
     assert [name.partition("-")[0] for name in names] == ["home"] * 2 + ["shop"] * 2 + ["office"] * 2
     for one, line in zip(names, lines, strict=True):
-        ways = dict(zip(names, line.split()[1:], strict=True))
+        ways = dict(zip(names, re.split("  +", line.strip())[1:], strict=True))
         remote = {other: "relay" if "office" in one + other else "punched" for other in names}
         expected = remote | {other: "direct" for other in names if other[:4] == one[:4]}
-        assert ways == expected | {one: "-"}
+        assert ways == expected | {one: "-"}, stdout
 
 
 def test_two_machines_become_one_cluster(tmp_path: Path) -> None:
