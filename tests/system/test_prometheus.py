@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from kairos_testing.agents import Network, install_engine, launch, until
+from kairos_testing.agents import CONFIG, Network, install_engine, launch, until
 from kairos_testing.fleets import LabFleet
 from kairos_testing.lab import Lab, Machine
 from kairos_testing.volumes import add_fake_volume
@@ -40,6 +40,8 @@ async def test_prometheus_scrapes_through_the_vpn_and_raises_an_alert_for_a_dead
     await fleet.wait_until_ready()
     assert "Set p2p.metrics.enable to true" in await fleet.kairos("metrics", "config", code=1)
     await fleet.apply("p2p: {metrics: {enable: true}}")
+    master.machine.path("/var/lib/nas").mkdir()
+    await fleet.kairos("backup", "mirror", "/var/lib/nas", "--node", "master", "--config", CONFIG, "--yes")
 
     await add_fake_volume(master.machine, "db", "worker", "", local=None, csi={"driver": "example.org"})
     laptop, rules = fleet.laptop.machine, await fleet.kairos("metrics", "rules")
