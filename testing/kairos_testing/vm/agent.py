@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kairos_testing.lab import LabError
-from kairos_testing.vm.machine import VirtualMachine
+from kairos_testing.vm.machine import STARTED, VirtualMachine
 
 UNIT = "kairos.service"
 SOCKET = "/run/kairos/api.sock"
@@ -31,14 +31,14 @@ class VirtualAgent:
         await self.machine.run("python3", "-c", STAND_IN)
         await self.machine.write("/etc/kairos/kairos.yaml", cloud_config, 0o600)
         if self._unit is None:
-            await self.machine.run("kairos", "install", "--no-now", timeout=120.0)
+            await self.machine.run("kairos", "install", "--no-now", timeout=STARTED)
             return
         await self.machine.write(f"/etc/systemd/system/{UNIT}", self._unit)
         await self.machine.run("systemctl", "daemon-reload")
 
     async def start(self) -> None:
         """Start the agent now and at every boot."""
-        await self.machine.run("systemctl", "enable", "--now", UNIT)
+        await self.machine.run("systemctl", "enable", "--now", UNIT, timeout=STARTED)
 
     async def status(self) -> Mapping[str, Any] | None:
         """Return the agent's status, or None if it does not respond. Raises LabError if it has exited."""

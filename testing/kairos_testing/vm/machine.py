@@ -27,6 +27,12 @@ ANSWERED = 15.0
 TRANSLATED = 64
 """Megabytes of QEMU's translation cache, without KVM. A larger cache slows down each reset, which clears it."""
 
+STARTED = 600.0
+"""Seconds in which a service must start. Without KVM, an agent can need more than systemd's default of 90."""
+
+_WITHOUT_KVM = f"norandmaps systemd.default_timeout_start_sec={STARTED:.0f}"
+"""Kernel parameters. If programs were loaded at random addresses, QEMU would translate them again for each process."""
+
 
 @dataclass(frozen=True, slots=True)
 class Hardware:
@@ -165,7 +171,7 @@ class VirtualMachine:
         kernel = (
             "root=/dev/nvme0n1 rootfstype=ext4 rw console=ttyS0 quiet net.ifnames=0 mitigations=off panic=-1 audit=0 "
             f"systemd.show_status=0 systemd.hostname={self.name} systemd.machine_id={hardware.number:032x} "
-            f"{hardware.link}"
+            f"{hardware.link} {'' if has_kvm() else _WITHOUT_KVM}"
         )
         devices = (
             # Use one controller with two disks, since the order of two controllers is not stable.
