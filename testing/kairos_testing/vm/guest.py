@@ -38,9 +38,9 @@ class Guest:
                 # Retry instead of waiting once, since a request sent during a reset may be lost.
                 await self._channel.synchronise(min(10.0, timeout))
                 return
-            except LabError:
+            except LabError as error:
                 if time.monotonic() > deadline:
-                    raise
+                    raise LabError(f"{self.name} has not booted within {timeout:g} s: {error}") from None
                 await asyncio.sleep(0.2)
 
     def close(self) -> None:
