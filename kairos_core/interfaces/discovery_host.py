@@ -29,7 +29,8 @@ class ExternalAddressSource:
     async def outside_of(self, udp: socket.socket) -> Address | None:
         """Ask remote hosts for the external address of a bound UDP socket; None if unknown after half a second.
 
-        Lets the node publish its NAT port before any peer has replied. Other datagrams that arrive meanwhile are lost.
+        Lets the node publish its NAT port before any peer has replied. The socket may be in use, so avoid reading from
+        it: the datagrams that you read are lost to its owner.
         """
         return None
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import secrets
 import socket
+import sys
+from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from kairos_core import Address, ProtocolError
 from kairos_discovery_dht.krpc import ID, Reply, decode_message, encode_query
@@ -19,33 +21,59 @@ REPLY_TIMEOUT = 0.4
 
 
 async def query_external_address(udp: socket.socket, nodes: Sequence[Address], agreeing: int = 2) -> Address | None:
-    """Ask DHT nodes for a socket's external address. Return None unless enough nodes (`agreeing`) report the same one.
+    """Ask DHT nodes for a socket's external address. Return None unless enough hosts (`agreeing`) report the same one.
 
-    Other datagrams that arrive meanwhile are lost.
+    The socket may be in use: the queries and replies pass through other sockets on its port.
     """
-    loop = asyncio.get_running_loop()
-    transaction = secrets.token_bytes(4)
-    query = encode_query(transaction, secrets.token_bytes(ID), b"ping", {})
-    reported: dict[str, Address] = {}
-    was_blocking = udp.getblocking()
-    udp.setblocking(False)
+    one_per_host = {node.host: node for node in nodes[:ASKED]}.values()
+    queries = [asyncio.create_task(_ask(udp, node)) for node in one_per_host]
+    reports = Counter[Address]()
     try:
-        for node in nodes[:ASKED]:
-            with suppress(OSError):
-                udp.sendto(query, _name(node, udp.family))
-        with suppress(TimeoutError, OSError):
-            async with asyncio.timeout(REPLY_TIMEOUT):
-                while True:
-                    data, source = await loop.sock_recvfrom(udp, 2048)
-                    with suppress(ProtocolError):
-                        reply = decode_message(data)
-                        if isinstance(reply, Reply) and reply.transaction == transaction and reply.seen is not None:
-                            reported[source[0]] = reply.seen
-                            if list(reported.values()).count(reply.seen) >= agreeing:
-                                return reply.seen
+        for query in asyncio.as_completed(queries):
+            if (seen := await query) is not None:
+                reports[seen] += 1
+                if reports[seen] >= agreeing:
+                    return seen
     finally:
-        udp.setblocking(was_blocking)
+        for each in queries:
+            each.cancel()
+        await asyncio.gather(*queries, return_exceptions=True)
     return None
+
+
+async def _ask(udp: socket.socket, node: Address) -> Address | None:
+    """Return the address at which one DHT node sees the socket's port, or None if the node does not tell in time."""
+    transaction = secrets.token_bytes(4)
+    with suppress(OSError, TimeoutError), closing(socket.socket(udp.family, socket.SOCK_DGRAM)) as own:
+        _connect_from_port_of(udp, own, node)
+        own.send(encode_query(transaction, secrets.token_bytes(ID), b"ping", {}))
+        async with asyncio.timeout(REPLY_TIMEOUT):
+            while True:
+                with suppress(ProtocolError):
+                    reply = decode_message(await asyncio.get_running_loop().sock_recv(own, 2048))
+                    if isinstance(reply, Reply) and reply.transaction == transaction:
+                        return reply.seen
+    return None
+
+
+def _connect_from_port_of(udp: socket.socket, own: socket.socket, node: Address) -> None:
+    """Bind `own` to the port of `udp`, and connect it, so that it receives only the node's datagrams. Raises OSError.
+
+    Unlike SO_REUSEADDR, SO_REUSEPORT shares a port only among the sockets of one user. Source: socket(7).
+    """
+    if sys.platform == "win32":
+        raise OSError("Windows has no SO_REUSEPORT")
+    own.setblocking(False)
+    if udp.family == socket.AF_INET6:
+        own.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    was_shared = udp.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT)
+    udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    try:
+        own.bind(udp.getsockname())
+        own.connect(_name(node, udp.family))
+    finally:
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, was_shared)
 
 
 def _name(address: Address, family: int) -> tuple[str, int]:

@@ -52,3 +52,27 @@ async def test_one_reply_reveals_the_external_address_if_no_confirmation_is_requ
     with socket.socket(type=socket.SOCK_DGRAM) as udp, node("127.0.0.1", SEEN) as only:
         udp.bind(("127.0.0.1", 0))
         assert await query_external_address(udp, [only], agreeing=1) == SEEN
+
+
+async def test_two_nodes_on_one_host_do_not_confirm_each_other():
+    with socket.socket(type=socket.SOCK_DGRAM) as udp, node("127.0.0.1", SEEN) as one, node("127.0.0.1", SEEN) as other:
+        udp.bind(("127.0.0.1", 0))
+        assert await query_external_address(udp, [one, other]) is None
+
+
+async def test_the_socket_keeps_its_datagrams_and_its_port_during_a_query():
+    with ExitStack() as stack:
+        udp, silent, peer, rival = (stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(4))
+        udp.bind(("127.0.0.1", 0))
+        udp.settimeout(5)
+        silent.bind(("127.0.0.1", 0))
+        silent.setblocking(False)
+        query = asyncio.create_task(query_external_address(udp, [Address(*silent.getsockname())]))
+        _, source = await asyncio.get_running_loop().sock_recvfrom(silent, 2048)
+        assert source == udp.getsockname()
+        peer.sendto(b"data", source)
+        assert await query is None
+        assert udp.recv(2048) == b"data"
+        rival.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        with pytest.raises(OSError, match="in use"):
+            rival.bind(source)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
@@ -13,7 +14,7 @@ from typing import Any
 
 from kairos_core import Attachment, Finding, Network, NetworkError, NetworkHost, PeerId, VpnSettings, netlink
 from kairos_net_vpn import preflight
-from kairos_net_vpn.dataplane.messages import Configure
+from kairos_net_vpn.dataplane.messages import Configure, Stats
 from kairos_net_vpn.host import masquerade
 from kairos_net_vpn.host.device import TunDevice
 from kairos_net_vpn.host.lan import is_up
@@ -21,7 +22,7 @@ from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.members.admin_requests import UNCHECKED, AdminRequests, ThisNode
 from kairos_net_vpn.members.checks import DROP_WINDOW, Condition, diagnose
 from kairos_net_vpn.members.exits import Exits, remove_leftovers
-from kairos_net_vpn.members.external_endpoints import OutsideEndpoints
+from kairos_net_vpn.members.external_endpoints import OutsideEndpoints, QuerySchedule
 from kairos_net_vpn.members.guest_rules import GuestRules, configure_guests
 from kairos_net_vpn.members.report import DataPlaneState, report
 from kairos_net_vpn.members.roster import Roster, make_roster
@@ -119,10 +120,9 @@ class VpnNetwork(Network):
             device.set_persistent(host.is_needed and handover_socket is not None)
             if running is not None:
                 device.adopt(running.tun)
-            outside = await host.outside_of(udp) if running is None else None  # before the data plane reads from it
+            outside = await host.outside_of(udp) if running is None else None
             supervisor = DataPlaneSupervisor(configure, udp, device, _counter(host), handover_socket=handover_socket)
-            port = udp.getsockname()[1]
-            node = _AttachedNode(host, settings, supervisor, device, port=port, lan=lan, timing=self._timing)
+            node = _AttachedNode(host, settings, supervisor, device, udp=udp, lan=lan, timing=self._timing)
             node.outside.mirrored = outside
             try:
                 await supervisor.start(running)
@@ -187,7 +187,7 @@ class _AttachedNode:
         supervisor: DataPlaneSupervisor,
         device: TunDevice,
         *,
-        port: int,
+        udp: socket.socket,
         lan: Lan,
         timing: Timing,
     ) -> None:
@@ -200,6 +200,8 @@ class _AttachedNode:
         self._pods = PodRoutes(host, device.name, VPN_TOPIC, kernel=device.kernel)
         if self._pods.pods.own:  # a new data plane must accept packets for these pods from the start
             supervisor.set_pods(map(str, self._pods.pods.own))
+        self._udp = udp
+        port: int = udp.getsockname()[1]
         self._port = port
         self._lan = lan
         self._key = host.identity.exchange_key("vpn").public_key().public_bytes_raw()
@@ -219,6 +221,7 @@ class _AttachedNode:
             GuestFilter(settings, host.state_directory, address=device.address.ip, ula=ula, kernel=device.kernel)
         )
         self.outside = OutsideEndpoints()
+        self._outside_queries = QuerySchedule()
         self._awaited: dict[bytes, float] = {}  # when each live peer was first seen
         self._dead_peers = DeadPeerDetection()
         self._drops = RecentDrops(DROP_WINDOW)
@@ -314,11 +317,18 @@ class _AttachedNode:
                 self._publish()
             stats = await self._supervisor.stats()
             if stats is not None:
-                self.outside.reported = stats.seen
                 now = asyncio.get_running_loop().time()
                 self._dead_peers.note(stats, now)
                 self._drops.note(stats, now)
+                await self._update_outside(stats, now)
             self._refresh()
+
+    async def _update_outside(self, stats: Stats, now: float) -> None:
+        """Take this node's external endpoints from the peers' reports, and ask the DHT if those do not suffice."""
+        self.outside.reported = stats.seen
+        peers = self._roster[1].peers if self._roster is not None else {}
+        if self._outside_queries.is_due(peers, stats, self._dead_peers.unanswered(now), now):
+            self.outside.mirrored = await self._host.outside_of(self._udp) or self.outside.mirrored
 
     def _publish_seen(self) -> None:
         """Publish this node's external (NAT) endpoints in the ledger if they have changed."""

@@ -28,9 +28,16 @@ class Router(StrEnum):
     """The NAT type of a lab router. Every type of router drops unsolicited incoming packets."""
 
     USUAL = "usual"  # keeps the source port if possible, so hole punching works
+    RENUMBERING = "renumbering"  # picks another source port, but the same for each destination, so hole punching works
     SYMMETRIC = "symmetric"  # uses a new port for each destination, so hole punching fails
     NO_UDP = "no-udp"  # lets no UDP through, as in some offices and hotels
 
+
+_NAT = {
+    Router.SYMMETRIC: "masquerade random,fully-random",
+    # Linux keeps a source port that is in the range, so the range lies between well-known and ephemeral ports.
+    Router.RENUMBERING: "meta l4proto { udp, tcp } masquerade to :20000-29999",
+}
 
 _RULES = """
 table ip router {{ }}
@@ -96,7 +103,7 @@ async def configure_router(lab: Lab, name: str, kind: Router) -> None:
     """Change the NAT type of a site's router, keeping its existing connections. Raises LabError."""
     router = next(machine for machine in lab.machines if machine.name == name)
     udp = "iifname eth0 meta l4proto udp drop; oifname eth0 meta l4proto udp drop;" if kind is Router.NO_UDP else ""
-    nat = "masquerade random,fully-random" if kind is Router.SYMMETRIC else "masquerade"
+    nat = _NAT.get(kind, "masquerade")
     router.path("/run/router.nft").write_text(_RULES.format(udp=udp, nat=nat))
     await router.run("nft", "-f", "/run/router.nft")
 
