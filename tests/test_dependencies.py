@@ -21,7 +21,10 @@ PARTS |= dict.fromkeys(
 )  # Python 3.14 has the second, and lacks the first
 """Packages that come with another distribution, which is declared instead."""
 
-OPTIONAL = {"kairos-core": {"kairos-testing"}, "kairos-testing": {"py-rattler", "greenlet", "kairos-engine-k3s"}}
+OPTIONAL = {
+    "kairos-core": {"kairos-testing"},
+    "kairos-testing": {"py-rattler", "greenlet", "libtorrent", "kairos-engine-k3s"},
+}
 """The dependencies that only one feature needs. test_layers.py says which modules may import them."""
 
 PROGRAMS = {"pip"}

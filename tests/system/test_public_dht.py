@@ -7,21 +7,19 @@ uplink, so it is safe to enable the public DHT here.
 from __future__ import annotations
 
 import asyncio
-import sys
 import time
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 
 import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, Status, install_engine, until
 from kairos_testing.lab import Lab, Machine
+from kairos_testing.lab.dht import NODES, serve_dht
 from kairos_testing.lab.site import add_site
 
 pytestmark = pytest.mark.system
 pytest.importorskip("libtorrent", reason="no libtorrent for this architecture or this Python")
 
-NODES = 30
 ENTRIES = {"dht.libtorrent.org": 1, "dht.transmissionbt.com": 2, "router.bt.ouinet.work": 3}
 """The plugin's bootstrap hosts, and the numbers of the lab's nodes that replace them."""
 
@@ -35,14 +33,7 @@ STEP = 60.0
 async def add_public_dht(lab: Lab) -> Machine:
     """Start the machine that runs all DHT nodes, and wait until they know each other."""
     machine = await lab.add("mainline")
-    for number in range(1, NODES + 1):
-        await machine.run("ip", "address", "add", f"198.18.{number}.1/32", "dev", "eth0")
-    script = Path(__file__).with_name("mainline.py")
-    process = await machine.start(sys.executable, str(script), str(NODES), log="mainline")
-    async with asyncio.timeout(STEP):
-        while "ready" not in process.last_lines():
-            assert process.is_running, process.last_lines()
-            await asyncio.sleep(0.3)
+    await serve_dht(machine)
     return machine
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from kairos_core import Address, Discovery, DiscoveryHost, Finding, Reachability, Settings, Severity, setting
-from kairos_discovery_dht.policy import ENTRIES, OWN, PUBLIC, VARIABLE, for_metered_link, is_allowed
+from kairos_discovery_dht.policy import BOOTSTRAP_VARIABLE, ENTRIES, OWN, PUBLIC, VARIABLE, for_metered_link, is_allowed
 
 if TYPE_CHECKING:
     from kairos_discovery_dht.driver import DhtDriver
@@ -42,7 +42,7 @@ class DhtDiscovery(Discovery):
         self._policy = OWN if settings.bootstrap else PUBLIC
         if settings.metered:
             self._policy = for_metered_link(self._policy)
-        self._bootstrap = settings.bootstrap or ENTRIES
+        self._bootstrap = settings.bootstrap or _test_bootstrap() or ENTRIES
         self._haste = haste
         self._is_disabled = False
         self._driver: DhtDriver | None = None
@@ -76,12 +76,16 @@ class DhtDiscovery(Discovery):
         return self._driver.findings if self._driver is not None else []
 
 
+def _test_bootstrap() -> tuple[str, ...]:
+    return tuple(os.environ.get(BOOTSTRAP_VARIABLE, "").replace(",", " ").split())
+
+
 def _reason_disabled(settings: DhtSettings) -> str:
     """Return the reason why the DHT is disabled, or "" if it is enabled."""
     if settings.bootstrap:
         return ""
     if settings.disable_dht:
         return "is disabled: p2p.disable_dht is true, and p2p.bootstrap is empty"
-    if not is_allowed(os.environ):
+    if not is_allowed(os.environ) and not _test_bootstrap():
         return f"is disabled: {VARIABLE} turns off the public DHT, and p2p.bootstrap is empty"
     return ""

@@ -9,6 +9,10 @@ VARIABLE = "KAIROS_PUBLIC_DHT"
 """An environment variable of the agent. Any value except `on`, even a misspelt `off`, disables all queries to the
 public DHT and the DNS lookups for it."""
 
+BOOTSTRAP_VARIABLE = "KAIROS_DHT_BOOTSTRAP"
+"""An environment variable for tests: the nodes (`HOST:PORT`, separated by commas) of a DHT that replaces the public
+one, and is used with the same rules."""
+
 ENTRIES = ("dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bt.ouinet.work:6881")
 """The public bootstrap hosts, run by libtorrent, Transmission and Ouinet."""
 

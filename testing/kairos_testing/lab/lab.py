@@ -53,6 +53,8 @@ class Lab:
         systemd: bool = False,
     ) -> None:
         self.machines: list[Machine] = []
+        self.environment: dict[str, str] = {}
+        """More variables for the machines that are added from now on."""
         self._wanted = machines
         self._tunnel = tunnel
         self._forks = forks
@@ -149,7 +151,7 @@ class Lab:
         if self._kind is not Kind.PLAIN:
             # /root is the host's too, and kubectl would keep its cache there.
             environment |= {"PATH": f"{path}:/usr/local/bin", "HOME": "/var/lib/home"}
-        return environment
+        return environment | self.environment
 
 
 def _lock(directory: Path) -> int:

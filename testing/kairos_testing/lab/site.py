@@ -25,15 +25,21 @@ _SLOW = "slow"
 
 
 class Router(StrEnum):
-    """The NAT type of a lab router. Every type of router drops unsolicited incoming packets."""
+    """The NAT type of a lab router. All but the last two drop unsolicited incoming packets."""
 
     USUAL = "usual"  # keeps the source port if possible, so hole punching works
     RENUMBERING = "renumbering"  # picks another source port, but the same for each destination, so hole punching works
     SYMMETRIC = "symmetric"  # uses a new port for each destination, so hole punching fails
     NO_UDP = "no-udp"  # lets no UDP through, as in some offices and hotels
+    COUNTING = "counting"  # like SYMMETRIC, but each new port is the next higher one
+    TRACKING = "tracking"  # like USUAL, but an unsolicited packet reaches the router itself, and occupies the port
+    ONE_TO_ONE = "one-to-one"  # forwards all ports to the site's first machine, as in a cloud
 
+
+_COUNTED_PORTS = ", ".join(f"{number} : {30000 + number}" for number in range(4000))
 
 _NAT = {
+    Router.COUNTING: f"meta l4proto udp masquerade to :numgen inc mod 4000 map {{ {_COUNTED_PORTS} }}",
     Router.SYMMETRIC: "masquerade random,fully-random",
     # Linux keeps a source port that is in the range, so the range lies between well-known and ephemeral ports.
     Router.RENUMBERING: "meta l4proto { udp, tcp } masquerade to :20000-29999",
@@ -43,11 +49,12 @@ _RULES = """
 table ip router {{ }}
 delete table ip router
 table ip router {{
-    chain input {{ type filter hook input priority 0; iifname eth0 ct state new drop; }}
+    chain input {{ type filter hook input priority 0; {guard} }}
     chain forward {{ type filter hook forward priority 0; {udp}
         ct status dnat accept; iifname eth0 ct state new drop;
     }}
-    chain outside {{ type nat hook postrouting priority 100; oifname eth0 {nat}; }}
+    chain forwarded {{ type nat hook prerouting priority -100; {forwarded} }}
+    chain outside {{ type nat hook postrouting priority 100; oifname eth0 {nat}; oifname eth0 masquerade; }}
 }}
 """
 
@@ -102,10 +109,18 @@ async def add_neighbour(lab: Lab, site: str, name: str, number: int) -> Machine:
 async def configure_router(lab: Lab, name: str, kind: Router) -> None:
     """Change the NAT type of a site's router, keeping its existing connections. Raises LabError."""
     router = next(machine for machine in lab.machines if machine.name == name)
-    udp = "iifname eth0 meta l4proto udp drop; oifname eth0 meta l4proto udp drop;" if kind is Router.NO_UDP else ""
-    nat = _NAT.get(kind, "masquerade")
-    router.path("/run/router.nft").write_text(_RULES.format(udp=udp, nat=nat))
+    router.path("/run/router.nft").write_text(router_rules(kind, INSIDE))
     await router.run("nft", "-f", "/run/router.nft")
+
+
+def router_rules(kind: Router, first_machine: str) -> str:
+    """Return the nftables rules for IPv4 of a router whose external device is eth0."""
+    return _RULES.format(
+        guard="" if kind is Router.TRACKING else "iifname eth0 ct state new drop;",
+        udp="iifname eth0 meta l4proto udp drop; oifname eth0 meta l4proto udp drop;" if kind is Router.NO_UDP else "",
+        forwarded=f"iifname eth0 dnat to {first_machine};" if kind is Router.ONE_TO_ONE else "",
+        nat=_NAT.get(kind, "masquerade"),
+    )
 
 
 async def serve_port_control(lab: Lab, name: str, *, only_nat_pmp: bool = False) -> Process:
