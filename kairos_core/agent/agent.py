@@ -17,7 +17,6 @@ import platform
 import random
 import time
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from contextlib import closing
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -35,9 +34,7 @@ from kairos_core.deprecation import attribute_alias
 from kairos_core.errors import KairosError
 from kairos_core.gossip.membership import MAX_CANDIDATES, MemberState
 from kairos_core.gossip.state_machine import Gossip
-from kairos_core.host import netlink
 from kairos_core.host.fingerprint import FingerprintFile
-from kairos_core.host.lan_addresses import LanAddress, lan_addresses
 from kairos_core.host.memory import keep_small
 from kairos_core.host.netlink_events import cached_reads
 from kairos_core.interfaces import Discovery, NetworkHost, Stream
@@ -45,8 +42,9 @@ from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.kubernetes.connections import keep_connections
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address, PeerId, PodNetworks, Role
+from kairos_core.node.listed_members import ListedMembers
 from kairos_core.node.reconciler import Sources
-from kairos_core.node.state_machine import DEPARTURE_TIME, LOOK_AT_ADDRESSES, PureNode
+from kairos_core.node.state_machine import DEPARTURE_TIME, PureNode
 from kairos_core.registry.builtin_names import network_ports, wants_firewall
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.belongings import inherited_address, publish_set_aside_data
@@ -56,6 +54,7 @@ from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.jobs import JobRunner, NodeJobHost
 from kairos_core.runtime.leases import Leases
 from kairos_core.runtime.leave_requests import obey_leave_requests
+from kairos_core.runtime.local_networks import LocalNetworks
 from kairos_core.runtime.master_reports import publish_master_report
 from kairos_core.runtime.nat_traversal import GOSSIP, NatTraversal
 from kairos_core.runtime.networks import NetworkRunner
@@ -131,7 +130,7 @@ class Node:
         engine = assembly.engine_offer(config, plugins) if kind == "node" else None
         spec = assembly.make_spec(config, keyring, durable, kind, engine)
         trust_state = None if orders is None else self._load_trust_state(orders, terms, (identity, *keys))
-        self._lan_addresses: Callable[[], list[LanAddress]] = lan_addresses
+        self.lan = LocalNetworks()
         sources = Sources(random.SystemRandom(), self._metadata)
         self.driver = self._make_driver(identity)
         self._pure = PureNode(self.driver.replica, spec, durable, sources, trust_state)
@@ -259,6 +258,9 @@ class Node:
             wanted_addresses=wanted_addresses(self.config),
             leases=self.leases,
             inherited=lambda: inherited_address(self.reconciler),
+            lan=self.lan,
+            listed=self.listed,
+            is_bridge=self.kind == "operator",
         )
 
     async def run(self, serve: Callable[[Node], Work]) -> None:
@@ -315,7 +317,7 @@ class Node:
         works: list[Work] = [
             self._run_if_not_clone(self.reconciler.run),
             self._run_if_not_clone(self._networks.run),
-            self._follow_addresses(),
+            self.lan.follow(self._introduce, self._wait_again),
         ]
         works += [self.clone_detection.run(self._has_kubernetes), keep_small(), self._run_if_not_clone(self.jobs.run)]
         works.append(self._run_if_not_clone(self.leases.run))
@@ -419,16 +421,10 @@ class Node:
                 sessions.found(address)
             await asyncio.sleep(DISCOVER_AGAIN)
 
-    async def _follow_addresses(self) -> None:
-        await asyncio.sleep(LOOK_AT_ADDRESSES / 10)  # by then the router has reported its port mapping
-        with closing(netlink.Cache(lan_addresses)) as addresses:
-            self._lan_addresses = addresses.get
-            try:
-                while True:
-                    self._introduce()
-                    await asyncio.sleep(LOOK_AT_ADDRESSES)
-            finally:
-                self._lan_addresses = lan_addresses
+    def _wait_again(self) -> None:
+        """Let a bridge in a new network wait for the listed members again. A node's election is delayed only once."""
+        if self.kind == "operator":
+            self.listed.restart(time.monotonic())
 
     def _set_external_address(self, outside: Address | None) -> None:
         """Record the external address of this node's socket, and announce it to the members."""
@@ -447,7 +443,7 @@ class Node:
         """
         known = dict.fromkeys((self.nat_traversal.mapped(self.port), self._outside))
         outside = [address for address in known if address is not None]
-        within = [Address(each.host, self.port) for each in self._lan_addresses()][: MAX_CANDIDATES - len(outside)]
+        within = [Address(each.host, self.port) for each in self.lan.addresses][: MAX_CANDIDATES - len(outside)]
         addresses = [str(address) for address in dict.fromkeys((*within, *outside))]
         value = {
             "addresses": addresses,
@@ -465,6 +461,11 @@ class Node:
         """Return True if Kubernetes keeps running on this machine after the agent exits."""
         engine = self.reconciler.engine
         return engine is not None and engine.outlives_agent and not self.has_left
+
+    @property
+    def listed(self) -> ListedMembers:
+        """The members that the discoveries list, but that have not answered."""
+        return self._pure.reconciler.listed
 
     @property
     def state_directory(self) -> Path:

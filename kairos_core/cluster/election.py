@@ -79,6 +79,14 @@ class Election:
 
 
 @dataclass(frozen=True, slots=True)
+class Wait:
+    """A reason to expect members that this node has not met, and the monotonic time at which it stops waiting."""
+
+    until: float
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class Moment:
     """The inputs of one election step: the monotonic time (`now`) and a source of random numbers in [0, 1) (`draw`)."""
 
@@ -86,6 +94,8 @@ class Moment:
     draw: Callable[[], float]
     awake_since: float = field(default=-inf, kw_only=True)
     """The end of this node's last freeze or suspend."""
+    wait: Wait | None = field(default=None, kw_only=True)
+    """Delays the first election, because the expected members may have a cluster already."""
 
 
 def elect(view: View, rules: Rules, ballots: Ballots, candidacy: Candidacy, moment: Moment) -> Election:
@@ -191,12 +201,19 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     eligible = roles.initialisers(view, view.generation)
     if not eligible:
         return replace(election, message="no node may initialise the cluster: p2p.role gives all of them another role")
+    if moment.wait is not None and view.generation == 1:
+        message = f"the election waits for up to 3 minutes: {moment.wait.reason}"
+        return replace(election, message=message, wake_at=moment.wait.until)
     # Nodes with the same view agree on who is first, so usually only one of them opens rounds.
     if eligible[0] != view.me:
         return replace(election, message=f"{here} nodes are here; {eligible[0].short} leads the decision")
     starts = election.candidacy.since + _settle_time(rules, here)
     if moment.now < starts:
         return replace(election, message=f"{here} nodes are here; waiting for more to come", wake_at=starts)
+    return _run_round(view, rules, election, moment)
+
+
+def _run_round(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
     round = election.candidacy.round
     if round is None or moment.now >= _ends_at(view, round):
         return _open_round(view, rules, election, moment)

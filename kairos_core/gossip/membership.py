@@ -78,6 +78,7 @@ class MemberState:
     overdue: tuple[tuple[int, float], ...] = ()  # nonce and start of the last probes without a direct answer
     timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
     is_metered: bool = field(default=False, kw_only=True)  # its entry asks for fewer probes; see `metered_probes`
+    last_source: Address | None = field(default=None, kw_only=True)  # the last address that worked
 
     def took(self, seconds: float) -> None:
         """Update the peer's round-trip time with a new measurement.
@@ -120,6 +121,7 @@ class MemberState:
             return
         if not address.is_detour:
             self.direct_at = now
+        self.last_source = address
         if self.address != address:
             others = (known for known in self.candidates if known != address)
             self.candidates = [address, *others][:MAX_CANDIDATES]

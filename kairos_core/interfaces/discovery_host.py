@@ -89,6 +89,38 @@ class DiscoveryResources:
         return ()
 
     @property
+    def live_peers(self) -> frozenset[PeerId]:
+        """The peers that answer, directly or through a relay. Cheap."""
+        return frozenset()
+
+    @property
+    def lost_peers(self) -> frozenset[PeerId]:
+        """The known peers that do not answer, and were not last seen in this LAN. They may have a new address."""
+        return frozenset()
+
+    def addresses_of(self, peer: PeerId) -> Collection[Address]:
+        """Return the known addresses of a peer."""
+        return ()
+
+    @property
+    def local_hosts(self) -> tuple[str, ...]:
+        """This machine's IP addresses in its LANs. After they have changed, a discovery should search again. Cheap."""
+        return ()
+
+    @property
+    def is_bridge(self) -> bool:
+        """True in `kairos bridge`, which comes and goes, and is never part of a cluster."""
+        return False
+
+    def report_unanswered(self, source: str, addresses: Collection[Address] | None) -> None:
+        """Replace the addresses of the members that a source lists, but that have not answered.
+
+        `source` is a name for messages, such as "the DHT". None means that it is still being read for the first time.
+        The first election and commands wait for up to three minutes, until the addresses are empty. So report only
+        addresses that a holder of the token has published.
+        """
+
+    @property
     def mapped(self) -> Address | None:
         """The external address that the router forwards to this node's port; None without a port mapping."""
         return None

@@ -32,6 +32,7 @@ from kairos_core.ledger.buckets import CONTINUATIONS, FAREWELLS, GENERATIONS, PE
 from kairos_core.model import Attachment, EngineState, EngineStatus, Role
 from kairos_core.node import sealed_secrets
 from kairos_core.node.join_tokens import JoinTokens
+from kairos_core.node.listed_members import ListedMembers
 from kairos_core.node.ready import Level
 from kairos_core.node.replica import Replica
 from kairos_core.node.sealed_secrets import SealedSecrets
@@ -102,6 +103,7 @@ class Reconciler:
         self.view = View(me=replica.me)
         self.report = Report()  # of this process: the ledger may still hold the last one's
         self.refusal: str | None = None  # why an entry for other nodes could not be written
+        self.listed = ListedMembers()
         self._replica = replica
         self._sources = sources
         self._deferred: Callable[[], None] | None = None  # the effects of the state that is being saved
@@ -173,7 +175,9 @@ class Reconciler:
             is_stopped=seen.is_stopped,
             restored=seen.restored,
         )
-        moment = Moment(self._replica.now, self._sources.random.random, awake_since=self._replica.awake_since)
+        now = self._replica.now
+        wait = self.listed.wait(now)
+        moment = Moment(now, self._sources.random.random, awake_since=self._replica.awake_since, wait=wait)
         actions = reconcile(self.view, self.spec, local, moment)
         if actions.local.durable == before.durable:  # nothing to save, so nothing to wait for
             self._act(actions, tokens, seen)

@@ -29,11 +29,13 @@ from kairos_core.interfaces.discovery_host import Receive, Send
 from kairos_core.ledger.buckets import LEASES
 from kairos_core.model import Address, PeerId, PodNetworks
 from kairos_core.net.drops import Drop
+from kairos_core.node.listed_members import ListedMembers
 from kairos_core.node.replica import INTRODUCTION
 from kairos_core.runtime.clock import wait_until_set
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.last_lease import LastLease
 from kairos_core.runtime.leases import Leases
+from kairos_core.runtime.local_networks import LocalNetworks
 
 if TYPE_CHECKING:
     from kairos_core.trust.approvals import Approvals
@@ -91,6 +93,9 @@ class NodeCallbacks:
     """The node's knowledge of VPN addresses. None: only the ledger is read."""
     inherited: Callable[[], addresses.Holding | None] = field(default=lambda: None, kw_only=True)
     """Returns the VPN address of the dead machine that this one is about to replace."""
+    lan: LocalNetworks = field(default_factory=LocalNetworks, kw_only=True)
+    listed: ListedMembers | None = field(default=None, kw_only=True)
+    is_bridge: bool = field(default=False, kw_only=True)
 
 
 BARE = NodeCallbacks()
@@ -141,6 +146,32 @@ class NodeDiscoveryHost(DiscoveryHost):
     @property
     def peers(self) -> Collection[PeerId]:
         return self._driver.gossip.membership.members.keys()
+
+    @property
+    def live_peers(self) -> frozenset[PeerId]:
+        return self._driver.gossip.membership.alive_peers
+
+    @property
+    def lost_peers(self) -> frozenset[PeerId]:
+        dead = self._driver.gossip.membership.dead.values()
+        return frozenset(member.peer for member in dead if not self._callbacks.lan.has_member(member))
+
+    def addresses_of(self, peer: PeerId) -> Collection[Address]:
+        member = self._driver.gossip.membership.members.get(peer)
+        return tuple(member.candidates) if member is not None else ()
+
+    @property
+    def local_hosts(self) -> tuple[str, ...]:
+        return tuple(each.host for each in self._callbacks.lan.addresses)
+
+    @property
+    def is_bridge(self) -> bool:
+        return self._callbacks.is_bridge
+
+    def report_unanswered(self, source: str, addresses: Collection[Address] | None) -> None:
+        if self._callbacks.listed is not None:
+            self._callbacks.listed.report(source, addresses, time.monotonic())
+            self._driver.wake()
 
     @property
     def state_directory(self) -> Path | None:
