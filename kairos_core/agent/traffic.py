@@ -143,6 +143,7 @@ class MeteredTransport(Transport):
     """Wraps a transport, and counts its bytes."""
 
     def __init__(self, transport: Transport, meter: Meter) -> None:
+        self.can_relay = transport.can_relay
         self._transport = transport
         self._meter = meter
 
@@ -155,6 +156,12 @@ class MeteredTransport(Transport):
 
     async def connect(self, address: Address) -> Stream:
         return _MeteredStream(await self._transport.connect(address), self._meter)
+
+    async def connect_through(self, carrier: Stream) -> Stream:
+        return await self._transport.connect_through(carrier)  # the carrier counts the bytes
+
+    async def relay_stream(self, carrier: Stream, address: Address) -> None:
+        await self._transport.relay_stream(_MeteredCarrier(carrier, self._meter, address), address)
 
     async def close(self) -> None:
         await self._transport.close()
@@ -185,6 +192,7 @@ class _MeteredStream(Stream):
         self.peer = stream.peer
         self.address = stream.address
         self.takes_datagrams = stream.takes_datagrams
+        self.is_relayed = stream.is_relayed
         self._stream = stream
         self._meter = meter
 
@@ -199,6 +207,23 @@ class _MeteredStream(Stream):
 
     async def close(self) -> None:
         await self._stream.close()
+
+
+class _MeteredCarrier(_MeteredStream):
+    """Counts the other half of a relayed stream: what the caller sends goes on to `target`, and the reverse."""
+
+    def __init__(self, stream: Stream, meter: Meter, target: Address) -> None:
+        super().__init__(stream, meter)
+        self._target = target
+
+    async def send(self, message: bytes) -> None:
+        self._meter.count("streams", self._target, received=len(message))
+        await self._stream.send(message)
+
+    async def receive(self) -> bytes:
+        message = await self._stream.receive()
+        self._meter.count("streams", self._target, sent=len(message))
+        return message
 
 
 keep_old_names(__name__)

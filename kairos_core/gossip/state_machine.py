@@ -213,6 +213,12 @@ class Gossip:
                 self._detector.receive_probe(message, source, now)
             case Reached():
                 self._detector.receive_reached(message, now)
+                self._replace_dead_witness(message.tag, member)
+
+    def _replace_dead_witness(self, tag: bytes, helper: MemberState) -> None:
+        member = self.membership.by_tag(tag)
+        if member is not None and member.witness is not None and not member.witness.alive:
+            member.witness = helper
 
     def _merge_pushed(
         self, raws: Iterable[bytes], sender: PeerId, source: Address, now: float, unix_now: float
@@ -350,6 +356,13 @@ class Gossip:
                 self._disseminator.newcomers.add(member, now)
             is_relayed = member.address is not None and member.address.is_detour  # a stream says nothing about UDP
             self._detector.saw(member, None if is_relayed else address, now)
+
+    def met_through(self, peer: PeerId, relay: Address) -> None:
+        """Record that the member at `relay` has relayed a stream with a peer, so that it is asked first next time."""
+        member = self.membership.members.get(peer)
+        if member is not None:
+            direct = (each for each in self.membership.alive() if each is not member and each.witness is None)
+            member.witness = next((each for each in direct if each.address == relay), member.witness)
 
     def heard(self, peer: PeerId, now: float) -> None:
         """Record that a live peer has just sent a message on an authenticated stream."""

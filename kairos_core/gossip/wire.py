@@ -28,7 +28,8 @@ A stream message is a msgpack array whose first element is its kind:
     [4, short ids]                           WANT     entries that the sender lacks; ends its turn
     [5]                                      DONE     reconciliation is over
     [6]                                      DIAL     right after HELLO: the stream carries TCP from now (`forward`)
-    [7, name]                                SERVICE  right after HELLO: the stream belongs to this peer service
+    [7, name]                                SERVICE  right after HELLO: the stream belongs to this peer service,
+                                                      or carries another stream if the name is `relay/PEER`
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import NetworkKey
+from kairos_core.errors import TransportError
 from kairos_core.model import Address, PeerId
 
 
@@ -15,6 +16,7 @@ class Stream(ABC):
     peer: PeerId
     address: Address
     takes_datagrams: bool = False  # True if `address` also accepts datagrams; otherwise the peer sends its port
+    is_relayed: bool = False  # True if another member relays the stream; `address` is then that member's
 
     @abstractmethod
     async def send(self, message: bytes) -> None:
@@ -64,6 +66,8 @@ class TransportHost(ABC):
 class Transport(ABC):
     """Carries best-effort datagrams and reliable streams between peers. Opens no socket before `start`."""
 
+    can_relay: bool = False  # True if the transport has the optional methods `connect_through` and `relay_stream`
+
     @abstractmethod
     async def start(self, host: TransportHost) -> int:
         """Listen, and return the port (the same for datagrams and streams). Raises TransportError."""
@@ -75,6 +79,21 @@ class Transport(ABC):
     @abstractmethod
     async def connect(self, address: Address) -> Stream:
         """Open a stream, authenticated on both sides. Raises TransportError within 10 s."""
+
+    async def connect_through(self, carrier: Stream) -> Stream:
+        """Open a stream inside `carrier`, whose peer calls `relay_stream`. Raises TransportError within 10 s.
+
+        The two ends authenticate each other as in `connect`, and both set `is_relayed`. The carrier's peer must not be
+        able to read or change the messages. Close the carrier when the new stream ends.
+        """
+        raise TransportError("the transport plugin cannot relay streams")
+
+    async def relay_stream(self, carrier: Stream, address: Address) -> None:
+        """Pass the stream inside `carrier` on to the node at `address`, until it ends. Raises TransportError.
+
+        Buffer a bounded number of bytes. Send them to no other program: a member may have given a false address.
+        """
+        raise TransportError("the transport plugin cannot relay streams")
 
     @abstractmethod
     async def close(self) -> None:

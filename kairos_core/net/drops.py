@@ -73,3 +73,5 @@ class Drop(StrEnum):
     """A stream timed out. Check the link to that peer."""
     TOO_MANY_SESSIONS = "too_many_sessions"
     """Too many streams were open at the same time. A peer is flooding this node."""
+    TOO_MANY_RELAYED = "too_many_relayed"
+    """Peers asked this node to relay over 64 streams, or one peer over 32. `kairos doctor` there suggests a fix."""

@@ -63,14 +63,10 @@ async def request_service(stream: Stream, name: str) -> None:
         await stream.send(DIAL)
         return
     service = f"{name!r} of {stream.peer.short}"
-    await stream.send(pack([_SERVICE, name]))
     try:
-        status = _decode(await stream.receive())
-    except TransportError:
-        raise TransportError(
-            f"cannot open the service {service}: the node closed the connection, "
-            "probably because it runs an older Kairos. Upgrade that node"
-        ) from None
+        status = await request_status(stream, name)
+    except TransportError as error:
+        raise TransportError(f"cannot open the service {service}: {error}") from None
     if status == "unknown":
         raise UnknownServiceError(
             f"cannot open the service {service}: it has no such service. Install and enable the plugin there, "
@@ -78,6 +74,22 @@ async def request_service(stream: Stream, name: str) -> None:
         )
     if status != "ok":
         raise TransportError(f"cannot open the service {service}: {_REFUSALS.get(status, 'the node refused it')}")
+
+
+async def request_status(stream: Stream, name: str) -> str:
+    """Request a service, and return the status that the peer answers. Raises TransportError, ProtocolError."""
+    await stream.send(pack([_SERVICE, name]))
+    try:
+        return _decode(await stream.receive())
+    except TransportError:
+        raise TransportError(
+            "the node closed the connection, probably because it runs an older Kairos. Upgrade that node"
+        ) from None
+
+
+async def send_status(stream: Stream, status: str) -> None:
+    """Answer the request for a service. Raises TransportError."""
+    await stream.send(pack([_SERVICE, status]))
 
 
 def _decode(message: bytes) -> str:
@@ -102,12 +114,12 @@ class PeerServices:
             if name == FORWARD_SERVICE:
                 await (service.serve(stream, self._host) if service else stream.send(_FORWARDS_DISABLED))
             elif not self._host.is_member(stream.peer):
-                await stream.send(pack([_SERVICE, "not_member"]))
+                await send_status(stream, "not_member")
             elif service is None:
-                await stream.send(pack([_SERVICE, "unknown"]))
+                await send_status(stream, "unknown")
             elif self._streams[name] >= MAX_STREAMS:
                 self._host.dropped(Drop.TOO_MANY_SESSIONS)
-                await stream.send(pack([_SERVICE, "busy"]))
+                await send_status(stream, "busy")
             else:
                 await self._serve_member(name, service, stream)
         except (TransportError, ProtocolError):
@@ -117,7 +129,7 @@ class PeerServices:
 
     async def _serve_member(self, name: str, service: PeerService, stream: Stream) -> None:
         async def accept() -> None:
-            await stream.send(pack([_SERVICE, "ok"]))
+            await send_status(stream, "ok")
             await service.serve(stream, self._host)
 
         self._streams[name] += 1

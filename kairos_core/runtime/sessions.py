@@ -20,6 +20,8 @@ from kairos_core.node.dialer import WHOLE, Dial, SyncRequest, remember
 from kairos_core.node.session import SyncSession
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.peer_services import request_service, requested_service
+from kairos_core.runtime.relay_dialer import RelayDialer
+from kairos_core.runtime.relay_service import RELAY_PREFIX, RelayService
 
 logger = logging.getLogger(__name__)
 
@@ -67,6 +69,8 @@ class Sessions:
         self._transport = transport
         self._serve = serve
         self._dialer = driver.replica.dialler
+        self._relay_dialer = RelayDialer(driver, transport, self._greet, self._spawn)
+        self._relay_service = RelayService(driver, transport)
         self._port = 0
         self._is_running = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -144,12 +148,10 @@ class Sessions:
     async def open(self, peer: PeerId) -> Stream:
         """Open a stream to a member and exchange HELLOs; the caller closes it. Raises TransportError, ProtocolError."""
         member = self._driver.gossip.membership.members.get(peer)
-        if member is None or member.address is None:
+        if member is None:
             raise TransportError(f"no address of the peer {peer.short} is known")
-        stream = await self._transport.connect(member.address)
+        stream = await self._relay_dialer.connect(member)
         try:
-            if stream.peer != peer:
-                raise TransportError(f"the machine at {stream.address} is not the expected peer {peer.short}")
             await self._greet(stream)
         except BaseException:
             await stream.close()
@@ -188,8 +190,7 @@ class Sessions:
                 await self._stagger()
             async with self._slots[dial.is_heard]:
                 if self._dialer.is_wanted(dial):
-                    stream = await self._transport.connect(dial.address)
-                    self._dialer.connected(dial, stream.peer)
+                    stream = await self._connect(dial)
                     await self._run(stream, self._initiate(stream, dial.errand))
         except TransportError as error:
             self._dialer.failed(dial, time.monotonic())
@@ -197,6 +198,16 @@ class Sessions:
         finally:
             self._dialer.ended(dial)
             self._driver.flush()
+
+    async def _connect(self, dial: Dial) -> Stream:
+        """Connect to a dial's address. A sync with a member that answers only through another one is relayed."""
+        alive = self._driver.gossip.membership.alive() if dial.is_heard else []
+        owners = [member for member in alive if dial.address in member.candidates]
+        if owners and all(member.witness for member in owners):
+            return await self._relay_dialer.connect(owners[0])
+        stream = await self._transport.connect(dial.address)
+        self._dialer.connected(dial, stream.peer)
+        return stream
 
     async def _stagger(self) -> None:
         now = time.monotonic()
@@ -231,8 +242,9 @@ class Sessions:
     async def _run_service(self, name: str, stream: Stream) -> None:
         expect_large_buffers()
         self._inbound -= 1  # service streams can last for days and have their own limit, so they use no session slot
+        serve = self._relay_service.serve if name.startswith(RELAY_PREFIX) else self._serve
         try:
-            await self._serve(name, stream)
+            await serve(name, stream)
         finally:
             self._inbound += 1
 
@@ -243,6 +255,8 @@ class Sessions:
         answer = decode_message(await stream.receive())
         self._driver.tick()
         session.receive_hello(answer, lambda port: _address_for_datagrams(stream, port))
+        if stream.is_relayed:
+            self._driver.gossip.met_through(stream.peer, stream.address)
         self._driver.flush()
         return session
 
@@ -317,6 +331,8 @@ class Sessions:
 
 def _address_for_datagrams(stream: Stream, port: int) -> Address | None:
     """Return the UDP address of a peer from its stream and its reported port; None if the address is unknown."""
+    if stream.is_relayed:
+        return None
     if stream.address.is_detour:  # on a relayed address, each port belongs to a different peer or service
         return None
     # Behind a NAT, the port that a peer reports differs from its external port.

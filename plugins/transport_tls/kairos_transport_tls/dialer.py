@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any
 
-from kairos_core import Address, NetworkKey, ProtocolError, TransportError, TransportHost
+from kairos_core import Address, NetworkKey, ProtocolError, Stream, TransportError, TransportHost
 from kairos_transport_tls.contexts import Contexts, server_name
-from kairos_transport_tls.dial_race import HANDSHAKE_ERRORS, HEAD_START, DialRace
+from kairos_transport_tls.dial_race import HANDSHAKE_ERRORS, HEAD_START, DialRace, Reached
 from kairos_transport_tls.handshake import Connection, TlsConnection, start_tls
+from kairos_transport_tls.splice import local_pair, splice
 from kairos_transport_tls.stream import TlsStream
 from kairos_transport_tls.tcp_dial import resolve
 
@@ -42,10 +43,18 @@ class Dialer:
         self._without_tcp: dict[Address, None] = {}  # last reached by reliable UDP
         self._dials: set[asyncio.Task[TlsStream]] = set()
         self._outbound: set[TlsStream] = set()
+        self._splices: set[asyncio.Task[None]] = set()
 
     async def connect(self, address: Address) -> TlsStream:
         """Open a TLS stream to `address`. Raises TransportError if that fails or the dialer is closed meanwhile."""
-        dial = asyncio.create_task(self._dial(address))
+        return await self._run(self._dial(address), address)
+
+    async def connect_through(self, carrier: Stream) -> TlsStream:
+        """Open a TLS stream inside another stream; see `Transport.connect_through`. Raises TransportError."""
+        return await self._run(self._dial_through(carrier), carrier.address)
+
+    async def _run(self, work: Coroutine[Any, Any, TlsStream], address: Address) -> TlsStream:
+        dial = asyncio.create_task(work)
         self._dials.add(dial)
         dial.add_done_callback(self._dials.discard)
         try:
@@ -65,6 +74,9 @@ class Dialer:
             dial.cancel()
         await asyncio.gather(*self._dials, return_exceptions=True)
         await asyncio.gather(*(stream.close() for stream in self._outbound))
+        for task in self._splices:
+            task.cancel()
+        await asyncio.gather(*self._splices, return_exceptions=True)
 
     async def _dial(self, address: Address) -> TlsStream:
         # Try the current key, then the join key, which does not depend on the clock. Other epochs are pointless:
@@ -82,10 +94,36 @@ class Dialer:
                 f"and that its firewall allows port {address.port}"
             ) from None
 
+    async def _dial_through(self, carrier: Stream) -> TlsStream:
+        key = self._host.network_keys()[0]  # a peer that answers pings accepts the current key
+        context = self._contexts.client(key)
+        try:
+            async with asyncio.timeout(DIAL_TIME):
+                inner, outer = await local_pair()
+                task = asyncio.create_task(splice(carrier, outer))
+                self._splices.add(task)
+                task.add_done_callback(self._splices.discard)
+                tls = await start_tls(inner, context, server_name(key))
+                return await self._establish((tls, carrier.address), carrier.address, key, is_relayed=True)
+        except TimeoutError:
+            raise TransportError(f"the target did not answer within {DIAL_TIME:g} s. Check that it is up") from None
+        except (*HANDSHAKE_ERRORS, TransportError) as error:
+            raise TransportError(
+                "the connection ended during the handshake with the target. `kairos status --verbose` there shows "
+                "whether it refused this node"
+            ) from error
+        except OSError as error:
+            raise TransportError(f"cannot connect to the target: {error.strerror or error}") from error
+
     async def _open(self, address: Address, key: NetworkKey) -> TlsStream:
-        tls, source = await self._handshake(address, key)
+        return await self._establish(await self._handshake(address, key), address, key, is_relayed=False)
+
+    async def _establish(self, reached: Reached, address: Address, key: NetworkKey, *, is_relayed: bool) -> TlsStream:
+        tls, source = reached
         try:
             stream = TlsStream(tls, source)
+            if is_relayed:
+                stream.mark_relayed()
             await self._greet(stream, address)
             self._contexts.check_accepted(server_name(key))
         except ProtocolError as error:

@@ -76,7 +76,7 @@ class TlsConnection(asyncio.StreamReaderProtocol):
 
 
 Connection: TypeAlias = socket.socket | asyncio.Transport
-"""The byte stream under TLS: a connected TCP socket, or a reliable UDP connection."""
+"""The byte stream under TLS: a connected TCP socket, a reliable UDP connection, or one end of `splice.local_pair`."""
 
 
 class _Hold(asyncio.Protocol):
@@ -117,6 +117,11 @@ async def start_tls(connection: Connection, context: ssl.SSLContext, server_name
 
 async def _attach(connection: socket.socket) -> asyncio.Transport:
     _tune(connection)
+    return await paused_transport(connection)
+
+
+async def paused_transport(connection: socket.socket) -> asyncio.Transport:
+    """Return a transport that owns a connected socket, and reads nothing yet."""
     plain, _ = await asyncio.get_running_loop().create_connection(_Hold, sock=connection)
     return plain
 

@@ -2,7 +2,8 @@
 
 In TLS 1.3 the client finishes its handshake before the server has verified its certificate, so a rejection shows only
 at the first read. Therefore both sides send a greeting: the client immediately, the server once it has accepted the
-stream. A greeting is one frame that starts with `kairos/1`; the rest is reserved for later versions.
+stream. A greeting is one frame that starts with `kairos/1`. The word `relayed` follows if another member relays the
+stream; other words are reserved for later versions.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from kairos_transport_tls.frames import FrameDecoder, encode_frame
 from kairos_transport_tls.handshake import CLOSE_TIME, TlsConnection
 
 GREETING = b"kairos/1"
+_RELAYED = b"relayed"
 MAX_GREETING = 256
 """Maximum bytes of a greeting, and so the largest message that is buffered for a peer before its greeting."""
 
@@ -49,9 +51,14 @@ class TlsStream(Stream):
             call()
         self._tls.when_lost = call
 
+    def mark_relayed(self) -> None:
+        """Record that `address` is not the peer's, but that of a member that relays the stream."""
+        self.is_relayed = True
+        self.takes_datagrams = False
+
     async def greet(self) -> None:
         """Send the greeting, which is the first message on every stream. Raises TransportError."""
-        await self.send(GREETING)
+        await self.send(GREETING + b" " + _RELAYED if self.is_relayed else GREETING)
 
     async def greeted(self) -> None:
         """Wait for the peer's first message, the greeting. Raises TransportError or ProtocolError (bad_hello)."""
@@ -65,6 +72,8 @@ class TlsStream(Stream):
             raise ProtocolError(
                 Drop.BAD_HELLO, f"the peer's handshake greeting does not start with {GREETING.decode()}"
             )
+        if _RELAYED in greeting.split():
+            self.mark_relayed()
         self._decoder.limit = MAX_MESSAGE
 
     async def send(self, message: bytes) -> None:
@@ -99,7 +108,8 @@ class TlsStream(Stream):
         return data
 
     def _gone(self, why: str) -> TransportError:
-        return TransportError(f"the stream to {self.peer.short} at {self.address} has ended: {why}")
+        where = "through the member at" if self.is_relayed else "at"
+        return TransportError(f"the stream to {self.peer.short} {where} {self.address} has ended: {why}")
 
     async def close(self) -> None:
         with contextlib.suppress(OSError):

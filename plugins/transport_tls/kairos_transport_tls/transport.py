@@ -11,6 +11,7 @@ from kairos_transport_tls.datagrams import DatagramSockets
 from kairos_transport_tls.dialer import Dialer
 from kairos_transport_tls.settings import TlsSettings
 from kairos_transport_tls.sockets import bind
+from kairos_transport_tls.splice import splice
 
 if TYPE_CHECKING:
     from kairos_transport_tls.reliable_udp.endpoint import UdpEndpoint
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 
 class TlsTransport(Transport):
     """A transport that carries TLS 1.3 streams and UDP datagrams on one port number. It can be started only once."""
+
+    can_relay = True
 
     def __init__(self, settings: TlsSettings | None = None) -> None:
         self._settings = settings or TlsSettings()
@@ -54,9 +57,23 @@ class TlsTransport(Transport):
             self._datagrams.send(datagram, destination)
 
     async def connect(self, address: Address) -> Stream:
+        return await self._running_dialer(address).connect(address)
+
+    async def connect_through(self, carrier: Stream) -> Stream:
+        return await self._running_dialer(carrier.address).connect_through(carrier)
+
+    async def relay_stream(self, carrier: Stream, address: Address) -> None:
+        # Never TCP: with a false address, a member could then talk to any server that this machine reaches.
+        try:
+            connection, _ = await self._reliable_udp().open([address])
+        except TimeoutError:
+            raise TransportError(f"cannot relay a stream to {address}: no answer over UDP") from None
+        await splice(carrier, connection)
+
+    def _running_dialer(self, address: Address) -> Dialer:
         if self._dialer is None:
             raise TransportError(f"cannot reach {address}: the transport is not running. Start it first")
-        return await self._dialer.connect(address)
+        return self._dialer
 
     async def close(self) -> None:
         dialer = self._dialer
