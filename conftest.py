@@ -15,7 +15,7 @@ from kairos_sdk.system.directories import config_directory
 from kairos_testing import repeats
 from kairos_testing.isolation import ISOLATED
 
-pytest_plugins = ["changed.only", "lanes", "open_connections", "timings"]
+pytest_plugins = ["changed.only", "lanes", "open_connections", "programs", "timings"]
 
 gc.set_threshold(20_000)  # collection and simulations make millions of objects
 

@@ -34,7 +34,6 @@ from statistics import median
 from typing import Any
 
 import click
-from arena.namespace import need
 from tunnels import figures, testbed
 from tunnels.program import run_to_the_end, tell
 from tunnels.siege import SOURCES, Flood, Siege
@@ -201,7 +200,6 @@ def table(document: dict[str, Any]) -> str:
 @click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(file: Path | None, **options: Any) -> None:
     """Measure the throughput that legitimate peers keep during a handshake flood."""
-    need(iperf3="iperf3", ethtool="ethtool", ping="iputils-ping", nft="nftables")
     plan = Options(**options)
     show(report(run_to_the_end(endure(plan)), plan), file)
 

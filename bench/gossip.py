@@ -81,7 +81,6 @@ def report(rows: dict[str, dict[str, figures.Figures]], options: dict[str, Any])
 @click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(file: Path | None, **options: Any) -> None:
     """Compare Kairos's gossip with serf's."""
-    namespace.need(serf="serf")
     namespace.enter()
     rows = {
         f"{nodes}/{loss}": asyncio.run(

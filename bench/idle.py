@@ -30,7 +30,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from arena.namespace import need
 from idling import meter, networks, table
 from idling.commits import install_commit
 from tunnels.program import run_to_the_end, tell
@@ -108,7 +107,6 @@ async def measure(
 @click.option("--nodes", type=click.IntRange(1), default=3, show_default=True, help="Nodes without Kubernetes.")
 @click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(against: str, seconds: float, kubernetes: bool, nodes: int, file: Path | None) -> None:
-    need(perf="linux-perf")
     programs = {THIS: str(Path(sys.executable).with_name("kairos"))}
     with tempfile.TemporaryDirectory() as directory:
         if against:

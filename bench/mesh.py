@@ -18,7 +18,6 @@ from typing import Any
 
 import click
 from arena.meters import private_bytes, resident_bytes
-from arena.namespace import need
 from tunnels import iperf, trials
 from tunnels.program import run_to_the_end, tell
 from tunnels.tunnel import data_plane
@@ -121,7 +120,6 @@ async def measure(nodes: int, seconds: float) -> dict[str, Any]:
 @click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(nodes: int, seconds: float, file: Path | None) -> None:
     """Measure memory and throughput in a full VPN mesh."""
-    need(iperf3="iperf3", ping="iputils-ping")
     figures = run_to_the_end(measure(nodes, seconds))
     if file is not None:
         file.write_text(json.dumps(figures, indent=2))

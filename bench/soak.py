@@ -19,7 +19,6 @@ from typing import Any
 
 import click
 from arena.meters import resident_bytes
-from arena.namespace import need
 from tunnels import endurance, testbed
 from tunnels.program import run_to_the_end, tell
 from tunnels.tunnel import Ours, data_plane
@@ -111,7 +110,6 @@ async def measure(minutes: float, loss: float, roam_every: float, mbits: float) 
 @click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(minutes: float, loss: float, roam: float, mbits: float, file: Path | None) -> None:
     """Test the VPN for stalls and memory growth over a long run."""
-    need(ethtool="ethtool", ping="iputils-ping")
     found = run_to_the_end(measure(minutes, loss, roam, mbits))
     if file is not None:
         file.write_text(json.dumps(found, indent=2))

@@ -22,7 +22,6 @@ from itertools import pairwise
 from statistics import median
 
 import click
-from arena.namespace import need
 from tunnels import testbed, trials
 from tunnels.pods import OursWithPods, Pods
 from tunnels.program import run_to_the_end
@@ -81,7 +80,6 @@ async def retransmits(lab: Lab) -> float:
 
     If the VPN does not resend the datagram, a whole GSO packet is lost, and the result is about 5.
     """
-    need(iperf3="iperf3", ethtool="ethtool")
     vpn = Ours()
     bed = await testbed.lay(lab, "wire", lossy=True)
     await vpn.start(bed)

@@ -24,7 +24,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from arena.namespace import need
 from tunnels import figures, testbed, trials
 from tunnels.copier import Copier, PythonCopier, SealingCopier
 from tunnels.nebula import Nebula
@@ -43,18 +42,6 @@ RULERS = (Copier, SealingCopier, PythonCopier)
 PODS = (Pods, Flannel)
 """Optional pod-to-pod measurements of Kairos."""
 PEERS: dict[str, type[Tunnel]] = {each.name: each for each in (*USUAL, *RULERS, *PODS)}
-PROGRAMS = {
-    "bare": {"iperf3": "iperf3", "ethtool": "ethtool", "ping": "iputils-ping"},
-    "wireguard-go": {"wireguard-go": "wireguard-go", "wg": "wireguard-tools"},
-    "nebula": {"nebula": "nebula", "nebula-cert": "nebula"},
-    "openvpn": {"openvpn": "openvpn", "openssl": "openssl"},
-    "tinc": {"tincd": "tinc"},
-    "copier": {"cc": "gcc"},
-    "copier-aes": {"cc": "gcc"},
-    "copier-py": {},
-    "pods": {"bridge": "iproute2"},
-    "flannel": {"bridge": "iproute2"},
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +164,6 @@ def main(file: Path | None, **options: Any) -> None:
     if not trials.ROUND_TRIPS.isdisjoint(options["tests"]) and "bare" not in options["peers"]:
         options["peers"] = ("bare", *options["peers"])  # the baseline for round-trip times
     plan = Options(**options)
-    need(**{program: package for name in ("bare", *plan.peers) for program, package in PROGRAMS[name].items()})
     show(report(run_to_the_end(race(plan)), plan), file)
 
 

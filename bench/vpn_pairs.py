@@ -15,7 +15,6 @@ from statistics import median
 from typing import Any
 
 import click
-from arena.namespace import need
 from tunnels import testbed, trials
 from tunnels.figures import Round
 from tunnels.program import run_to_the_end, tell
@@ -79,7 +78,6 @@ def figures_of(rounds: list[Round], test: str) -> dict[str, Any]:
 @click.option("--seconds", default=3.0, show_default=True, help="Duration of one test in seconds.")
 def main(other: str, profile: str, tests: tuple[str, ...], rounds: int, seconds: float) -> None:
     """Compare this version's VPN with another version's."""
-    need(iperf3="iperf3", ethtool="ethtool", ping="iputils-ping")
     found = run_to_the_end(race(other, profile, tests, rounds, seconds))
     click.echo(json.dumps({test: figures_of(found, test) for test in tests}, indent=2))
 

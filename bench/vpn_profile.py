@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from arena.namespace import need
 from tunnels import stages, testbed, trials
 from tunnels.program import run_to_the_end
 from tunnels.tunnel import Ours, data_plane
@@ -112,7 +111,6 @@ async def measure(profile: str, loss: float, test: str, seconds: float, congesti
 @click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(file: Path | None, **options: Any) -> None:
     """Measure the data plane's time per stage."""
-    need(iperf3="iperf3", ethtool="ethtool", ping="iputils-ping")
     found = run_to_the_end(measure(**options))
     click.echo(f"result of the test {found['test']}: {found['value']:.3f}, measured with profiling enabled")
     click.echo(stages.table(found["sides"], found["unit"]))

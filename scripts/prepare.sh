@@ -14,12 +14,33 @@ fail() {
 
 is_root() { [ "$(id -u)" -eq 0 ]; }
 
-# Print the packages whose executables are missing, from PROGRAM:PACKAGE pairs.
+# Succeeds if a program is installed. It is a name, or a path that may have a wildcard.
+has_program() {
+    case $1 in
+    /*) compgen -G "$1" ;;
+    *) PATH=$PATH:/usr/sbin:/sbin type -P "$1" ;; # the sbin directories are not in every user's PATH
+    esac >/dev/null
+}
+
+# Print the lines of scripts/programs.txt that belong to a group.
+group_lines() {
+    local line heading=
+    while read -r line; do
+        if [[ $line == \[* ]]; then
+            heading=${line//[][]/ }
+        elif [[ $heading == *" $1 "* ]]; then
+            echo "${line%%#*}"
+        fi
+    done <scripts/programs.txt
+}
+
+# Print the packages of the missing programs of these groups.
 missing_packages() {
-    local pair
-    for pair in "$@"; do
-        # The sbin directories are not in every user's PATH.
-        PATH=$PATH:/usr/sbin:/sbin command -v "${pair%%:*}" >/dev/null || echo "${pair#*:}"
+    local group words program
+    for group in "$@"; do group_lines "$group"; done | while read -ra words; do
+        for program in "${words[@]:1}"; do
+            [ "${words[0]}" = - ] || has_program "$program" || echo "${words[0]}"
+        done
     done | sort -u
 }
 
@@ -48,10 +69,27 @@ install_packages() {
         fail "apt-get could not install $*. See its messages above."
 }
 
+# Only the machines and pods of a lab run these servers, but their packages also start them on this machine.
+disable_services() {
+    local package
+    for package in "$@"; do
+        case $package in
+        openssh-server) systemctl disable --now ssh.socket ssh.service ;;
+        postgresql | prometheus) systemctl disable --now "$package.service" ;;
+        esac >/dev/null 2>&1 || true
+    done
+}
+
+# Install the missing programs of these groups of scripts/programs.txt.
 need_programs() {
     local packages
-    mapfile -t packages < <(missing_packages "$@")
-    if [ "${#packages[@]}" -gt 0 ]; then install_packages "${packages[@]}"; fi
+    # Until Debian 12, promtool has no package of its own, and comes with prometheus.
+    mapfile -t packages < <(missing_packages "$@" | grep -vx promtool)
+    if [ "${#packages[@]}" -gt 0 ]; then
+        install_packages "${packages[@]}"
+        disable_services "${packages[@]}"
+    fi
+    if [[ $(missing_packages "$@") == *promtool* ]]; then install_packages promtool; fi
 }
 
 check_python() {
@@ -160,8 +198,7 @@ need_group() {
     install "${tools[@]}"
 }
 
-need_browser() {
-    need_programs chromium:chromium
+need_playwright() {
     if "$VENV/bin/python" -c 'import axe_playwright_python, playwright' 2>/dev/null; then return; fi
     need_group browser
 }

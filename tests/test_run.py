@@ -23,6 +23,7 @@ def clone(tmp_path: Path) -> Path:
     clone = tmp_path.resolve() / "clone"
     (clone / "scripts").mkdir(parents=True)
     shutil.copy(ROOT / "run", clone)
+    shutil.copy(ROOT / "scripts/programs.txt", clone / "scripts")
     (clone / "scripts/prepare.sh").write_text((ROOT / "scripts/prepare.sh").read_text() + PREPARED)
     (clone / ".venv/bin").mkdir(parents=True)
     for name in ("kairos", "python"):
@@ -33,7 +34,7 @@ def clone(tmp_path: Path) -> Path:
 
 def run(clone: Path, words: str, **variables: str) -> dict[str, str]:
     """Call ./run from the clone's parent, and return what the started program reports."""
-    environment = {"PATH": os.defpath, **variables}
+    environment = {"PATH": os.environ["PATH"], **variables}
     command = ["clone/run", *words.split()]
     output = subprocess.check_output(command, cwd=clone.parent, env=environment, text=True)
     return dict(line.partition("=")[::2] for line in output.splitlines())

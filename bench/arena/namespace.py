@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -56,23 +55,9 @@ def enter() -> None:
         return
     if os.geteuid() != 0:
         sys.exit("this benchmark needs root to create network namespaces. Run: sudo ./run bench NAME")
-    need(unshare="util-linux", ip="iproute2", nft="nftables")
     os.environ[_INSIDE] = "1"
     words = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", sys.executable, *sys.argv]
     os.execvp(words[0], words)
-
-
-def need(**packages: str) -> None:
-    """Install the Debian packages of any missing executables."""
-    missing = sorted({package for program, package in packages.items() if shutil.which(program) is None})
-    if not missing:
-        return
-    print(f"installing {', '.join(missing)}", file=sys.stderr)
-    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    for words in (["update", "-qq"], ["install", "-qq", "-y", "--no-install-recommends", *missing]):
-        done = subprocess.run(["apt-get", *words], env=environment, capture_output=True, text=True, check=False)
-        if done.returncode:
-            sys.exit(f"cannot install {', '.join(missing)}: {done.stderr.strip()[-300:]}")
 
 
 class Wire:

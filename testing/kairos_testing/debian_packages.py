@@ -24,6 +24,7 @@ async def install_packages(machine: Machine, name: str, packages: Sequence[str])
     """Make packages available on one machine, until it is switched off. `name` is their entry in the cache."""
     tree = await asyncio.to_thread(cached, name, partial(_unpack, packages))
     await machine.run("sh", "-ec", _MOUNT, "-", str(tree))
+    machine.extend_path("/usr/sbin", "/usr/bin")  # a test's PATH may lack them
 
 
 def _unpack(packages: Sequence[str], directory: Path) -> None:

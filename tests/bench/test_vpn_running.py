@@ -21,7 +21,7 @@ def bench(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         ["env", "--ignore-signal=INT", sys.executable, str(BENCH / "vpn.py"), *arguments],
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        env={"TMPDIR": str(tmp_path), "PATH": os.environ["PATH"] + ":/usr/sbin:/sbin"},
+        env={"TMPDIR": str(tmp_path), "PATH": os.environ["PATH"]},
     )  # fmt: skip
 
 

@@ -6,7 +6,6 @@ Regenerate with: python tests/install/test_service_files.py
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -70,7 +69,6 @@ def test_service_files_match_their_golden_copies(name: str) -> None:
     assert _rendered()[name] == (GOLDEN / name).read_text()
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
 @pytest.mark.parametrize("service", [PLAIN, TRICKY], ids=["plain", "options"])
 def test_systemd_verifies_the_agent_unit_without_warnings(service: AgentService, tmp_path: Path) -> None:
     unit = tmp_path / "kairos.service"
@@ -86,7 +84,6 @@ def test_systemd_verifies_the_agent_unit_without_warnings(service: AgentService,
     assert "kairos.service" not in done.stderr
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
 def test_systemd_verifies_the_relay_unit_without_warnings(tmp_path: Path) -> None:
     unit = tmp_path / "kairos-relay.service"
     definition = relay_systemd_parts(replace(RELAY, program=("/bin/true",)))[0]

@@ -116,7 +116,7 @@ def test_the_rpm_installs_and_erases_cleanly(dist: Path, busybox_root: Callable[
     required = output(*rpm, "--query", "--package", "--requires", only(dist, "*.rpm")).splitlines()
     assert {each for each in required if not each.startswith("rpmlib(")} == {"/bin/sh"}
     output(*rpm, "--install", "--nodeps", only(dist, "*.rpm"))  # no package owns busybox's /bin/sh
-    assert output("chroot", root, KAIROS, "--version").split()[-1] == __version__
+    assert output("chroot", root, "/bin/env", "PATH=/bin", KAIROS, "--version").split()[-1] == __version__
     assert output(*rpm, "--verify", "--nodeps", "kairos") == ""
     output(*rpm, "--erase", "kairos")
     assert [path for name in ("opt", "usr") for path in (root / name).rglob("*kairos*")] == []
@@ -166,5 +166,5 @@ async def test_the_bundle_installs_kairos_without_writing_usr_bin_kairos(
         await machine.run("chroot", str(root), "/bin/sh", "-c", script, timeout=300)
     shutil.rmtree(bundle)
     for command in (KAIROS, "/usr/local/bin/agent-provider-example"):
-        assert output("chroot", root, command, "--version").split()[-1] == __version__
+        assert output("chroot", root, "/bin/env", "PATH=/bin", command, "--version").split()[-1] == __version__
     assert (root / "usr/bin/kairos").read_text() == "the operating system's"

@@ -8,7 +8,6 @@ Regenerate with: python tests/service/test_units.py
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -49,7 +48,6 @@ def test_engine_service_files_match_their_golden_copies(kind: str) -> None:
     assert _written(SUPERVISORS[kind]) == golden, "regenerate as the head of this file says, and read the difference"
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
 @pytest.mark.parametrize("notifies", [False, True])
 def test_systemd_verifies_the_engine_unit_without_warnings(tmp_path: Path, notifies: bool) -> None:
     for file in Systemd().files(replace(SERVICE, notifies=notifies), "/bin/true"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import socket
 import ssl
 from collections.abc import AsyncIterator
@@ -77,7 +78,8 @@ class Cluster(Connector):
 
     async def curl(self, *arguments: str) -> str:
         command = ("curl", "-q", "-sS", "-m60", "--cacert", str(self.directory / "root.crt"), *arguments)
-        process = await asyncio.create_subprocess_exec(*command, stdout=-1, stderr=-2, env={"PATH": "/usr/bin:/bin"})
+        environment = {"PATH": os.environ["PATH"]}
+        process = await asyncio.create_subprocess_exec(*command, stdout=-1, stderr=-2, env=environment)
         return (await process.communicate())[0].decode()
 
     async def send(self, request: str) -> Streams:

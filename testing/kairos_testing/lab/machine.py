@@ -173,6 +173,10 @@ class Machine:
         await self.power_off()
         await self.power_on()
 
+    def extend_path(self, *directories: str) -> None:
+        """Append directories to the PATH of later commands. Services get them at the next boot."""
+        self._environment["PATH"] = ":".join((self._environment["PATH"], *directories))
+
     def command_line(self, *command: str, env: Mapping[str, str] | None = None) -> list[str]:
         """Return a command line that runs a program on this machine from any process of the same user.
 

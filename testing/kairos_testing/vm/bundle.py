@@ -53,5 +53,5 @@ def _install(wheels: Sequence[Path], tree: Path, version: str) -> None:
 def _compile(tree: Path, system: System) -> None:
     """Precompile the modules with the VMs' Python, since bytecode cannot be cached later on a read-only disk."""
     # The mount is in its own namespace, so it disappears when the command exits.
-    script = 'mount --bind "$1" "$2" && exec chroot "$3" python3 -m compileall -q "/$4"'
+    script = 'mount --bind "$1" "$2" && exec chroot "$3" /usr/bin/python3 -m compileall -q "/$4"'
     must("unshare", "--mount", "sh", "-c", script, "compile", tree, system.tree / PLACE, system.tree, PLACE)

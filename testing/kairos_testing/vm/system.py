@@ -96,7 +96,8 @@ def _recipe() -> str:
 def _make(system: System) -> None:
     codename, archive = _archive()
     packages = ",".join(PACKAGES)
-    must("debootstrap", "--variant=minbase", f"--include={packages}", codename, system.tree, archive)
+    debian = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}  # it also runs programs inside the new system
+    must("debootstrap", "--variant=minbase", f"--include={packages}", codename, system.tree, archive, env=debian)
     _add_kernel(system)
     _add_settings(system.tree)
     make_disk(system.tree, system.disk, MEGABYTES)
