@@ -1,4 +1,7 @@
-"""Forms an upstream Kubernetes cluster from real agents, with an administrator's laptop beside it."""
+"""Forms a Kubernetes cluster from real agents, with an administrator's laptop beside it.
+
+The engine is kubeadm, unless KAIROS_TEST_K3S names a directory with a release of k3s.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -8,7 +11,14 @@ from dataclasses import dataclass
 import yaml
 
 from kairos_testing.agents import CONFIG, Agent, Network, until
-from kairos_testing.kubernetes import Kubectl, Workload, fetch_kubernetes
+from kairos_testing.kubernetes import (
+    Distribution,
+    K3sRelease,
+    Kubectl,
+    Workload,
+    fetch_kubernetes,
+    selected_distribution,
+)
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import ForkServer, Lab, Machine
 from kairos_testing.lab.link import ipv4_of
@@ -40,6 +50,7 @@ class Cluster:
     workload: Workload
     add_computer: Callable[[str], Awaitable[Machine]]
     lab: Lab | None = None
+    distribution: Distribution | K3sRelease | None = None
 
     @property
     def agents(self):
@@ -110,11 +121,10 @@ async def cluster_of(
 ) -> AsyncIterator[Cluster]:
     """Form a cluster from the output of `kairos create-config`, and deploy the workload; `blocks` change that file.
 
-    `elects=False` turns Kubernetes' leader election off. With it, two containers exit if a busy host stalls the API.
-    `phrase` is the recovery phrase of an existing operator key.
+    `elects` is as in `Distribution.sections`. `phrase` is the recovery phrase of an existing operator key.
     """
     elects, phrase = blocks.pop("elects", True), blocks.pop("phrase", None)
-    distribution = distribution or await asyncio.to_thread(fetch_kubernetes)
+    distribution = distribution or await asyncio.to_thread(selected_distribution)
     async with Lab(nodes, forks=forks, containers=True, systemd=systemd) as lab, logs_on_failure(lab):
 
         async def add_computer(name):
@@ -132,12 +142,10 @@ async def cluster_of(
         network = Network(nodes, masters - 1, p2p.pop("network_token"))
         Agent(laptop).configure(network.cloud_config(**p2p))
         await laptop.start("kairos", "bridge", "--config", CONFIG, env=KEY)
-        sections = {"kubeadm": distribution.settings(), **blocks}
-        for component in () if elects else ("controllerManager", "scheduler"):
-            sections["kubeadm"]["cluster"][component] = {"extraArgs": [{"name": "leader-elect", "value": "false"}]}
+        sections = distribution.sections(elects=elects) | blocks
         agents = [Agent(machine) for machine in machines]
         for agent in agents:
-            agent.configure(network.cloud_config(sections=sections, plugins={"engine": "kubeadm"}, **p2p))
+            agent.configure(network.cloud_config(sections=sections, plugins={"engine": distribution.engine}, **p2p))
             await (install_next_to_the_kubelet_package(agent.machine) if systemd else agent.start())
         seen = await until(agents, lambda seen: all(each["me"]["role"] for each in seen), TIMEOUT, "roles")
         roles = {status["me"]["name"]: status["me"]["role"] for status in seen}
@@ -146,7 +154,10 @@ async def cluster_of(
             await agents[0].machine.run("ip", "address", "add", f"{ELASTIC_IP}/32", "dev", "eth0")
         await until(agents, are_ready, TIMEOUT, "Kubernetes is ready")
         kubectl = Kubectl.with_kubeconfig(laptop, await eventually(lambda: kairos(laptop, "get-kubeconfig"), TIMEOUT))
-        cluster = Cluster(laptop, agents[:masters], agents[masters:], kubectl, Workload(kubectl), add_computer, lab)
+        workload = Workload(kubectl)
+        cluster = Cluster(
+            laptop, agents[:masters], agents[masters:], kubectl, workload, add_computer, lab, distribution
+        )
         await eventually(cluster.workload.deploy, TIMEOUT)
         await cluster.until_working()
         yield cluster

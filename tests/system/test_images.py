@@ -155,9 +155,8 @@ async def test_kubernetes_runs_a_pushed_image_while_the_laptop_is_off(forks) -> 
         await laptop.power_off()
 
         async def kubectl(*words: str) -> str:
-            return (
-                await master.run("kubectl", "--kubeconfig=/etc/kubernetes/admin.conf", *words, timeout=TIMEOUT)
-            ).stdout
+            admin = f"--kubeconfig={cluster.distribution.admin_kubeconfig}"
+            return (await master.run("kubectl", admin, *words, timeout=TIMEOUT)).stdout
 
         for pod, node, image in (("tag", other, f"{REGISTRY}/shop:1"), ("digest", row["holders"][0], reference)):
             await kubectl("run", pod, f"--image={image}", "--overrides", json.dumps({"spec": {"nodeName": node}}))

@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from kairos_testing.kubernetes.cache import Progress, cached
 from kairos_testing.kubernetes.conda import install_packages
@@ -55,6 +55,9 @@ _ETCD_PATCH = {
 @dataclass(frozen=True, slots=True)
 class Distribution:
     """An upstream Kubernetes that was downloaded into the cache. Created by `fetch_kubernetes`."""
+
+    engine: ClassVar[str] = "kubeadm"
+    admin_kubeconfig: ClassVar[str] = "/etc/kubernetes/admin.conf"
 
     prefix: Path
     containerd: Path
@@ -104,6 +107,17 @@ class Distribution:
                 f"the lab machine {machine.name} has no /usr/local/bin of its own. Create the lab with containers=True"
             )
         _link(machine, "/usr/local/bin/kubectl", self.kubectl)
+
+    def sections(self, *, elects: bool = True) -> dict[str, Any]:
+        """Return the engine's sections of kairos.yaml.
+
+        `elects=False` turns Kubernetes' leader election off. With it, the leaders exit if a busy host stalls the API.
+        """
+        settings = self.settings()
+        if not elects:
+            for component in ("controllerManager", "scheduler"):
+                settings["cluster"][component] = {"extraArgs": [{"name": "leader-elect", "value": "false"}]}
+        return {"kubeadm": settings}
 
     def settings(self) -> dict[str, Any]:
         """Return the `kubeadm` section of kairos.yaml for machines that have this distribution."""
