@@ -30,6 +30,12 @@ _REASONS = {
 _RELIABLE_UDP = b"\x02"
 """The first byte of reliable UDP datagrams (`reliable_udp/wire.py`)."""
 
+_KRPC = b"d"
+"""The first byte of the DHT's datagrams."""
+
+_MAX_KRPC = 1500
+"""Bytes of a received DHT datagram. Other programs choose its size: over IPv6, libtorrent's exceed MAX_DATAGRAM."""
+
 
 class DatagramSockets:
     """Sends and receives datagrams on bound UDP sockets, which it owns.
@@ -77,10 +83,10 @@ class DatagramSockets:
     def _receive(self, source: socket.socket) -> None:
         for _ in range(_BATCH):
             try:
-                data, name = source.recvfrom(MAX_DATAGRAM + 1)
+                data, name = source.recvfrom(_MAX_KRPC + 1)
             except OSError:  # nothing more to read, or an ICMP error for an already lost datagram
                 return
-            if len(data) > MAX_DATAGRAM:
+            if len(data) > (_MAX_KRPC if data.startswith(_KRPC) else MAX_DATAGRAM):
                 self._host.dropped(Drop.OVERSIZED)
             else:
                 receive = self._receive_reliable if data.startswith(_RELIABLE_UDP) else self._host.datagram_received

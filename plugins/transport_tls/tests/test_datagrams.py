@@ -62,6 +62,15 @@ async def test_both_sender_and_receiver_count_an_oversized_datagram_as_a_drop(me
         assert (await within(member.host.datagrams.get()))[0] == b""
 
 
+async def test_a_dht_reply_may_be_larger_than_our_own_datagrams(member):
+    reply = b"d" + bytes(1300)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+        sender.sendto(reply, (member.address.host, member.address.port))
+        assert (await within(member.host.datagrams.get()))[0] == reply
+        sender.sendto(reply * 2, (member.address.host, member.address.port))
+        await member.host.saw_drop("oversized")
+
+
 async def test_ipv4_sources_on_a_dual_stack_socket_are_reported_as_ipv4(member):
     member.transport.send(b"x", member.address)
     _, source = await within(member.host.datagrams.get())
