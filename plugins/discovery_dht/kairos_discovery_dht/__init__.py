@@ -4,6 +4,8 @@ bencode.py  krpc.py                encode and decode the KRPC messages of the ma
 lookup.py                          Kademlia's iterative node lookup: which nodes to query next
 address_record.py                  the address list: members' addresses in one encrypted, signed item (BEP 44)
 record_poller.py                   periodically reads and updates one address list
+record_ids.py  member_watch.py     which member has written a record, and which listed members do not answer
+pace.py                            when to read a list: in turns, and quickly after a peer was lost
 pending_queries.py  rate_limit.py  queries that await a reply, and the rate limit on datagrams
 storage.py                         the items that this node stores for other DHT nodes
 contacts.py                        the known DHT nodes, in k-buckets from the `kademlia` package

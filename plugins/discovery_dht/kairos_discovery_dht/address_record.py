@@ -6,7 +6,7 @@ into the version in the DHT, and writes the next version. Attributes that hold a
 
     value: nonce 12 | AES-256-GCM of 24 records | tag 16; a record: who 6 | since u32 | IPv6 address 16 | port u16
 
-IPv4 addresses are mapped (`::ffff:a.b.c.d`). `who` is a random ID, generated each time a node starts. Of two records
+IPv4 addresses are mapped (`::ffff:a.b.c.d`). `who` identifies the member; see `record_ids`. Of two records
 with one ID, the later `since` (unix seconds by that node's clock) wins; port 0 means that the node has left. The list
 is padded to full length, to hide the number of members. Some slots may hold relay addresses (`RelayList`). No I/O.
 """
@@ -45,8 +45,8 @@ TAG = 16
 _RECORD = struct.Struct("!6sI16sH")
 
 MAX_RECORDS = 24
-"""Records per list; after meeting one member, a node finds the rest by gossip. With 25, a reply that also lists eight
-IPv4 and eight IPv6 nodes would not fit into a datagram of our transport. BEP 44 limits a value to 1000 bytes."""
+"""Records per list; after meeting one member, a node finds the rest by gossip. A reply that also lists eight nodes must
+fit into one datagram, and BEP 44 limits a value to 1000 bytes."""
 
 MAX_VERSION = (1 << 63) - 1
 """The highest sequence number that DHT nodes accept (BEP 44)."""
@@ -153,7 +153,7 @@ class AddressList:
             if known is None or known.since < record.since:
                 self.records[record.who] = record
         order = sorted(self.records.values(), key=lambda record: (record.address is None, -record.since, record.who))
-        # A restarted node has a new ID at its old address: keep only the newest record.
+        # A restarted bridge has a new ID at its old address: keep only the newest record.
         latest = {record.address or record.who: record for record in reversed(order)}
         self.records = {record.who: record for record in order if latest[record.address or record.who] is record}
         if self.relays.since < self._newest - RECENT:  # no member publishes these relays any more
@@ -175,9 +175,12 @@ class AddressList:
 
     def others(self, who: bytes, *aliases: bytes) -> int:
         """Count the other nodes that have a recent entry in this address list."""
-        newest = self._newest
-        current = (record for record in self.records.values() if record.address and record.since >= newest - RECENT)
-        return sum(record.who not in (who, *aliases) for record in current)
+        return sum(record.who not in (who, *aliases) for record in self.recent() if record.address)
+
+    def recent(self) -> list[Record]:
+        """Return the records that are not stale, including those of members that have left."""
+        oldest = self._newest - RECENT
+        return [record for record in self.records.values() if record.since >= oldest]
 
     def write(self, nonce: bytes, chance: int) -> None:
         """Encrypt and sign the address list, and store the result in `item`.

@@ -14,8 +14,11 @@ from random import SystemRandom
 from kairos_core import Address, DiscoveryHost, Finding, Reachability, Severity, interface_addresses
 from kairos_discovery_dht.contacts import load_contacts
 from kairos_discovery_dht.external_address import query_external_address
+from kairos_discovery_dht.lookup import LOST
+from kairos_discovery_dht.member_watch import SOURCE, MemberWatch
 from kairos_discovery_dht.nat import REACHABILITY
 from kairos_discovery_dht.policy import Policy
+from kairos_discovery_dht.record_ids import record_ids
 from kairos_discovery_dht.rendezvous import BLOCKED_AFTER, FEW, Rendezvous
 from kairos_sdk.host.files import read_or_empty
 
@@ -41,6 +44,13 @@ LAN_FIRST = 1.0
 """Seconds to wait for LAN discovery before using the public DHT. A higher value saves queries for nodes in one LAN, but
 delays remote nodes by the same time."""
 
+FIRST_REPLY = 1.0
+"""Seconds for which the first election waits for any reply from DNS or the DHT. A higher value suits slow links, but
+delays a cluster without internet access."""
+
+FIRST_REPLY_FOR_BRIDGE = 8.0
+"""The same for the commands of a bridge, which stop waiting anyway when it finds a node in the LAN."""
+
 LEAVE_TIMEOUT = 0.5
 """Seconds that a shutdown waits for the latest address lists, before it marks this node's records as left. A higher
 value delays shutdown if the DHT is slow; with a lower one, DHT nodes refuse more writes as outdated."""
@@ -60,7 +70,10 @@ class DhtDriver:
         directory = beacon.state_directory
         self._file = directory / FILE if directory is not None else None
         self._contacts = load_contacts(read_or_empty(self._file) if self._file else "", bootstrap)
-        self._rendezvous = Rendezvous(beacon.secret, (), self._contacts, SystemRandom(), policy)
+        ids = record_ids(beacon.me, is_bridge=beacon.is_bridge) if beacon.me is not None else None
+        self._rendezvous = Rendezvous(beacon.secret, (), self._contacts, SystemRandom(), policy, record_ids=ids)
+        self._members = MemberWatch(beacon, self._rendezvous, policy)
+        self._first_reply_due = 0.0
         self._timer = asyncio.Event()
         self._reported: Address | None = None  # the external address last reported to the node
         self._addresses: dict[str, tuple[Address, ...]] = {}
@@ -71,8 +84,11 @@ class DhtDriver:
         Raises NetworkError if the discovery host provides no socket.
         """
         with self._host.lane(self._receive) as self._send:
-            if self._policy.is_public:
+            self._members.report(is_reading=True)
+            is_new = self._host.is_waiting and not self._host.peers  # its first election waits for the DHT
+            if self._policy.is_public and not is_new:
                 await self._wait_for_lan_discovery()
+            self._first_reply_due = self._now() + (FIRST_REPLY_FOR_BRIDGE if self._host.is_bridge else FIRST_REPLY)
             try:
                 async with asyncio.TaskGroup() as tasks:
                     tasks.create_task(self._follow_names(), name="dht: follow names")
@@ -83,6 +99,7 @@ class DhtDriver:
                 try:
                     await self._depart()
                 finally:
+                    self._host.report_unanswered(SOURCE, ())
                     self._save_contacts()
 
     @property
@@ -176,7 +193,10 @@ class DhtDriver:
             rendezvous.is_lonely = self._is_searching
             rendezvous.mapped = self._host.mapped
             rendezvous.named_relays = self._host.relay_hints.named
+            self._members.observe(self._now(), time.time())
             rendezvous.handle_timer(self._now(), time.time())
+            expects_reply = not rendezvous.is_answered and self._now() < self._first_reply_due
+            self._members.report(is_reading=rendezvous.is_reading or expects_reply)
             self._flush()
             self._timer.clear()
             delay = (rendezvous.next_timer(self._now()) - self._now()) / self._haste
@@ -204,8 +224,19 @@ class DhtDriver:
                 await asyncio.gather(*map(self._resolve, self._bootstrap))  # a slow name must not block others
             if len(self._addresses) == len(self._bootstrap):
                 pause = RESOLVE
-            await asyncio.sleep(min(pause, RESOLVE_WHILE_SEARCHING) if self._is_searching else pause)
+            elif not self._addresses and not self._contacts:  # there is nobody to ask
+                self._first_reply_due = 0.0
+                self._timer.set()
+            is_urgent = self._is_searching or self._host.lost_peers
+            await self._sleep_in_this_network(min(pause, RESOLVE_WHILE_SEARCHING) if is_urgent else pause)
             pause = min(2 * pause, RESOLVE)
+
+    async def _sleep_in_this_network(self, seconds: float) -> None:
+        """Sleep, but wake up if this machine's addresses change."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._members.moved.wait()
+        self._members.moved.clear()
 
     async def _resolve(self, text: str) -> None:
         """Resolve the name of a bootstrap host, and use each of its IP addresses as a DHT node."""
@@ -215,6 +246,8 @@ class DhtDriver:
         except OSError as error:
             log.info("cannot resolve the DHT bootstrap host %s: %s", address.host, error.strerror or error)
             return
+        if not self._addresses:  # DNS works, so the DHT will probably answer too
+            self._first_reply_due = max(self._first_reply_due, self._now() + LOST)
         self._addresses[text] = tuple(Address(str(name[0]), address.port) for *_, name in found)
         self._rendezvous.enter(tuple(dict.fromkeys(chain(*self._addresses.values()))), self._now())
         self._timer.set()

@@ -52,12 +52,19 @@ class AddressReports:
         if len(self._reports) > VOTES:
             del self._reports[next(iter(self._reports))]
         latest = list(self._reports.items())[-AGREEING:]
-        if seen != self.address and len(latest) == AGREEING and {each for _, each in latest} == {seen}:
+        if len(latest) == AGREEING and self._is_change({each for _, each in latest}):
             self._reports = dict(latest)
         votes = Counter(self._reports.values())
         [(best, count)] = votes.most_common(1)
         if self.address is None or votes[self.address] < count:  # ties keep the address stable
             self.address = best
+
+    def _is_change(self, latest: set[Address]) -> bool:
+        """Return True if the reports agree on a new address. Behind a symmetric NAT, they agree only on its IP."""
+        if self.address is None or self.address in latest:
+            return False
+        hosts = {each.host for each in latest}
+        return len(latest) == 1 or (len(hosts) == 1 and self.address.host not in hosts)
 
     @property
     def steady(self) -> Address | None:
@@ -92,7 +99,7 @@ class AddressReports:
             )
         sentences = {
             Nat.NONE: f"none; the external address {seen} belongs to this machine",
-            Nat.SAME: f"the external address is {seen} for all destinations, so peers can connect directly",
+            Nat.SAME: f"the external address is {seen} for all destinations, which allows hole punching",
             Nat.UNKNOWN: f"the external address is {seen}; too few DHT nodes replied to detect the NAT type",
         }
         return Finding(CHECK, Severity.OK, sentences[nat])

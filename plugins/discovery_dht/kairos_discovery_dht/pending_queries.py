@@ -19,6 +19,13 @@ TO_ALL = 150
 """Queries per ten seconds to all hosts of a family. A higher value speeds up lookups if many nodes are dead."""
 
 
+FULL_RATE_NODES = 3
+"""Nodes behind one router that may each use their whole limit for a host. More nodes share that sum."""
+
+MIN_TO_ONE = 2
+"""The lowest limit for one host: a read and a write."""
+
+
 @dataclass(frozen=True, slots=True)
 class _Pending:
     address: Address
@@ -39,6 +46,12 @@ class PendingQueries:
         self._random = random
         self._waiting: dict[bytes, _Pending] = {}  # oldest first, since all have the same timeout
         self._limiter = DatagramLimiter(to_one, TO_ALL)
+        self._to_one = to_one
+
+    def share_limit(self, nodes: int) -> None:
+        """Set the number of nodes, including this one, that a host sees at the same IP address."""
+        share = max(MIN_TO_ONE, self._to_one * FULL_RATE_NODES // nodes)
+        self._limiter.each = min(self._to_one, share)
 
     def ask(
         self,

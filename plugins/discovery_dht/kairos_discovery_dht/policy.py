@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 VARIABLE = "KAIROS_PUBLIC_DHT"
 """An environment variable of the agent. Any value except `on`, even a misspelt `off`, disables all queries to the
@@ -31,8 +31,8 @@ class Policy:
     """Queries per ten seconds to one host. libtorrent blocks an address for five minutes after 50 datagrams in that
     time, and all nodes of a site share one address."""
     steady: float
-    """Average seconds between lookups of an address list by any of its members; each waits this long times their
-    number. It determines how soon a new node behind NAT, or a healed partition, is noticed. A lower value costs more
+    """Seconds between lookups of an address list by any of its live members, which take turns.
+    It determines how soon a new node behind NAT, or a healed partition, is noticed. A lower value costs more
     queries."""
 
     stagger: float
@@ -40,10 +40,13 @@ class Policy:
     cover clock skew. A higher value saves most queries when startup goes well."""
     apart: float
     """While this node searches for peers, other epochs' empty lists are read this many times less often."""
+    backoff: float = field(default=1 / 15, kw_only=True)
+    """The pause between lookups for a lost peer, as a fraction of the time since the loss. A lower value reconnects
+    sooner after a long outage, and costs more queries for a machine that stays off."""
 
 
 OWN = Policy(is_public=False, to_one=40, steady=10.0, stagger=0.2, apart=10 / 3)
-PUBLIC = Policy(is_public=True, to_one=12, steady=30.0, stagger=4.0, apart=10.0)
+PUBLIC = Policy(is_public=True, to_one=12, steady=30.0, stagger=2.0, apart=10.0)
 
 METERED_FACTOR = 5
 """A node on a metered link that has peers reads the address lists this many times less often. With a higher value, it
@@ -52,7 +55,7 @@ notices a new node behind NAT later."""
 
 def for_metered_link(policy: Policy) -> Policy:
     """Return a policy with fewer lookups for a node that has peers. A node without peers searches as fast as before."""
-    return replace(policy, steady=policy.steady * METERED_FACTOR)
+    return replace(policy, steady=policy.steady * METERED_FACTOR, backoff=policy.backoff * METERED_FACTOR)
 
 
 def is_allowed(environment: Mapping[str, str]) -> bool:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from kairos_core import Address, RateLimiter
+from collections import Counter
+
+from kairos_core import Address
 
 WINDOW = 10.0
 """Seconds per window. Tokens are refilled only between windows: a continuous refill would allow twice the limit in the
@@ -24,18 +26,20 @@ class DatagramLimiter:
     """
 
     def __init__(self, each: int, whole: int) -> None:
-        self._each = each
+        self.each = each
         self._whole = whole
         self._until = float("-inf")
+        self._sent = Counter[str]()
+        self._total = 0
 
     def spend(self, address: Address, now: float) -> bool:
         """Count an outgoing datagram against the rate limit. Return False if the datagram must not be sent."""
         if now >= self._until:
-            self._hosts = RateLimiter(0, self._each)
-            self._total = RateLimiter(0, self._whole)
+            self._sent.clear()
+            self._total = 0
             self._until = now + WINDOW
-        return (
-            self._hosts.has(address.host, 1, now)
-            and self._total.allow(None, now)
-            and self._hosts.allow(address.host, now)
-        )
+        if self._sent[address.host] >= self.each or self._total >= self._whole:
+            return False
+        self._sent[address.host] += 1
+        self._total += 1
+        return True

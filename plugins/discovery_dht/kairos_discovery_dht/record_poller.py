@@ -35,6 +35,7 @@ class RecordPoller:
         """`due` is when the next lookup begins, `rounds` the number of lookups since our address last changed."""
         self.is_answered = False
         """Whether any node has replied in the last lookup."""
+        self._was_read = False
         self._queries = questions
         self._found = found
         self._lookup: Lookup | None = None
@@ -49,6 +50,11 @@ class RecordPoller:
     @property
     def is_running(self) -> bool:
         return self._lookup is not None
+
+    @property
+    def is_first_read(self) -> bool:
+        """True during the first lookup that gets any reply."""
+        return not self._was_read and self._lookup is not None and self._lookup.has_answers
 
     def begin(self, known: Iterable[Contact], now: float, entries: Collection[Address] = ()) -> None:
         """Start a lookup from the known DHT nodes and the last lookup's results. `entries` are the bootstrap hosts."""
@@ -93,6 +99,7 @@ class RecordPoller:
             closest += [(contact, token) for contact, token in self._closest if contact.address in self._silent]
         self.rounds = self.rounds + 1
         self.is_answered = lookup.has_node_answers
+        self._was_read |= lookup.has_answers
         self._closest = closest or self._closest
         if self._uses_announcements:
             self._announce(now)
@@ -104,7 +111,7 @@ class RecordPoller:
             self._closest = []
             self._fallback_end = now + self._fallback
             self._fallback = min(2 * self._fallback, MAX_FALLBACK)
-        else:
+        elif self.is_answered or is_last:
             self._fallback = FALLBACK
             self.write(now, random)
 

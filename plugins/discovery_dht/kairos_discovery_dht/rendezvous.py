@@ -15,18 +15,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from math import inf
 from random import Random
 
-from kairos_core import Address, ProtocolError, RendezvousNames
+from kairos_core import Address, PeerId, ProtocolError, RendezvousNames
 from kairos_discovery_dht.address_record import WHO, AddressList, Record, RelayList
 from kairos_discovery_dht.contacts import Contacts
 from kairos_discovery_dht.drops import DhtDrop
 from kairos_discovery_dht.krpc import ID, Contact, Query, Reply, decode_message, is_in_a_lan
 from kairos_discovery_dht.nat import AddressReports
 from kairos_discovery_dht.node_id import make_node_id
+from kairos_discovery_dht.pace import SPACING, Search, until_turn
 from kairos_discovery_dht.pending_queries import PendingQueries
 from kairos_discovery_dht.policy import OWN, Policy
-from kairos_discovery_dht.rate_limit import ANSWERS, ANSWERS_TO_ONE, DatagramLimiter
+from kairos_discovery_dht.rate_limit import ANSWERS, ANSWERS_TO_ONE, WINDOW, DatagramLimiter
+from kairos_discovery_dht.record_ids import RecordOwners, is_of_bridge
 from kairos_discovery_dht.record_poller import RecordPoller
 from kairos_discovery_dht.storage import Refusal, Storage
 
@@ -85,6 +88,7 @@ class Family:
     """The poller for each rendezvous name."""
     unanswered: int = 0
     """Lookups without a reply since the last reply."""
+    replied_at: float = -inf
 
     @property
     def outside(self) -> Address | None:
@@ -100,15 +104,17 @@ class Family:
 class Rendezvous:
     """A DHT node. It sends queries, and in a private DHT it also answers them."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the last two are optional
         self,
         secret: Callable[[str], bytes],
         bootstrap: Sequence[Address],
         contacts: Contacts,
         random: Random,
         policy: Policy = OWN,
+        *,
+        record_ids: tuple[bytes, bytes] | None = None,
     ) -> None:
-        """`secret` is a function that derives a 32-byte key for a given purpose from the network token."""
+        """`secret` derives a 32-byte key for a purpose from the network token. `record_ids` default to random ones."""
         self.contacts = contacts
         self.is_lonely = False
         """True while the node is searching for peers."""
@@ -120,8 +126,9 @@ class Rendezvous:
         self._random = random
         self._policy = policy
         me = random.randbytes(ID)
+        who = record_ids or (random.randbytes(WHO), random.randbytes(WHO))
         self._families = [
-            Family(is_ipv6=is_ipv6, who=random.randbytes(WHO), questions=PendingQueries(me, random, policy.to_one))
+            Family(is_ipv6=is_ipv6, who=who[is_ipv6], questions=PendingQueries(me, random, policy.to_one))
             for is_ipv6 in (False, True)
         ]
         for family in self._families:
@@ -133,6 +140,8 @@ class Rendezvous:
         self._is_leaving = False
         self._found: dict[Address, None] = {}
         self._unsigned = DatagramLimiter(UNSIGNED_PER_HOST, UNSIGNED_TOTAL)
+        self._live: RecordOwners | None = None  # None: all listed members count as alive
+        self._search = Search(policy.backoff)
         self._now = 0.0
         self.enter(bootstrap, 0.0)
 
@@ -184,8 +193,62 @@ class Rendezvous:
         """The newest list of relay addresses that this node has found in the DHT."""
         return max((poller.page.relays for poller in self._pollers()), default=RelayList()).addresses
 
+    @property
+    def external_hosts(self) -> set[str]:
+        """This node's external IP addresses."""
+        return {family.outside.host for family in self._families if family.outside is not None}
+
+    @property
+    def is_reading(self) -> bool:
+        """Whether DHT nodes are answering the first lookup of an address list."""
+        return any(poller.is_first_read for poller in self._pollers())
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether an address list holds this node's record."""
+        return any(family.who in each.page.records for family in self._families for each in family.readings.values())
+
+    def listed(self) -> list[Record]:
+        """Return the newest records of the other members, from all address lists. Those of the IPv4 DHT come first."""
+        newest: dict[bytes, Record] = {}
+        for poller in self._pollers():
+            for record in poller.page.recent():
+                if record.who not in newest or newest[record.who].since < record.since:
+                    newest[record.who] = record
+        for family in self._families:
+            newest.pop(family.who, None)
+        return [record for record in newest.values() if record.address and not self._is_own(record.address)]
+
+    def set_live(self, live: RecordOwners, now: float, unix_now: float) -> None:
+        """Set the peers that answer. This node takes over the turns of those that have stopped answering."""
+        are_fewer = len(live) < len(self._live or ())
+        self._live = live
+        if are_fewer:
+            for family, poller in self._announced_pollers():
+                poller.due = min(poller.due, now + self._until_turn(family, poller.page, unix_now))
+
+    def set_lost(self, lost: frozenset[PeerId], now: float) -> None:
+        """Set the peers in other networks that do not answer. Each new one starts a search."""
+        before = self._search.lost
+        self._search.lost = lost
+        if lost - before:
+            self.search(now)
+        elif before and not lost:  # a neighbor may have found them, before this node has learned its own new address
+            self._read_soon(now)
+
+    def search(self, now: float) -> None:
+        """Read the DHT now and then less and less often, because this node or a peer may have a new address."""
+        self._search.start(now)
+        self._read_soon(now)
+
+    def _read_soon(self, now: float) -> None:
+        for family, poller in self._announced_pollers():
+            delay = self._random.uniform(0, self._min_pause(family, poller.page) - SPACING)
+            poller.due = min(poller.due, now + delay)
+
     def use(self, names: RendezvousNames, now: float) -> None:
         """Set the current names of the address lists in the DHT, and discard the lists that have older names."""
+        newly_announced = {*names.announce} - {*self._announced}
         self._announced = names.announce
         order = [*names.announce, *sorted(names.accept - {*names.announce})]
         for family in self._families:
@@ -199,6 +262,8 @@ class Rendezvous:
                     poller = RecordPoller(AddressList(self._secret(f"page {name}")), family.questions, self._add_found)
                     poller.due = now + (self._random.uniform(0, SPREAD) if is_settled else self._policy.stagger * place)
                     poller.rounds = len(EARLY) if is_settled else 0
+                elif name in newly_announced:  # it was empty, so its next lookup may be minutes away
+                    poller.due = min(poller.due, now + self._random.uniform(0, SPREAD if is_settled else 0))
                 family.readings[name] = poller
 
     def enter(self, bootstrap: Sequence[Address], now: float) -> None:
@@ -236,16 +301,19 @@ class Rendezvous:
         before = family.outside
         family.questions.receive(message, source, now)
         family.unanswered = 0
+        family.replied_at = now
         outside = family.outside
         if isinstance(message, Reply) and source not in self._entries(family):
             self.contacts.heard(Contact(message.id, source))
-        if self._policy.is_public and outside is not None and (before is None or before.host != outside.host):
+        is_new_host = outside is not None and (before is None or before.host != outside.host)
+        if self._policy.is_public and outside is not None and is_new_host:
             family.questions.me = make_node_id(outside.host, self._random)
             self.contacts.set_own_id(family.questions.me, is_ipv6=family.is_ipv6)
-        if before not in (None, outside):  # republish now, or peers would use the old address
-            for poller in family.readings.values():
+        # Republish now, or peers would use the old address. The port of a symmetric NAT is of no use to them.
+        if before not in (None, outside) and (is_new_host or family.questions.reports.steady):
+            for place, poller in enumerate(family.readings.values()):
                 poller.rounds = 0
-                poller.due = now
+                poller.due = now + self._min_pause(family, poller.page) * place
         self.handle_timer(now, unix_now)
 
     def handle_timer(self, now: float, unix_now: float) -> None:
@@ -304,11 +372,17 @@ class Rendezvous:
     def _pollers(self) -> Iterator[RecordPoller]:
         return (poller for family in self._families for poller in family.readings.values())
 
+    def _announced_pollers(self) -> Iterator[tuple[Family, RecordPoller]]:
+        for family in self._families:
+            yield from ((family, poller) for name, poller in family.readings.items() if name in self._announced)
+
     def _entries(self, family: Family) -> Sequence[Address]:
         """Return the public DHT's bootstrap hosts. These hosts only point to other DHT nodes, and store no items."""
         return family.bootstrap if self._policy.is_public else ()
 
     def _begin(self, family: Family, poller: RecordPoller, now: float) -> None:
+        if self._policy.is_public:
+            family.questions.share_limit(self._site_size(family))
         poller.page.read(self._storage.item(poller.page.target, now))
         known = self.contacts.closest(poller.page.target, is_ipv6=family.is_ipv6)
         there = {contact.address for contact in known}
@@ -323,27 +397,33 @@ class Rendezvous:
         page = poller.page
         others = page.others(*(each.who for each in self._families))
         is_searching = self.is_lonely or poller.rounds < len(EARLY)
-        is_wanted = (name in self._announced or others > 0) and (is_searching or others < ENOUGH)
+        has_room = len(self._readers(family, page)) < ENOUGH
+        is_wanted = (name in self._announced or others > 0) and (is_searching or has_room)
+        before = page.records.get(family.who)
         self._update_record(family, page, unix_now, is_wanted=is_wanted)
         if page.records and not page.relays.addresses:
             page.name_relays(self.named_relays)
         poller.end(now, self._random, is_last=self._is_leaving)
-        if family.bootstrap and not poller.is_answered:
+        # Soon after a reply, the cause of silence may be this node's own rate limit.
+        if family.bootstrap and not poller.is_answered and now > family.replied_at + WINDOW:
             family.unanswered += 1
         if page.item and not self._policy.is_public:
             self._keep(poller, now)
         if self._is_leaving:
             del family.readings[name]
+        slower = 1.0 if others or name in self._announced else self._empty_list_factor(is_searching=is_searching)
+        pause = self._pause(family, poller, unix_now) * slower
+        if page.records.get(family.who) != before:  # a concurrent write or the rate limit may have lost it
+            pause = min(pause, WINDOW)
+        if name in self._announced and (has_room or family.who in page.records) and self._search.pause(now) < pause:
+            pause = self._search.pause(now)
+            is_searching = True
         if is_searching:
             poller.tell()
-        slower: float
-        if others or name in self._announced:
-            slower = 1
-        elif is_searching:
-            slower = self._policy.apart
-        else:
-            slower = EMPTY_LIST_FACTOR
-        poller.due = now + self._pause(family, poller, others) * slower
+        poller.due = now + max(pause, self._min_pause(family, page) * slower * self._random.uniform(0.5, 1.5))
+
+    def _empty_list_factor(self, *, is_searching: bool) -> float:
+        return self._policy.apart if is_searching else EMPTY_LIST_FACTOR
 
     def _update_record(self, family: Family, page: AddressList, unix_now: float, *, is_wanted: bool) -> None:
         """Write this node's external address into an address list, or mark this node as departed there."""
@@ -356,15 +436,42 @@ class Rendezvous:
             page.add(Record(family.who, max(own.since + 1 if own else 0, int(unix_now)), address))
             page.name_relays(() if self._is_leaving else self.named_relays)
 
-    def _pause(self, family: Family, poller: RecordPoller, others: int) -> float:
+    def _pause(self, family: Family, poller: RecordPoller, unix_now: float) -> float:
         if poller.rounds <= len(EARLY) and (self.is_lonely or not self._policy.is_public):
             return EARLY[poller.rounds - 1]
         if self.is_lonely:
             return SEARCH_INTERVAL * (4 if self._policy.is_public and poller.rounds > BACKOFF_AFTER else 1)
-        if family.who not in poller.page.records and poller.is_answered and others:
+        if family.who not in poller.page.records and poller.is_answered and self._readers(family, poller.page):
             return IDLE_INTERVAL
-        pause = self._policy.steady * (others + 1) * self._random.uniform(0.5, 1.5)
+        pause = self._until_turn(family, poller.page, unix_now)
         return min(pause, IDLE_INTERVAL)  # or the record could expire before it is rewritten
+
+    def _readers(self, family: Family, page: AddressList) -> list[bytes]:
+        """Return the record IDs of the live nodes with which this node takes turns to read a list."""
+        records = (each for each in page.recent() if each.address and each.address.is_ipv6 is family.is_ipv6)
+        others = (each for each in records if each.who != family.who and not is_of_bridge(each))
+        return [each.who for each in others if self._live is None or self._live.own(each)]
+
+    def _until_turn(self, family: Family, page: AddressList, unix_now: float) -> float:
+        readers = self._readers(family, page)
+        place = sum(who < family.who for who in readers)
+        offset = int.from_bytes(page.target[:2])  # so that different lists are not read in the same second
+        return until_turn(place, len(readers) + 1, self._policy.steady, unix_now + offset)
+
+    def _site_size(self, family: Family) -> int:
+        """Estimate how many nodes share this node's external IP address."""
+        if family.outside is None or family.is_ipv6 or self._live is None:
+            return 1
+        if self.is_lonely:  # the peers have just started too, and may not be listed yet
+            return len(self._live) + 1
+        hosts = [record.address.host for record in self.listed() if record.address and self._live.own(record)]
+        return hosts.count(family.outside.host) + 1
+
+    def _min_pause(self, family: Family, page: AddressList) -> float:
+        """Return the average pause with which this node and the peers that act like it stay within the DHT's limits."""
+        if family.who in page.records and not self.is_lonely:
+            return SPACING * (len(self._readers(family, page)) + 1)
+        return SPACING * (len(self._live or ()) + 1)
 
     def _keep(self, poller: RecordPoller, now: float) -> None:
         """Store the address list on this DHT node too, since peers may be unable to reach any other DHT node."""
@@ -379,7 +486,9 @@ class Rendezvous:
             if poller.page.target == target and poller.page.read(self._storage.item(target, self._now)):
                 poller.tell()
 
+    def _is_own(self, address: Address) -> bool:
+        return any(address in (family.outside, family.entrance(self.mapped)) for family in self._families)
+
     def _add_found(self, address: Address, is_member: bool) -> None:
-        is_own = any(address in (family.outside, family.entrance(self.mapped)) for family in self._families)
-        if not is_own and (is_member or self._unsigned.spend(address, self._now)):
+        if not self._is_own(address) and (is_member or self._unsigned.spend(address, self._now)):
             self._found[address] = None

@@ -11,11 +11,13 @@ from dataclasses import dataclass, field
 
 import pytest
 from kairos_discovery_dht.contacts import Contacts
+from kairos_discovery_dht.krpc import Contact
 from kairos_discovery_dht.policy import OWN, Policy
 from kairos_discovery_dht.rendezvous import Rendezvous
 
 from kairos_core import Address, ProtocolError, RendezvousNames
 
+PUBLIC_NODES = 40
 UNIX = 1_800_000_000.0
 
 
@@ -60,13 +62,16 @@ class Internet:
         clock: float = UNIX,
         policy: Policy = OWN,
         is_lonely: bool = True,
+        record_ids: tuple[bytes, bytes] | None = None,
     ) -> Host:
         """Start a simulated host. A host behind NAT receives datagrams only from hosts that it has contacted."""
 
         def secret(purpose: str) -> bytes:
             return random.Random(token + purpose).randbytes(32)
 
-        part = Rendezvous(secret, bootstrap, Contacts(), random.Random(self.chance.random()), policy)
+        part = Rendezvous(
+            secret, bootstrap, Contacts(), random.Random(self.chance.random()), policy, record_ids=record_ids
+        )
         part.is_lonely = is_lonely
         host = Host(part, Address(f"198.51.{number}.2", 7373), nat, clock=clock)
         self.hosts[host.address] = host
@@ -132,3 +137,29 @@ class Internet:
 def internet() -> Callable[..., Internet]:
     """Return the `Internet` class, since tests cannot import this module."""
     return Internet
+
+
+@pytest.fixture
+def public(internet):
+    """Return a function that creates a public DHT of partly connected nodes, and its three bootstrap addresses."""
+
+    def make(seed, **faults):
+        net = internet(seed, **faults)
+        addresses = [Address(f"198.51.{200 - n}.2", 7373) for n in range(PUBLIC_NODES)]
+        entries = addresses[:3]
+        for n in range(PUBLIC_NODES):
+            host = net.add(200 - n, f"public node {n}", [])
+            host.rendezvous.use(RendezvousNames((), frozenset()), 0.0)  # it runs no lookups
+        ids = {address: net.hosts[address].rendezvous._families[0].questions.me for address in addresses}
+        for n, address in enumerate(addresses):
+            contacts = net.hosts[address].rendezvous.contacts
+            for step in (0, 1, 2, 3, 5, 8, 13, 21, 34):
+                other = addresses[(n + step) % PUBLIC_NODES]
+                contacts.heard(Contact(ids[other], other))
+            for other in sorted(addresses, key=lambda each: int.from_bytes(ids[each]) ^ int.from_bytes(ids[address]))[
+                :8
+            ]:
+                contacts.heard(Contact(ids[other], other))
+        return net, entries
+
+    return make

@@ -10,38 +10,11 @@ from kairos_discovery_dht.storage import _Stored
 
 from kairos_core import Address, ProtocolError, RendezvousNames
 
-PUBLIC_NODES = 40
 SEEDS = range(8)
 
 
 def know(*hosts) -> bool:
     return all(other.address in host.found for host in hosts for other in hosts if other is not host)
-
-
-@pytest.fixture
-def public(internet):
-    """Return a function that creates a public DHT of partly connected nodes, and its three bootstrap addresses."""
-
-    def make(seed, **faults):
-        net = internet(seed, **faults)
-        addresses = [Address(f"198.51.{200 - n}.2", 7373) for n in range(PUBLIC_NODES)]
-        entries = addresses[:3]
-        for n in range(PUBLIC_NODES):
-            host = net.add(200 - n, f"public node {n}", [])
-            host.rendezvous.use(RendezvousNames((), frozenset()), 0.0)  # it runs no lookups
-        ids = {address: net.hosts[address].rendezvous._families[0].questions.me for address in addresses}
-        for n, address in enumerate(addresses):
-            contacts = net.hosts[address].rendezvous.contacts
-            for step in (0, 1, 2, 3, 5, 8, 13, 21, 34):
-                other = addresses[(n + step) % PUBLIC_NODES]
-                contacts.heard(Contact(ids[other], other))
-            for other in sorted(addresses, key=lambda each: int.from_bytes(ids[each]) ^ int.from_bytes(ids[address]))[
-                :8
-            ]:
-                contacts.heard(Contact(ids[other], other))
-        return net, entries
-
-    return make
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -54,7 +27,7 @@ def test_two_nodes_behind_nat_find_each_other_with_only_the_token(public, seed):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nodes_find_each_other_despite_packet_loss_and_dead_public_dht_nodes(public, seed):
     net, entries = public(seed, loss=0.05)
-    for host in list(net.hosts.values())[: PUBLIC_NODES // 3]:
+    for host in list(net.hosts.values())[: len(net.hosts) // 3]:
         host.is_dead = host.address not in entries[:1]
     one, two = (net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2))
     assert net.run(20, lambda: know(one, two)) < 4

@@ -119,6 +119,7 @@ def test_a_departed_node_is_removed_from_the_address_lists(internet):
     net.wake(one)
     assert net.run(5, lambda: one.rendezvous.has_departed) < 0.2
     one.is_dead = True
+    net.run(2 * net.delay)  # its last write is still on the way
     late = net.add(3, "token", bootstrap)
     net.run(20)
     assert two.address in late.found

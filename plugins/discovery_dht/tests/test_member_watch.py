@@ -1,0 +1,110 @@
+"""Which of the members in the DHT are reported as not answering, and get hole-punching datagrams."""
+
+import pytest
+from kairos_discovery_dht.member_watch import MemberWatch
+from kairos_discovery_dht.policy import PUBLIC
+from kairos_discovery_dht.record_ids import record_ids
+
+from kairos_core import PeerId
+from kairos_core.interfaces.discovery_host import DiscoveryResources
+
+ME, OTHER = PeerId(b"m" * 32), PeerId(b"o" * 32)
+
+
+class Node(DiscoveryResources):
+    """A node whose state the test sets."""
+
+    peers = live_peers = frozenset()
+    local_hosts = addresses = reported = knocked = ()
+    is_bridge = is_waiting = False
+    is_alone = True
+
+    def addresses_of(self, peer):
+        return self.addresses
+
+    def report_unanswered(self, source, addresses):
+        self.reported = addresses
+
+    def knock(self, address):
+        self.knocked += (address,)
+
+
+class Scene:
+    def __init__(self, public):
+        self.net, self.entries = public(1)
+        self.node = Node()
+        self.host = self.add(1, ME)
+        self.watch = MemberWatch(self.node, self.host.rendezvous, PUBLIC)
+
+    def add(self, number, peer, *, is_bridge=False):
+        ids = peer and record_ids(peer, is_bridge=is_bridge)
+        host = self.net.add(number, "token", self.entries, policy=PUBLIC, record_ids=ids)
+        self.net.run(20)
+        return host
+
+    def unanswered(self):
+        self.watch.observe(self.net.now, self.host.clock + self.net.now)
+        self.watch.report(is_reading=False)
+        return set(self.node.reported)
+
+
+@pytest.fixture
+def scene(public):
+    return Scene(public)
+
+
+@pytest.mark.parametrize("writer", [OTHER, None], ids=["current", "version 0.4.0"])
+def test_a_listed_node_is_reported_until_it_answers(scene, writer):
+    other = scene.add(2, writer)
+    assert scene.unanswered() == {other.address}
+    scene.node.peers = scene.node.live_peers = frozenset({OTHER})
+    scene.node.addresses = () if writer else (other.address,)
+    assert scene.unanswered() == set()
+
+
+def test_nobody_waits_for_a_bridge_or_for_a_node_that_has_stopped_cleanly(scene):
+    scene.add(2, PeerId(b"b" * 32), is_bridge=True)
+    other = scene.add(3, OTHER)
+    other.rendezvous.depart(scene.net.now)
+    scene.net.wake(other)
+    scene.net.run(20)
+    assert scene.unanswered() == set()
+
+
+def test_a_node_that_restarts_at_another_address_replaces_its_record(scene):
+    scene.add(2, OTHER).is_dead = True
+    moved = scene.add(3, OTHER)
+    assert [record.address for record in scene.host.rendezvous.listed()] == [moved.address]
+
+
+def test_only_a_bridge_reports_known_peers_that_are_offline(scene):
+    other = scene.add(2, OTHER)
+    scene.node.peers = frozenset({OTHER})
+    assert scene.unanswered() == set()
+    scene.node.is_bridge = True
+    assert scene.unanswered() == {other.address}
+
+
+def test_the_loss_of_the_internet_ends_the_wait_of_commands_but_not_that_of_the_election(scene):
+    other = scene.add(2, OTHER)
+    scene.net.loss = 1.0
+    scene.net.run(60)
+    assert scene.unanswered() == set()
+    scene.node.is_waiting = True
+    assert scene.unanswered() == {other.address}
+
+
+def test_a_node_with_peers_keeps_knocking_once_a_minute(scene):
+    other = scene.add(2, OTHER)
+    scene.host.rendezvous.is_lonely = False
+    for second in range(300):
+        scene.watch.observe(scene.net.now + second, 6000.0 + second)
+    assert scene.node.knocked == (other.address,) * 5
+
+
+def test_a_new_local_address_starts_a_lookup_at_once(scene):
+    scene.net.run(60)
+    assert scene.host.rendezvous.next_timer(scene.net.now) > scene.net.now
+    scene.node.local_hosts = ("192.168.8.2",)
+    scene.unanswered()
+    assert scene.host.rendezvous.next_timer(scene.net.now) <= scene.net.now

@@ -1,0 +1,47 @@
+"""How long a node waits for members that a discovery lists."""
+
+from kairos_core import Address
+from kairos_core.node.listed_members import ANSWER_TIMEOUT, SYNC_TIME, ListedMembers
+
+ADDRESSES = [Address(f"203.0.113.{number}", 7373) for number in range(1, 200)]
+
+
+def test_the_wait_ends_as_soon_as_the_source_turns_out_to_be_empty():
+    listed = ListedMembers()
+    assert listed.wait(0.0) is None
+    listed.report("the DHT", None, 0.0)
+    assert listed.wait(0.5).reason == "looking for other members in the DHT"
+    listed.report("the DHT", (), 1.0)
+    assert listed.wait(1.0) is None
+
+
+def test_records_that_keep_changing_do_not_extend_the_wait():
+    listed = ListedMembers()
+    for second, address in enumerate(ADDRESSES):
+        listed.report("the DHT", [] if second % 2 else [address], second)
+        assert (listed.wait(second) is not None) == (second < ANSWER_TIMEOUT)
+    assert listed.describe() == "the DHT lists a member that does not answer (203.0.113.199:7373)"
+
+
+def test_the_ledger_gets_time_to_arrive_after_the_last_answer():
+    listed = ListedMembers()
+    listed.report("the DHT", ADDRESSES[:2], 0.0)
+    listed.report("the DHT", (), 20.0)
+    assert listed.wait(20.0).until == 20.0 + SYNC_TIME
+    assert listed.wait(20.0 + SYNC_TIME) is None
+
+
+def test_members_that_are_listed_much_later_get_their_whole_time():
+    listed = ListedMembers()
+    listed.report("the DHT", None, 0.0)
+    listed.report("the DHT", (), 1.0)
+    listed.report("the DHT", ADDRESSES[:1], 3600.0)
+    assert listed.wait(3600.0).until == 3600.0 + ANSWER_TIMEOUT
+
+
+def test_one_source_does_not_end_the_wait_for_another_and_a_long_list_is_shortened():
+    listed = ListedMembers()
+    listed.report("the DHT", ADDRESSES[:9], 0.0)
+    listed.report("DNS", (), 1.0)
+    named = "203.0.113.1:7373, 203.0.113.2:7373, 203.0.113.3:7373, ..."
+    assert listed.wait(60.0).reason == f"the DHT lists 9 members that do not answer ({named})"
