@@ -259,6 +259,7 @@ class Node:
             leases=self.leases,
             inherited=lambda: inherited_address(self.reconciler),
             lan=self.lan,
+            external_address=lambda: self._outside,
             listed=self.listed,
             is_bridge=self.kind == "operator",
         )
@@ -466,6 +467,13 @@ class Node:
     def listed(self) -> ListedMembers:
         """The members that the discoveries list, but that have not answered."""
         return self._pure.reconciler.listed
+
+    @property
+    def search_reason(self) -> str:
+        """Why commands should wait for this machine to reach a cluster; "" if it has, or there is no such reason."""
+        wait = self.listed.wait(time.monotonic())
+        has_cluster = self.reconciler.actions.decision is not None and bool(self.driver.gossip.membership.alive_peers)
+        return wait.reason if wait and not has_cluster else ""
 
     @property
     def state_directory(self) -> Path:

@@ -170,6 +170,11 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
         return False
 
     @property
+    def external_address(self) -> Address | None:
+        """The external address of the node's own socket, if known. `changes` yields when it changes."""
+        return None
+
+    @property
     def pods(self) -> PodNetworks | None:
         """The address ranges of Kubernetes pods; None while they are unknown.
 

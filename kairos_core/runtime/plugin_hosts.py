@@ -95,6 +95,7 @@ class NodeCallbacks:
     """Returns the VPN address of the dead machine that this one is about to replace."""
     lan: LocalNetworks = field(default_factory=LocalNetworks, kw_only=True)
     listed: ListedMembers | None = field(default=None, kw_only=True)
+    external_address: Callable[[], Address | None] = field(default=lambda: None, kw_only=True)
     is_bridge: bool = field(default=False, kw_only=True)
 
 
@@ -307,6 +308,10 @@ class NodeNetworkHost(NetworkHost):
     @property
     def pods(self) -> PodNetworks | None:
         return self._callbacks.pods()
+
+    @property
+    def external_address(self) -> Address | None:
+        return self._callbacks.external_address()
 
     async def outside_of(self, udp: socket.socket) -> Address | None:
         for discovery in self._callbacks.discoveries:

@@ -235,6 +235,7 @@ class _AttachedNode:
         tasks = [
             asyncio.create_task(_retry_forever("following the ledger", self._follow)),
             asyncio.create_task(_retry_forever("maintenance", self._maintain)),
+            asyncio.create_task(_retry_forever("following the external address", self._follow_external_address)),
             asyncio.create_task(_retry_forever("answering bridges", self.admin_requests.delegation.serve)),
             asyncio.create_task(_retry_forever("filtering guests", filtering)),
             asyncio.create_task(_retry_forever("checking the guests' port", self._watch_guest_port)),
@@ -328,7 +329,19 @@ class _AttachedNode:
         self.outside.reported = stats.seen
         peers = self._roster[1].peers if self._roster is not None else {}
         if self._outside_queries.is_due(peers, stats, self._dead_peers.unanswered(now), now):
-            self.outside.mirrored = await self._host.outside_of(self._udp) or self.outside.mirrored
+            await self._query_outside()
+
+    async def _query_outside(self) -> None:
+        self.outside.mirrored = await self._host.outside_of(self._udp) or self.outside.mirrored
+
+    async def _follow_external_address(self) -> None:
+        """Publish the VPN's new external endpoint as soon as the node has noticed that its own has changed."""
+        known = self._host.external_address
+        async for _ in self._host.changes():
+            if self._host.external_address not in (known, None):
+                known = self._host.external_address
+                await self._query_outside()
+                self._publish_seen()
 
     def _publish_seen(self) -> None:
         """Publish this node's external (NAT) endpoints in the ledger if they have changed."""

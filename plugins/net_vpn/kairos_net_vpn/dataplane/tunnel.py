@@ -84,6 +84,9 @@ class Tunnel:
         peer.remote.set_psk(state.psk)
         is_elsewhere = state.candidates != peer.candidates
         has_moved = bool(peer.candidates) and is_elsewhere
+        has_returned = state.is_eager and not peer.is_eager
+        if state.keepalive and (has_returned or not {*state.candidates} <= {*peer.candidates}):
+            self._handshakes.retry_now(peer, now)  # behind two NATs, both sides must send at about the same time
         peer.candidates = state.candidates
         peer.is_eager = state.is_eager
         peer.uses_records = state.records

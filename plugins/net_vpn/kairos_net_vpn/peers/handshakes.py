@@ -79,6 +79,13 @@ class Handshakes:
             peer.attempts = 1 if everywhere else 0
             self.initiate(peer, now)
 
+    def retry_now(self, peer: Peer, now: float) -> None:
+        """Restart a handshake that is in progress, whose next attempt may be many seconds away."""
+        if peer.trying_since != NEVER:
+            peer.trying_since = now
+            peer.attempts = 1
+            self._schedule(peer, now)
+
     def initiate(self, peer: Peer, now: float) -> VpnDrop | None:
         """Send a handshake initiation and schedule the next one.
 
