@@ -44,6 +44,10 @@ EVENTS_TIMEOUT = 60.0
 SEARCH_TIMEOUT = 10.0
 """Seconds that a command waits for a new bridge to find the nodes. Then it continues with what the bridge knows."""
 
+LISTED_TIMEOUT = 60.0
+"""The same if the DHT lists nodes, which read the bridge's address within 30 s. A higher value delays commands for
+longer after the cluster was switched off."""
+
 
 class AgentError(ControlError):
     """The agent is not available. `remedy` is the command that fixes this."""
@@ -212,7 +216,7 @@ class ApiClient:
                 raise AgentError(str(error), f"kairos bridge --cluster {cluster.name}") from None
             if found:
                 if self._may_start:
-                    bridge.wait_for_nodes(SEARCH_TIMEOUT)
+                    bridge.wait_for_nodes(SEARCH_TIMEOUT, LISTED_TIMEOUT)
                 self._endpoints = (Endpoint.parse(found),)
                 yield from self._endpoints
 

@@ -6,7 +6,8 @@ Commands and a bridge that was started on demand share these files in its run di
     alive.lock   held by the bridge until its process ends
     users.lock   touched by each command that needs the bridge, and shared by those that still run
     bridge.json  the bridge's version, and the path and digest of its cloud-config
-    searching    exists while the bridge has no contact with a node
+    searching    exists while the bridge has no contact with a node; contains the reason to expect one, if any
+    waited       touched by each command that has waited in vain for that contact
     stop         asks the bridge to stop. A busy bridge refuses by deleting it, unless it contains "now"
 """
 
@@ -41,6 +42,13 @@ START_TIMEOUT = 90.0
 
 STOP_TIMEOUT = 20.0
 """Seconds that a bridge may take to stop on a busy machine."""
+
+RETRY_AFTER = 10.0
+"""Seconds without a waiting command after which the next one waits its whole time again: the network may be back. It
+is not 0 because kubectl runs `kairos credential` several times before it gives up."""
+
+QUIET_TIME = 2.0
+"""Seconds before a command says why it waits."""
 
 POLL = 0.02
 
@@ -109,18 +117,37 @@ class ClusterBridge(OnDemandBridge):
                 self._start(stays=stays)
         return str(self._endpoint)
 
-    def wait_for_nodes(self, timeout: float) -> bool:
-        """Wait until the bridge has contact with a node. Return False once it has searched for `timeout` seconds."""
-        deadline = time.monotonic() + timeout  # in case the wall clock is set back
+    def wait_for_nodes(self, timeout: float, listed_timeout: float = 0.0) -> bool:
+        """Wait until the bridge has contact with a node. Return False after `timeout` seconds.
+
+        While the bridge expects an answer from members that the DHT lists, wait for up to `listed_timeout` seconds, and
+        say why on standard error.
+        """
+        began = time.monotonic()
+        if self._has_just_given_up():
+            timeout = 0.0
+        said = ""
         while self.is_on_demand:
             try:
-                since = (self.directory / "searching").stat().st_mtime
+                reason = (self.directory / "searching").read_text()
             except OSError:
                 break
-            if time.time() > since + timeout or time.monotonic() > deadline:
+            waited = time.monotonic() - began
+            if waited >= timeout and (not reason or waited >= listed_timeout):
+                with suppress(OSError):
+                    (self.directory / "waited").touch()
                 return False
+            if reason and not said and waited > QUIET_TIME:
+                said = f"Waiting for the cluster {self.cluster.name}: {reason}\n"
+                sys.stderr.write(said)
             time.sleep(POLL)
         return True
+
+    def _has_just_given_up(self) -> bool:
+        try:
+            return abs(time.time() - (self.directory / "waited").stat().st_mtime) < RETRY_AFTER
+        except OSError:
+            return False
 
     def _find_other(self) -> str | None:
         endpoints = (Endpoint.parse(f"unix://{path}") for path in bridge_sockets(os.environ))
@@ -142,7 +169,8 @@ class ClusterBridge(OnDemandBridge):
             for state in directory.glob("bridge-*"):
                 shutil.rmtree(state, ignore_errors=True)
         (directory / "stop").unlink(missing_ok=True)
-        (directory / "searching").touch()
+        (directory / "waited").unlink(missing_ok=True)
+        (directory / "searching").write_text("")
         (directory / "bridge.json").write_text(json.dumps([__version__, str(file), file_digest(file)]))
         command = [sys.executable, "-P", "-m", "kairos_core.cli", "bridge", "--on-demand"]
         command += [f"--config={file}", f"--run-dir={directory}"]

@@ -23,8 +23,11 @@ from kairos_core.errors import ConfigError, ControlError, KairosError
 SEARCH_TIMEOUT = 30.0
 """Seconds that kubectl waits for the bridge to find a node."""
 
+LISTED_TIMEOUT = 180.0
+"""The same if the DHT lists nodes. Those on metered links read the bridge's address within 150 s."""
+
 PORT_TIMEOUT = 45.0
-"""Seconds for which the bridge may have been without a master. They include its search for the nodes."""
+"""Seconds for which the bridge may have been without a master, not counting its wait for listed nodes."""
 
 POLL = 0.05
 """Seconds between two checks of the bridge's port."""
@@ -45,7 +48,7 @@ def credential() -> None:
         raise ConfigError("this machine has no cluster's file. Copy it to ~/.config/kairos/kairos.yaml.")
     bridge = ClusterBridge(cluster)
     endpoint = bridge.ensure_running()
-    if not bridge.wait_for_nodes(SEARCH_TIMEOUT):
+    if not bridge.wait_for_nodes(SEARCH_TIMEOUT, LISTED_TIMEOUT):
         raise ControlError(
             f"no node of the cluster {cluster.name} answers. The bridge keeps searching. Check this machine's network, "
             f"or run: kairos doctor --cluster {cluster.name}{_dht_advice()}"

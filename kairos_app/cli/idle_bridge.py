@@ -18,6 +18,7 @@ from kairos_app.api.server import Served
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
 from kairos_core.errors import ConfigError
+from kairos_core.host.files import write_whole
 from kairos_core.interfaces.job import Member
 from kairos_core.ledger.buckets import ORDERS, Policy, policy_of
 from kairos_core.runtime.clock import wait_until_set
@@ -33,6 +34,9 @@ anti-entropy repairs a loss within a few seconds."""
 
 ROLL_CALL = 1.0
 """Seconds that commands wait for the other nodes after the first has answered. Until then, those look offline."""
+
+REMOTE_ROLL_CALL = 5.0
+"""The same from another site, where each node needs hole punching."""
 
 TICK = 0.5
 
@@ -125,15 +129,26 @@ class IdleBridge:
 
     async def _follow_nodes(self) -> None:
         host = self._node.job_host
-        searching = self._directory / "searching"
         while True:
-            await host.wait_until(self._has_contact)
-            await self._wait(lambda: host.cluster is not None and all(each.alive for each in self._nodes()), ROLL_CALL)
+            await self._search()
+            members = self._node.driver.gossip.membership.alive()
+            roll_call = ROLL_CALL if any(map(self._node.lan.has_member, members)) else REMOTE_ROLL_CALL
+            await self._wait(lambda: host.cluster is not None and all(each.alive for each in self._nodes()), roll_call)
             self._failover.refresh()
-            searching.unlink(missing_ok=True)
+            (self._directory / "searching").unlink(missing_ok=True)
             await host.wait_until(lambda: not self._has_contact())
-            with suppress(OSError):
-                searching.touch()
+
+    async def _search(self) -> None:
+        """Tell commands why they should wait, until the bridge has contact with a node."""
+        written = None
+        while not self._has_contact():
+            if (reason := self._node.search_reason) != written:
+                written = reason
+                with suppress(OSError):
+                    write_whole(self._directory / "searching", reason.encode())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(TICK):
+                    await self._node.job_host.wait_until(self._has_contact)
 
     async def _wait(self, condition: Callable[[], bool], timeout: float) -> None:
         """Poll, because the node's notifications are batched, and a user is waiting."""

@@ -25,6 +25,9 @@ _LOCAL_ONLY = (
     "For any other machine, add --direct."
 )
 
+SHARE_TIMEOUT = 20.0
+"""Seconds that a master may take to share the kubeconfig with a bridge that has just found the cluster."""
+
 _MAX_FILE = 64 << 20
 """Bytes of a kubeconfig to merge into: ten thousand clusters with embedded certificates."""
 
@@ -49,7 +52,9 @@ _EXAMPLES = examples(
 )
 @click.option("--context", metavar="NAME", help="With --merge: the name for the context, cluster and user.")
 @click.option("--replace", is_flag=True, help="With --merge: replace another cluster's entries of that name.")
-@timeout_option(None, "How long to wait for the agent and a ready master.  [default: do not wait]", parameter="wait")
+@timeout_option(
+    None, "How long to wait for the agent and a ready master.  [default: only for other sites]", parameter="wait"
+)
 @click.option("--user", metavar="NAME", help="Create a kubeconfig for a colleague, which `kairos access` can revoke.")
 @click.option("--role", type=click.Choice(["view", "edit", "admin"]), help="With --user: the role.  [default: view]")
 @duration_option("--ttl", help="With --user: how long the kubeconfig is valid.  [default: 30d]")
@@ -147,10 +152,24 @@ def fetch_kubeconfig(
             return rebuild_kubeconfig(_fetch(client, {"direct": "true"} if direct else {}, progress))
         except (AgentError, NotFoundError) as error:
             is_permanent = isinstance(error, LeftError) or isinstance(error.__cause__, PermissionError)
+            if progress is None and isinstance(error, NotFoundError) and _wait_for_search(client):
+                progress = Progress(SHARE_TIMEOUT)
+                continue
             if progress is None or progress.is_over or is_permanent:
                 raise
             progress.report(f"Waiting for the kubeconfig: {error}")
             progress.pause()
+
+
+def _wait_for_search(client: ApiClient) -> bool:
+    """Wait while the agent expects to reach a cluster at another site. Return True if it has found one meanwhile."""
+    if not client.get("status").get("searching"):
+        return False
+    progress = Progress()  # the agent limits the time
+    while (status := client.get("status"))["searching"]:
+        progress.report(f"Waiting for the cluster: {status['searching']}")
+        progress.pause()
+    return bool(status["cluster_id"])
 
 
 def _fetch(client: ApiClient, query: Mapping[str, str], progress: Progress | None) -> str:

@@ -90,6 +90,7 @@ class NodeStatus:
     needed: int = field(default=0, kw_only=True)  # machines that must be online before the election starts
     findings: tuple[Finding, ...] = field(default=(), kw_only=True)  # the problems that the status shows
     activities: tuple[Activity, ...] = field(default=(), kw_only=True)  # the work in progress in the cluster
+    searching: str = field(default="", kw_only=True)  # why this machine expects to reach a cluster soon, or ""
 
 
 class NotGrantedError(ControlError):

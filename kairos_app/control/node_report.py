@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -15,8 +16,9 @@ from kairos_app.health.cluster_checks import ClusterFacts, configuration_advice,
 from kairos_app.health.duplicate_nodes import examine_addresses, examine_copies, examine_namesakes
 from kairos_app.health.etcd_latency import examine_distance, examine_etcd_size
 from kairos_app.health.ledger_usage import examine_refused, quota_warning
+from kairos_app.health.listed_members import examine_listed
 from kairos_app.health.peer_paths import examine_paths
-from kairos_app.health.summary import as_warning, judge, left_out
+from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, left_out
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
 from kairos_core.cluster.election import guarantee, largest_needed_to_start
@@ -78,7 +80,7 @@ class NodeReport:
             generation=view.generation,
             digest=self._driver.ledger.digest.hex(),
             networks={name: figures(state) for name, state in states.items()},
-            verdict=self._pending_approval or self._named(judge(facts.situation, self._findings(facts, of_machines))),
+            verdict=self._pending_approval or self._named(self._summary(facts, self._findings(facts, of_machines))),
             network_hash=self._driver.ledger.network.hex(),
             quorum=self._reconciler.spec.rules.quorum,
             needed=largest_needed_to_start(view, self._reconciler.spec.rules),
@@ -86,7 +88,14 @@ class NodeReport:
             nat=next((each.message for each in _findings_of(self._node.parts.discoveries) if each.check == _NAT), ""),
             facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},
             activities=self._activities(facts.situation),
+            searching=self._node.search_reason,
         )
+
+    def _summary(self, facts: ClusterFacts, findings: Sequence[Finding]) -> Finding:
+        if not facts.situation.nodes and (self._node.search_reason or self._node.listed.describe()):
+            message = "this machine has not reached any node yet"
+            return Finding(NETWORK, Severity.NOTE, message, WATCH, code="no-machines")
+        return judge(facts.situation, findings)
 
     def _activities(self, situation: Situation) -> tuple[Activity, ...]:
         view = situation.view
@@ -151,7 +160,7 @@ class NodeReport:
         return [*found, *of_machines, *left_out(situation, _findings_of(self._node.parts.jobs)), *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
-        """Check for cloned machines, distant masters, network conflicts, and a full disk, ledger or address pool."""
+        """Check for cloned or unreached machines, distant masters, network conflicts, and a full disk or ledger."""
         view = self._reconciler.look()
         node = self._node
         quota = self._quota_warning()
@@ -166,6 +175,8 @@ class NodeReport:
             among += tuple(examine_etcd_size(situation))
         among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
         among += tuple(examine_cordons(reported))
+        if unreached := examine_listed(node.listed, time.monotonic()):
+            among += (unreached,)
         rotation = node.enrollment.examine() if node.enrollment else ()
         disks = self._of_disks(situation.name_of(view.me)) if node.kind == "node" else ()
         return (*rotation, *among, *around, *disks, *([quota] if quota else ()), *node.leases.examine())
@@ -209,7 +220,7 @@ class NodeReport:
             return (waiting, *_findings_of(self._node.parts.discoveries))
         facts = self.cluster_facts()
         findings = self._findings(facts, self._of_machines())
-        verdict = judge(facts.situation, findings)
+        verdict = self._summary(facts, findings)
         # A network that is not attached runs its slower preflight checks instead.
         rest = () if self._is_attached else _findings_of(self.networks)
         paths = find_paths(self._node, map(self.state, self.networks))

@@ -128,9 +128,10 @@ class Failover:
     `find_forward` returns a function that serves the listener if this machine has no route to a server, else None.
     With `always_listens` it serves the local port even for a single master, so that a bridge with root can replace a
     bridge without root, whose kubeconfigs name that port. `forward_problem` says why the forward does not work, or "".
+    Time in which `is_searching` is true does not count as an outage.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - keyword options
         self,
         look: Callable[[], tuple[View, Decision | None]],
         *,
@@ -138,8 +139,10 @@ class Failover:
         find_forward: Callable[[ApiServer], Forward | None] = lambda _: None,
         always_listens: bool = False,
         forward_problem: Callable[[], str] = str,
+        is_searching: Callable[[], bool] = bool,
     ) -> None:
         self._forward_problem = forward_problem
+        self._is_searching = is_searching
         self._worked_at = time.monotonic()
         self._always_listens = always_listens
         self._read_view = look
@@ -190,7 +193,7 @@ class Failover:
     async def _time_outages(self) -> None:
         while True:
             await asyncio.sleep(INTERVAL)
-            if not self._problem():
+            if not self._problem() or self._is_searching():
                 self._worked_at = time.monotonic()
 
     def local_address(self, view: View, decision: Decision) -> Address | None:
@@ -329,6 +332,7 @@ def failover_of(node: Node) -> Failover:
         find_forward=partial(_find_forward, node),
         always_listens=node.kind == "operator",
         forward_problem=lambda: getattr(node.parts.peer_services.get(FORWARD_SERVICE), "client_problem", ""),
+        is_searching=lambda: bool(node.search_reason),
     )
 
 
