@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 from release.tools import native_architecture
 
-from kairos_testing.agents import fork_server
+from kairos_testing.agents import fork_server, install_engine
 from kairos_testing.lab import ForkServer, Lab
+from kairos_testing.lab.internet import Internet
 
 ROOT = Path(__file__).parents[2]
 OUTSIDE_PLUGIN = Path(__file__).parent / "outside_plugin"
@@ -175,3 +176,11 @@ async def lab(forks: ForkServer) -> AsyncIterator[Lab]:
         for task in left:
             task.cancel()
         await asyncio.gather(*left, return_exceptions=True)
+
+
+@pytest.fixture
+async def internet(lab: Lab) -> Internet:
+    """An internet without sites, whose machines have the fake k3s."""
+    pytest.importorskip("libtorrent", reason="no libtorrent for this architecture or this Python")
+    install_engine(lab)
+    return await Internet.start(lab)

@@ -7,6 +7,7 @@ import pytest
 
 from kairos_testing.agents import Network, Status, install_engine, launch, statuses, until
 from kairos_testing.demo import make_sites, rendezvous
+from kairos_testing.demo.sites import site_settings
 from kairos_testing.lab import Lab
 from kairos_testing.lab.site import Router, add_neighbour, add_site
 from kairos_testing.mesh import reach
@@ -37,7 +38,7 @@ def is_whole(seen: list[Status]) -> bool:
 async def test_sites_reconnect_within_ten_seconds_after_a_one_minute_outage(lab: Lab) -> None:
     install_engine(lab)
     machines, public = await make_sites(lab, 3, ROUTERS)
-    agents = await launch(machines, Network.new(6), **rendezvous(public))
+    agents = await launch(machines, Network.new(6), **site_settings(public))
     seen = await until(agents, is_whole, STEP, "one network")
     addresses = {agent.machine: status["me"]["address"] for agent, status in zip(agents, seen, strict=True)}
     await reach(addresses, STEP)

@@ -16,7 +16,7 @@ from kairos_testing.agents import LONGEST_POLL, POLL, Agent, Network, Status, de
 from kairos_testing.demo.engines import DemoEngine, installed_engine
 from kairos_testing.demo.laptop import KUBECONFIG, LAPTOP, fetch_kubeconfig, write_private
 from kairos_testing.demo.result import DemoNode, DemoResult
-from kairos_testing.demo.sites import SITE_DELAY, find_ways, make_sites, rendezvous
+from kairos_testing.demo.sites import SITE_DELAY, find_ways, make_sites, rendezvous, site_settings
 from kairos_testing.kubernetes import Answers, Kubectl, Workload
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError, Machine
@@ -31,8 +31,8 @@ STAGES = ("running", "discovered", "roles", "vpn", "names", "engine", "kubeconfi
 class DemoOptions:
     """The demo's options: its network, its number of machines, and the timeout in seconds.
 
-    With `sites`, that many routers each have two machines behind them. The sites share only the token and the addresses
-    of a DHT and a relay.
+    With `sites`, that many routers each have two machines behind them. The sites share only the token and the address
+    of a relay.
     """
 
     network: Network
@@ -91,7 +91,7 @@ class Demo:
         """
         engine = self._engine
         await engine.install(self._lab, self._machines)
-        p2p = {"dns": True, "plugins": {"engine": engine.plugin}, **rendezvous(self._public)}
+        p2p = {"dns": True, "plugins": {"engine": engine.plugin}, **site_settings(self._public)}
         self._agents = await launch(self._machines, self._network, sections=engine.sections(), **p2p)
         deadline = time.monotonic() + timeout
         pinging = asyncio.create_task(self._mesh.run())

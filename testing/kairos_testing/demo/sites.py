@@ -7,7 +7,7 @@ import json
 import time
 from collections.abc import Mapping, Sequence
 
-from kairos_testing.lab import Lab, Machine
+from kairos_testing.lab import Lab, Machine, dht
 from kairos_testing.lab.site import Router, add_neighbour, add_site
 
 SITE_DELAY = 0.02
@@ -28,18 +28,30 @@ async def make_sites(lab: Lab, count: int, kinds: Mapping[str, Router] = SITES) 
     machines = []
     names = list(kinds)
     await public.start("kairos", "relay", log="relay")
+    if dht.can_serve_dht():
+        await dht.serve_dht(public)
+        dht.use_dht(lab)
     for number in range(count):
         kind = names[number % len(names)]
         first = 2 * (number // len(names)) + 1
         router = f"{kind}-{first}-router"
         # The machine that add_site returns is only a network namespace, which cannot run a kubelet.
         await add_site(lab, router, delay=SITE_DELAY, router=kinds[kind])
+        await lab.machines[-1].run("ip", "route", "add", dht.IPV4_RANGE, "via", public.ipv4)
         machines += [await add_neighbour(lab, router, f"{kind}-{first + each}", 3 + each) for each in range(2)]
     return machines, public
 
 
+def site_settings(public: Machine | None) -> Mapping[str, object]:
+    """Return the settings for the sites of `make_sites`: the default DHT, or without libtorrent the relay's own."""
+    settings = rendezvous(public)
+    if settings and dht.can_serve_dht():
+        return {"disable_dht": False, "relays": settings["relays"]}
+    return settings
+
+
 def rendezvous(public: Machine | None) -> dict[str, list[str]]:
-    """Return the discovery settings that let machines in different sites find each other."""
+    """Return the settings with which machines use `kairos relay` on the public machine as relay and private DHT."""
     if public is None:
         return {}
     return {"bootstrap": [f"{public.ipv4}:{RELAY_PORT}"], "relays": [f"{public.ipv4}:{RELAY_PORT}"]}
