@@ -105,6 +105,7 @@ class StatusShape:
     needed: int = field(default=0, kw_only=True)
     findings: list[FindingShape] = field(default_factory=list, kw_only=True)
     activities: list[ActivityShape] = field(default_factory=list, kw_only=True)
+    searching: str = field(default="", kw_only=True)
 
 
 @shape(title="Entry")

@@ -152,8 +152,8 @@ def fetch_kubeconfig(
             return rebuild_kubeconfig(_fetch(client, {"direct": "true"} if direct else {}, progress))
         except (AgentError, NotFoundError) as error:
             is_permanent = isinstance(error, LeftError) or isinstance(error.__cause__, PermissionError)
-            if progress is None and isinstance(error, NotFoundError) and _wait_for_search(client):
-                progress = Progress(SHARE_TIMEOUT)
+            if progress is None and isinstance(error, NotFoundError) and client.get("status").get("searching"):
+                progress = Progress(SHARE_TIMEOUT if _wait_for_search(client) else 0.0)
                 continue
             if progress is None or progress.is_over or is_permanent:
                 raise
@@ -163,8 +163,6 @@ def fetch_kubeconfig(
 
 def _wait_for_search(client: ApiClient) -> bool:
     """Wait while the agent expects to reach a cluster at another site. Return True if it has found one meanwhile."""
-    if not client.get("status").get("searching"):
-        return False
     progress = Progress()  # the agent limits the time
     while (status := client.get("status"))["searching"]:
         progress.report(f"Waiting for the cluster: {status['searching']}")

@@ -296,6 +296,16 @@ def test_an_idle_roaming_peer_is_reached_at_its_newly_published_endpoint(wire: A
     assert alice.knows(bob).endpoint == bob.endpoint
 
 
+def test_a_new_endpoint_of_a_remote_peer_is_tried_at_once_even_after_a_long_outage(wire: Any) -> None:
+    alice, bob = wire.add(), wire.add()
+    bob.meet(alice, is_eager=False)
+    alice.meet(bob, at=("198.51.100.9", 9), keepalive=15.0)
+    wire.run(200)
+    alice.meet(bob, keepalive=15.0)
+    wire.run(0.1)
+    assert alice.knows(bob).current is not None
+
+
 def test_an_idle_roaming_peer_announces_its_new_endpoint_with_keepalives(wire: Any, pair: Any) -> None:
     alice, bob = pair
     bob.endpoint = ("198.51.100.9", 9)
