@@ -84,6 +84,8 @@ class Wait:
 
     until: float
     reason: str
+    is_for_ledger: bool = field(default=False, kw_only=True)
+    """True if the members have answered, and only their ledger entries may be missing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,7 +203,7 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     eligible = roles.initialisers(view, view.generation)
     if not eligible:
         return replace(election, message="no node may initialise the cluster: p2p.role gives all of them another role")
-    if moment.wait is not None and view.generation == 1:
+    if moment.wait is not None and _must_wait(view, moment.wait):
         message = f"the election waits for up to 3 minutes: {moment.wait.reason}"
         return replace(election, message=message, wake_at=moment.wait.until)
     # Nodes with the same view agree on who is first, so usually only one of them opens rounds.
@@ -211,6 +213,17 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     if moment.now < starts:
         return replace(election, message=f"{here} nodes are here; waiting for more to come", wake_at=starts)
     return _run_round(view, rules, election, moment)
+
+
+def _must_wait(view: View, wait: Wait) -> bool:
+    """Return True if the expected members may have a cluster that this node does not know yet."""
+    if view.generation > 1:
+        return False
+    if not wait.is_for_ledger:
+        return True
+    bridges = {peer for peer, node in view.nodes.items() if node.kind != "node"}
+    undecided = {peer for peer, report in view.reports.items() if report.phase in (Phase.DISCOVERING, Phase.DECIDING)}
+    return not {*view.alive, *view.nodes} <= {view.me, *bridges, *undecided}
 
 
 def _run_round(view: View, rules: Rules, election: Election, moment: Moment) -> Election:

@@ -18,8 +18,8 @@ ANSWER_TIMEOUT = 170.0
 """Seconds to wait for listed members. Those on metered links read the public DHT every 150 s. A higher value delays a
 new cluster for longer if the token was used shortly before."""
 
-SYNC_TIME = 5.0
-"""Seconds to keep waiting after the last listed member has answered, because its ledger arrives after its answer."""
+SYNC_TIME = 15.0
+"""The most seconds to wait for the ledger after the last listed member has answered."""
 
 MAX_LISTED = 64
 """Addresses that are kept for one source."""
@@ -63,7 +63,9 @@ class ListedMembers:
         if self._unanswered:
             return Wait(self._deadline, f"looking for other members in {min(self._unanswered)}")
         if now < self._synced_at:
-            return Wait(min(self._synced_at, self._deadline), "reading the ledger of the other members")
+            return Wait(
+                min(self._synced_at, self._deadline), "reading the ledger of the other members", is_for_ledger=True
+            )
         return None
 
 
