@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -21,7 +22,9 @@ from kairos_core.errors import ConfigError
 from kairos_core.host.files import write_whole
 from kairos_core.interfaces.job import Member
 from kairos_core.ledger.buckets import ORDERS, Policy, policy_of
+from kairos_core.model import PeerId
 from kairos_core.runtime.clock import wait_until_set
+from kairos_core.runtime.relay_search import confirm_alive
 
 logger = logging.getLogger(__name__)
 
@@ -37,6 +40,12 @@ ROLL_CALL = 1.0
 
 REMOTE_ROLL_CALL = 5.0
 """The same from another site, where each node needs hole punching."""
+
+DIRECT_ANSWER = 0.2
+"""Seconds in which nodes can answer the roll call directly. The others are then pinged through members."""
+
+MAX_INDIRECT = 64
+"""Nodes that the roll call pings through members at a time. A higher value sends larger bursts."""
 
 TICK = 0.5
 
@@ -133,7 +142,7 @@ class IdleBridge:
             await self._search()
             members = self._node.driver.gossip.membership.alive()
             roll_call = ROLL_CALL if any(map(self._node.lan.has_member, members)) else REMOTE_ROLL_CALL
-            await self._wait(lambda: host.cluster is not None and all(each.alive for each in self._nodes()), roll_call)
+            await self._call_roll(roll_call)
             self._failover.refresh()
             (self._directory / "searching").unlink(missing_ok=True)
             await host.wait_until(lambda: not self._has_contact())
@@ -149,6 +158,29 @@ class IdleBridge:
             with suppress(TimeoutError):
                 async with asyncio.timeout(TICK):
                     await self._node.job_host.wait_until(self._has_contact)
+
+    async def _call_roll(self, timeout: float) -> None:
+        """Wait until all nodes count as alive, including those that only another member reaches.
+
+        The wait continues beyond `timeout` while further nodes answer, because these may reach the rest.
+        """
+        deadline = time.monotonic() + timeout
+        await self._wait(self._has_all_nodes, DIRECT_ANSWER)
+        while not self._has_all_nodes():
+            answered = sum(each.alive for each in self._nodes())
+            await self._ping_through_members([each.peer for each in self._nodes() if not each.alive])
+            if time.monotonic() >= deadline and sum(each.alive for each in self._nodes()) <= answered:
+                return
+
+    async def _ping_through_members(self, peers: list[PeerId]) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            searches = [tasks.create_task(confirm_alive(self._node.driver, peer)) for peer in peers[:MAX_INDIRECT]]
+            await self._wait(self._has_all_nodes, ROLL_CALL)
+            for search in searches:
+                search.cancel()
+
+    def _has_all_nodes(self) -> bool:
+        return self._node.job_host.cluster is not None and all(each.alive for each in self._nodes())
 
     async def _wait(self, condition: Callable[[], bool], timeout: float) -> None:
         """Poll, because the node's notifications are batched, and a user is waiting."""

@@ -1,7 +1,7 @@
-"""Matches the answers to the pings of `kairos ping` with their requests. No I/O.
+"""Matches the answers to the pings of `kairos ping` and of `relay_search` with their requests. No I/O.
 
-These pings are the failure detector's PING and PROBE messages, so every version answers them. Their answers never
-change whether a member counts as alive.
+These pings are the failure detector's PING and PROBE messages, so every version answers them. An answer alone does
+not change whether a member counts as alive.
 """
 
 from __future__ import annotations

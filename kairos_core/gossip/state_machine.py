@@ -364,6 +364,13 @@ class Gossip:
             direct = (each for each in self.membership.alive() if each is not member and each.witness is None)
             member.witness = next((each for each in direct if each.address == relay), member.witness)
 
+    def reached_through(self, peer: PeerId, helper: MemberState, now: float) -> None:
+        """Mark a peer as alive after it has answered an echo request through `helper`."""
+        member = self.membership.members.get(peer)
+        if member is not None and not member.alive:
+            member.witness = helper
+            self._detector.saw(member, None, now)
+
     def heard(self, peer: PeerId, now: float) -> None:
         """Record that a live peer has just sent a message on an authenticated stream."""
         member = self.membership.members.get(peer)

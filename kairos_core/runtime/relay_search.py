@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Collection, Iterable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 
 from kairos_core.gossip.echo import EchoReply, EchoRequest
 from kairos_core.gossip.membership import MemberState
@@ -61,6 +61,20 @@ async def search_paths(driver: GossipDriver, target: MemberState) -> AsyncGenera
     finally:
         for nonce in nonces:
             driver.gossip.echoes.pop(nonce, None)
+
+
+async def confirm_alive(driver: GossipDriver, peer: PeerId) -> None:
+    """Count a peer as alive as soon as another member reaches it. The failure detector needs some seconds for that."""
+    target = driver.gossip.membership.members.get(peer)
+    if target is None:
+        return
+    async with aclosing(search_paths(driver, target)) as paths:
+        async for relay in paths:
+            if relay is not target:
+                driver.tick()
+                driver.gossip.reached_through(peer, relay, driver.replica.now)
+                driver.flush()
+                return
 
 
 async def _next_reply(replies: asyncio.Queue[EchoReply], timeout: float) -> EchoReply | None:

@@ -168,6 +168,18 @@ async def test_both_ends_remember_the_relay_and_do_not_take_its_address_for_the_
     await home.call(laptop)
 
 
+async def test_a_new_member_is_confirmed_through_a_relay_and_a_stopped_one_is_not(trio, join, monkeypatch):
+    laptop, cloud, home = trio
+    await relay_search.confirm_alive(laptop.driver, home.id)
+    assert laptop.knows(home).alive
+    assert laptop.knows(home).witness is laptop.knows(cloud)
+    await home.stop()
+    late = await join("late", cloud)
+    monkeypatch.setattr(relay_search, "ROUNDS", ((3, 0.2),))
+    await relay_search.confirm_alive(late.driver, home.id)
+    assert not late.knows(home).alive
+
+
 async def test_a_ledger_sync_is_relayed(trio, monkeypatch):
     laptop, _, home = trio
     await laptop.call(home)
@@ -280,6 +292,7 @@ async def test_a_stream_ends_with_its_relay_and_the_next_takes_another(trio, joi
         await cloud.stop()
     with pytest.raises(TransportError):
         await within(near.receive(), 30)
+    await until(lambda: laptop.knows(home).witness is laptop.knows(spare))
     assert (await laptop.call(home))[0].address == spare.address
 
 
