@@ -6,6 +6,8 @@ import asyncio
 import socket
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
+from ipaddress import ip_network
 from typing import TypeAlias
 
 from kairos_core import Address
@@ -15,6 +17,13 @@ SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
 
 MAX_ADDRESSES = 4
 """Maximum addresses of a host name that are tried. They share the timeout, so more would leave each too little time."""
+
+MAX_SEGMENT = 1220
+"""Bytes in a TCP segment across the internet. Like our datagrams, it fits the IPv6 minimum MTU of 1280. Some mobile
+links and tunnels drop larger packets silently (RFC 2923, 2.1), so that a stream would hang although pings work."""
+
+_LOCAL_RANGES = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "127.0.0.0/8", "fc00::/7", "fe80::/10", "::1/128")
+_LOCAL = tuple(map(ip_network, _LOCAL_RANGES))
 
 
 async def connected(targets: Sequence[SocketAddress], seconds: float) -> tuple[socket.socket, SocketAddress]:
@@ -33,11 +42,20 @@ async def _connect(target: SocketAddress) -> socket.socket:
     connection = socket.socket(socket.AF_INET6 if len(target) == 4 else socket.AF_INET, socket.SOCK_STREAM)
     try:
         connection.setblocking(False)
+        _limit_segments(connection, target[0])
         await asyncio.get_running_loop().sock_connect(connection, target)
     except BaseException:
         connection.close()
         raise
     return connection
+
+
+def _limit_segments(connection: socket.socket, host: str) -> None:
+    """Apply MAX_SEGMENT before connecting. The SYN announces it, so it holds in both directions."""
+    ip = parse_host(host)
+    if ip is not None and not any(ip in network for network in _LOCAL):
+        with suppress(OSError, AttributeError):  # not every system can set it
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, MAX_SEGMENT)
 
 
 async def resolve(address: Address) -> list[SocketAddress]:
