@@ -106,6 +106,7 @@ class RelayDialer:
             await asyncio.wait([direct], timeout=HEAD_START)
         if _has_succeeded(direct):
             return None
+        last_relay = member.witness if member.alive else None
         failures = list[TransportError]()
         answers_directly = False
         async with aclosing(search_paths(self._driver, member)) as paths:
@@ -121,6 +122,8 @@ class RelayDialer:
                     failures.append(self._relay_error(member, relay, reason))
                 if answers_directly or len(failures) >= MAX_ATTEMPTS:
                     break
+        if last_relay is not None and not failures:
+            failures.append(self._relay_error(member, last_relay, "pings get no answer. Check that both are running"))
         if not failures or answers_directly:
             return None
         # TCP may work where pings do not.

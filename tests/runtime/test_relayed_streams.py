@@ -389,6 +389,15 @@ async def test_the_error_names_a_relay_that_is_too_old(trio, monkeypatch, impati
         await laptop.call(home)
 
 
+async def test_the_error_names_the_only_relay_when_it_has_stopped(trio, monkeypatch, impatient):
+    laptop, cloud, home = trio
+    await laptop.call(home)
+    monkeypatch.setattr(relay_search, "ROUNDS", ((3, 0.1),))
+    separate(laptop, cloud)
+    with pytest.raises(TransportError, match=f"through {cloud.id.short} failed: pings get no answer"):
+        await laptop.call(home)
+
+
 async def test_the_error_names_a_transport_that_cannot_relay(trio, impatient):
     laptop, cloud, home = trio
     await laptop.call(home)
