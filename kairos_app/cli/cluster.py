@@ -138,6 +138,7 @@ def adopt(cluster_id: str, api: str | None, as_json: bool) -> None:
     """Move this machine from its current cluster to CLUSTER. `kairos doctor` shows the cluster id.
 
     Workloads of the old cluster on this machine stop. If it was a master, the old cluster's data stays on its disk.
+    If the network has several clusters and no operator key, this also chooses CLUSTER as the one to keep.
     """
     answer = ApiClient(api).post({"cluster_id": cluster_id}, "cluster", "adopt")
     text = f"This machine is joining the cluster {printable(answer['cluster_id'])}. Watch it: kairos status --watch"

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from kairos_app.control.refusals import NEEDS_ORDER
 from kairos_core.cluster import roles
-from kairos_core.cluster.fencing import CONFIRM, stronger
+from kairos_core.cluster.fencing import CONFIRM, abandoned_for, rivals, stronger
 from kairos_core.cluster.lost_cluster import check_is_lost
+from kairos_core.cluster.machine_names import safe_name
+from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.roles import ready_masters
-from kairos_core.cluster.view import Phase
+from kairos_core.cluster.view import Phase, View
 from kairos_core.errors import ControlError, StoreError
+from kairos_core.model import Role
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
@@ -43,7 +46,7 @@ async def request_generation(driver: GossipDriver, reconciler: ReconcilerDriver,
 
 
 async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> None:
-    """Make this node abandon its current cluster and join `cluster_id`. Raises ControlError."""
+    """Make this node join `cluster_id`, and choose that cluster if there are several. Raises ControlError."""
     view = reconciler.look()
     ours = reconciler.actions.decision
     known = {each.cluster_id: each for each in (*view.claims.values(), ours, view.confirmed) if each}
@@ -52,20 +55,32 @@ async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> Non
         raise ControlError(f"no cluster of this network is called {cluster_id!r}; known: {names}. See: kairos doctor")
     if reconciler.spec.kind != "node":
         raise ControlError("`kairos bridge` cannot join a cluster. Run the command on the node that should join")
-    if cluster_id == (ours.cluster_id if ours else "") and reconciler.actions.phase != Phase.WAITING:
+    chosen = known[cluster_id]
+    is_choice = view.mandate is None and rivals(view, chosen)
+    if is_choice and reconciler.actions.role is Role.NONE:
+        raise ControlError("this node has no role, so it cannot choose a cluster. See: kairos doctor")
+    if cluster_id == (ours.cluster_id if ours else "") and reconciler.actions.phase != Phase.WAITING and not is_choice:
         raise ControlError(f"this node is already in cluster {cluster_id}. See: kairos status")
-    rival = stronger(view, known[cluster_id], has_begun=False)
-    if rival is not None and view.confirmed:
+    _check_may_keep(view, chosen)
+    await reconciler.adopt(chosen)
+
+
+def _check_may_keep(view: View, chosen: Decision) -> None:
+    """Raise ControlError if another cluster takes precedence, and this node cannot change that."""
+    rival = stronger(view, chosen, has_begun=False)
+    if rival is None:
+        return
+    if view.mandate is not None:
         raise ControlError(
             f"the administrator has chosen the cluster {rival.cluster_id} for this network. To choose another "
             f"cluster, run: {CONFIRM}"
         )
-    if rival is not None:
-        node = view.nodes.get(rival.init)
-        first_master = node.name if node else rival.init.short
+    if abandoned_for(view, chosen):
+        raise ControlError(f"all masters of the cluster {chosen.cluster_id} have left it. See: kairos doctor")
+    node = view.nodes.get(rival.init)
+    if node and node.peer in view.alive - {view.me} and node.serves == rival.cluster_id:
         raise ControlError(
-            f"cluster {cluster_id} is blocked, because the cluster {rival.cluster_id} takes precedence in this "
-            f"network. To keep {cluster_id} anyway, run this command first on the other cluster's first master, "
-            f"{first_master}"
+            f"cluster {chosen.cluster_id} is blocked, because the cluster {rival.cluster_id} takes precedence in this "
+            f"network. To keep {chosen.cluster_id} anyway, run this command first on the other cluster's first master, "
+            f"{safe_name(node.name, node.peer)}"
         )
-    await reconciler.adopt(known[cluster_id])

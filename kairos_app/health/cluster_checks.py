@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
+from kairos_app.health.rival_clusters import ONE_CLUSTER, rival_clusters
 from kairos_app.health.summary import REVOCATION, WATCH
 from kairos_core.cluster import master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.election import JOIN_ONLY, guarantee, is_stranded, largest_needed_to_start
-from kairos_core.cluster.fencing import CONFIRM, is_disputed
 from kairos_core.cluster.paxos import read_quorum
 from kairos_core.cluster.view import Phase, View
 from kairos_core.health.situation import Situation
@@ -148,41 +148,14 @@ def _memory(it: ClusterFacts) -> Finding | None:
 
 def _one_cluster(it: ClusterFacts) -> Finding | None:
     """Check for a second cluster, either elected or configured manually."""
-    rival = it.actions.fenced_by
-    decision = it.actions.decision
-    if rival is not None and decision is not None:
-        message = f"two clusters were elected; {rival.cluster_id} stays and ours, {decision.cluster_id}, is fenced off"
-        return Finding(
-            "one cluster",
-            Severity.WRONG,
-            message,
-            Command(f"kairos cluster adopt {rival.cluster_id}"),
-            code="fenced-off",
-        )
-    if decision is not None and is_disputed(it.view, decision):
-        names = it.situation.names_of([peer for peer, claim in it.view.claims.items() if claim != decision])
-        message = f"a cluster other than {decision.cluster_id} is claimed by {names}; new machines join neither"
-        return Finding(
-            "one cluster",
-            Severity.WRONG,
-            message,
-            Remedy("name a machine of the cluster to keep: ", Command(CONFIRM)),
-            code="cluster-disputed",
-        )
-    if decision is not None:
-        others = {c.cluster_id for c in it.view.claims.values()} - {decision.cluster_id}
-        if others:
-            message = (
-                f"ours, {decision.cluster_id}, stays; some nodes have another, fenced off: {', '.join(sorted(others))}"
-            )
-            remedy = Remedy("on those nodes: ", Command(f"kairos cluster adopt {decision.cluster_id}"))
-            return Finding("one cluster", Severity.WRONG, message, remedy, code="others-fenced-off")
-        return Finding("one cluster", Severity.OK, f"all nodes are in cluster {decision.cluster_id}")
+    if (decision := it.actions.decision) is not None:
+        problem = rival_clusters(it.situation, decision, it.actions.fenced_by)
+        return problem or Finding(ONE_CLUSTER, Severity.OK, f"all nodes are in cluster {decision.cluster_id}")
     by_hand = sorted(it.name_of(p) for p, r in it.view.reports.items() if r.role == Role.MASTER and p in it.view.nodes)
     if not it.spec.automatic and len(by_hand) > 1:
         message = f"{len(by_hand)} masters were set by hand, each with a cluster of its own: {', '.join(by_hand)}"
         return Finding(
-            "one cluster",
+            ONE_CLUSTER,
             Severity.WRONG,
             message,
             "set p2p.role: worker on all but one of these masters",

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from enum import StrEnum
 
+from kairos_app.health.rival_clusters import ONE_CLUSTER
 from kairos_core.cluster.view import Phase, Report, View
 from kairos_core.health.situation import FEW_SILENT, Situation
 from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Role, Severity
@@ -101,9 +102,13 @@ def _cut_off(it: Situation) -> Finding:
 
 
 def left_out(it: Situation, findings: Iterable[Finding]) -> list[Finding]:
-    """Return the problems that the summary omits because a worker is offline, which may last for months."""
-    is_about_workers = it.silent and not it.is_cut_off and not it.lacks_master
-    return _problems_of_cluster(findings) if is_about_workers else []
+    """Return the problems that the summary omits because a machine is offline, which may last for months.
+
+    A lost master explains most problems, but not a second cluster.
+    """
+    if not it.silent or it.is_cut_off:
+        return []
+    return [each for each in _problems_of_cluster(findings) if not it.lacks_master or each.check == ONE_CLUSTER]
 
 
 def as_warning(finding: Finding) -> str:

@@ -28,8 +28,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from kairos_core.cluster.age import Uptime
 from kairos_core.cluster.durable_state import ClusterTokens, DurableState, Leaving
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
+from kairos_core.cluster.verdicts import decode_verdicts
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ProtocolError, StoreError
 from kairos_core.host.files import write_whole
@@ -221,6 +223,7 @@ def _encode(durable: DurableState) -> dict[str, Any]:
     ballots = durable.ballots
     recovery = ballots.recovery
     tokens = durable.tokens
+    uptime = durable.uptime
     barrier = recovery.barrier.encode().hex() if recovery and recovery.barrier else ""
     return {
         "incarnation": durable.incarnation,
@@ -234,6 +237,8 @@ def _encode(durable: DurableState) -> dict[str, Any]:
         "demoted": durable.is_demoted,
         "replaces": durable.replaces,
         "name": durable.name,
+        "uptime": [uptime.cluster_id, uptime.seconds, uptime.created] if uptime else None,
+        "verdicts": durable.verdicts,
         "past": list(durable.past),
         "leaving": durable.leaving.value,
         "max_round": ballots.max_round,
@@ -272,7 +277,13 @@ def _decode(document: Mapping[str, Any]) -> DurableState:
         is_demoted=bool(document.get("demoted")),
         replaces=str(document.get("replaces", "")),
         name=str(document.get("name", "")),
+        uptime=_decode_uptime(*uptime) if (uptime := document.get("uptime")) else None,
+        verdicts=decode_verdicts(document.get("verdicts", ())),
     )
+
+
+def _decode_uptime(cluster_id: str, seconds: float, created: float | None) -> Uptime:
+    return Uptime(cluster_id=cluster_id, seconds=float(seconds), created=None if created is None else float(created))
 
 
 def _decode_tokens(cluster_id: str, masters: str, workers: str) -> ClusterTokens:

@@ -17,7 +17,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from kairos_core.cluster import roles
-from kairos_core.cluster.actions import Publication
+from kairos_core.cluster.actions import Actions, Publication
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.cluster.paxos import Continuation, Decision
@@ -32,6 +32,10 @@ FEATURE = "continuation"
 
 RESTORING = "(restoring)"
 """The origin that a master saves while it replaces its data. No generation has it, so that data is never served."""
+
+CATCH_UP = 20.0
+"""Seconds for which another cluster must be in a later generation before ours moves there too. A machine that was off
+needs this time to learn whether its own cluster was restored or replaced."""
 
 WAITING = "restoring the cluster's data from a backup. If this never ends, run again: kairos restore"
 NO_DATA = "this master does not have the cluster's data, and will not start an empty cluster. Run: kairos restore"
@@ -110,6 +114,27 @@ def draft(view: View, decision: Decision, change: Change, serial: int) -> Decisi
     )
     _check_versions(view, decision, following)
     return following
+
+
+def catch_up(base: Actions, view: View, network_id: str, now: float) -> Actions:
+    """Continue this node's cluster, unchanged, in the later generation that another cluster has reached.
+
+    Nodes read only their own generation. So this lets `fencing` compare the two clusters.
+    """
+    decision = base.decision
+    since = base.local.behind
+    if not view.ahead or decision is None:
+        return base if since is None else replace(base, local=replace(base.local, behind=None))
+    since = now if since is None else since
+    if now < since + CATCH_UP:
+        return replace(base, local=replace(base.local, behind=since), wake_at=min(base.wake_at, since + CATCH_UP))
+    try:
+        # With this serial, any change by an administrator wins.
+        same = draft(view, decision, Change(pause=decision.is_paused), serial=0)
+    except ControlError:  # for example, until a master with the data is online
+        return base
+    entry = Publication(buckets.CONTINUATIONS, f"{network_id}/{view.me}", replace(same, generation=view.ahead).encode())
+    return replace(base, publish=(*(each for each in base.publish if each.bucket != entry.bucket), entry))
 
 
 def _current_masters(view: View, decision: Decision) -> list[PeerId]:

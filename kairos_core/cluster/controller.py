@@ -7,6 +7,7 @@ follows from it is published or started.
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import replace
 from typing import Any
 
@@ -15,10 +16,11 @@ from kairos_core.cluster.actions import Actions, Publication, Spec
 from kairos_core.cluster.durable_state import ClusterTokens, DurableState, fenced_off, in_generation, without_kubernetes
 from kairos_core.cluster.election import SETTLE, Candidacy, Moment, elect
 from kairos_core.cluster.engine_plan import first_tokens, with_plan
-from kairos_core.cluster.fencing import DISPUTED, is_disputed, stronger
+from kairos_core.cluster.fencing import DISPUTED, UNDECIDED, is_disputed, is_undecided, stronger
 from kairos_core.cluster.join_target import find_join
 from kairos_core.cluster.local_state import LocalState, Restore
 from kairos_core.cluster.node_name import kubernetes_name, own_name
+from kairos_core.cluster.own_claim import with_claim, with_own_verdicts, with_uptime, with_verdicts
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.role_authorization import (
     authorized_view,
@@ -47,7 +49,9 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
     if not spec.automatic:
         return _leave(Actions(local), view, spec, moment) if local.durable.leaving else _manual(view, spec, local)
     before = local.durable
-    local = following_confirmed_cluster(_enter_generation(local, view), view)
+    local = with_verdicts(with_uptime(_enter_generation(local, view), moment), view, moment)
+    view = with_own_verdicts(view, local)
+    local = following_confirmed_cluster(local, view)
     rules = spec.rules
     if rules.incarnation != local.durable.incarnation:
         rules = replace(rules, incarnation=local.durable.incarnation)
@@ -57,7 +61,8 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
         local = replace(local, durable=durable)
     if election.candidacy is not local.candidacy:
         local = replace(local, candidacy=election.candidacy)
-    decision = election.ballots.decided
+    local = _following_kept_cluster(local, view)
+    decision = local.durable.ballots.decided
     unserved = None if is_served(view, decision) else _since(local.unserved, moment)
     if unserved != local.unserved:
         local = replace(local, unserved=unserved)
@@ -65,6 +70,7 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
     publish = (*(Publication(*entry) for entry in election.publish), *generation)
     base = Actions(local, publish, decision=decision, wake_at=min(election.wake_at, wake_at))
     view = authorized_view(view, decision)
+    base = continuation.catch_up(base, view, rules.network_id, moment.now)
     if spec.kind != "node":
         return replace(base, phase=Phase.READY, message="connected as an operator: no role, no vote")
     if view.wish_of(view.me) is Role.NONE or local.durable.leaving:
@@ -155,6 +161,18 @@ def _enter_generation(local: LocalState, view: View) -> LocalState:
     return replace(local, durable=durable, candidacy=Candidacy(), joined=None, join_token=None, absent={})
 
 
+def _following_kept_cluster(local: LocalState, view: View) -> LocalState:
+    """Switch to the cluster that takes precedence, if the elected one does not run here, so that nothing is lost."""
+    durable = local.durable
+    decision = durable.ballots.decided
+    if decision is None or durable.runs == decision.cluster_id or durable.intent is not None:
+        return local
+    if (rival := stronger(view, decision, False)) is None:
+        return local
+    durable = replace(durable, ballots=replace(durable.ballots, decided=rival))
+    return replace(local, durable=durable, joined=None, join_token=None, worker_token=None)
+
+
 def _since(before: float | None, moment: Moment) -> float:
     return moment.now if before is None else before
 
@@ -191,18 +209,16 @@ def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     durable = base.local.durable
     if durable.runs != decision.cluster_id and is_disputed(view, decision):
         return replace(base, phase=Phase.WAITING, message=DISPUTED)
-    is_mine = view.me == decision.init
-    rival = stronger(view, decision, is_mine and durable.intent is not None)
-    if rival is not None and durable.runs != decision.cluster_id and durable.intent is None:
-        # Our cluster does not run here yet, so switching loses nothing.
-        base = _with_durable(replace(base, decision=rival), ballots=replace(durable.ballots, decided=rival))
-        decision = rival
-        rival = None
+    has_begun = decision.cluster_id in (durable.runs, durable.intent)
+    if not has_begun and is_undecided(view, decision):
+        return replace(base, phase=Phase.WAITING, message=UNDECIDED)
+    rival = stronger(view, decision, has_begun)
     base = _take_role(base, view, spec, decision, moment)
+    if base.local.durable.runs != durable.runs:
+        is_created = base.local.durable.intent != durable.intent and decision.continues is None
+        base = replace(base, local=with_uptime(base.local, moment, is_created=is_created))
     if view.me != decision.init or base.local.durable.intent == decision.cluster_id:
-        key = f"{spec.rules.network_id}/{decision.generation}/{view.me}"
-        claim = Publication(buckets.DECISIONS, key, decision.encode())
-        base = replace(base, publish=(*base.publish, claim))
+        base = with_claim(base, view, spec, decision, moment)
     withdrawn = tuple(Publication(*entry) for entry in master_replacement.withdrawn(view, decision))
     if withdrawn:
         base = replace(base, publish=(*base.publish, *withdrawn))
@@ -219,8 +235,8 @@ def _fence(base: Actions, view: View, rival: Decision) -> Actions:
     if any(server.peer == view.me and server.cluster_id == ours for server in view.servers):
         publish.append(Publication(buckets.CLUSTERS, f"{ours}/{view.me}", None))
     message = (
-        f"fenced off: another cluster, {rival.cluster_id}, was also elected and wins. Kubernetes keeps running here; "
-        f"to give it up and join: kairos cluster adopt {rival.cluster_id}"
+        "fenced off: another cluster takes precedence. Kubernetes keeps running here. To compare the two, or to keep "
+        f"this one: kairos doctor. To give it up: kairos cluster adopt {shlex.quote(rival.cluster_id)}"
     )
     return replace(base, publish=tuple(publish), share={}, fenced_by=rival, phase=Phase.FENCED, message=message)
 

@@ -6,7 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from kairos_core.cluster.age import Uptime
 from kairos_core.cluster.paxos import Ballots, Decision, Recovery
+from kairos_core.cluster.verdicts import Verdict
 from kairos_core.settings import SecretStr
 
 
@@ -45,6 +47,8 @@ class DurableState:
     is_demoted: bool = field(default=False, kw_only=True)  # outdated data is here until it has run as a worker
     replaces: str = field(default="", kw_only=True)  # the peer id of the machine that this one has taken over from
     name: str = field(default="", kw_only=True)  # that machine's name, if it is not this machine's host name
+    uptime: Uptime | None = field(default=None, kw_only=True)  # of the cluster in `runs`
+    verdicts: tuple[Verdict, ...] = field(default=(), kw_only=True)  # on the clusters that have met in this network
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:

@@ -1,24 +1,46 @@
-"""Decides which of two clusters in one network wins. No node may join the losing cluster until an admin acts.
+"""Decides which of several clusters in one network is kept. No node may join the others. No I/O.
 
-Two clusters can form if there are more voters than the quorum covers, and two partitions elect independently. Merging
-them would lose data, so nothing is deleted: the fenced cluster's nodes keep Kubernetes running, let no other node join,
-and report their state.
+Two clusters form if two groups of machines each hold an election before they meet. Merging them would lose data, so
+nothing is deleted: a fenced cluster's nodes keep Kubernetes running, let no other node join, and report their state.
 
-A cluster counts once its initialiser reports that it has started. The cluster whose proposer saw more nodes wins, so
-that fewer machines have to move; ties go to the lower round, then the lower ID. All three are fixed and signed with the
-decision, so all nodes agree, regardless of clocks and of machines that come and go.
+A running cluster is fenced only by a verdict (`verdicts`), which has one of two sources:
 
-Any member can claim a larger cluster with fake voters. So in a network with an operator key, claims fence nothing: the
-cluster confirmed by a signed order wins. Until then, running nodes continue and the others wait.
+- The node that created a new cluster finds that another one is older (`age`). It compares an upper bound of its own
+  cluster's age with a lower bound of the other's, so a late message can delay the verdict, but cannot reverse it.
+- The administrator chooses, with `kairos cluster adopt`.
+
+Any member can claim a great age. So in a network with an operator key there are no verdicts: the cluster confirmed by a
+signed order is kept. Until one cluster is chosen, running nodes continue and the others wait.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+from kairos_core.cluster import roles
 from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.verdicts import MAX_VERDICTS, Verdict, merged
 from kairos_core.cluster.view import View
+from kairos_core.model import PeerId, Role
+
+FEATURE = "verdicts"
+"""The `reads` value of a node that follows these rules. Older versions keep the cluster that is first by `_size`."""
+
+SAME_TIME = 10.0
+"""Seconds within which two clusters count as created together, as by a partition. The larger one is then kept."""
+
+UNUSED = 3600.0
+"""The age in seconds up to which size may decide between such clusters. Later, either may have the user's data."""
+
+ESTABLISHED = 7 * 86400.0
+"""The age in seconds from which only the administrator can give a cluster up."""
+
+LEAD = 0.01
+"""The share of its age by which a cluster must be younger. A minute says nothing once both have run for days."""
 
 CONFIRM = "kairos cluster confirm NODE"
 DISPUTED = f"members claim different clusters. Confirm yours by naming a node that you trust: {CONFIRM}"
+UNDECIDED = "this network has more than one cluster. To compare them and choose one, run: kairos doctor"
 
 
 def is_disputed(view: View, decision: Decision) -> bool:
@@ -27,17 +49,97 @@ def is_disputed(view: View, decision: Decision) -> bool:
     return is_open and any(claim != decision for claim in view.claims.values())
 
 
+def is_undecided(view: View, decision: Decision) -> bool:
+    """Return True if a network without an operator key has several running clusters, and none is chosen yet."""
+    if view.mandate is not None or not rivals(view, decision):
+        return False
+    running = _running(view)
+    return len({_kept_instead(view, running, cluster_id) for cluster_id in running}) > 1
+
+
 def stronger(view: View, decision: Decision, has_begun: bool) -> Decision | None:
     """Return the rival cluster that takes precedence over the elected cluster, or None if there is no such rival.
 
-    `has_begun`: this node is the initialiser of `decision` and has started it; the ledger may not show that yet.
+    `has_begun`: this node has started the cluster of `decision`; the ledger may not show that yet.
     """
-    if view.mandate is not None or view.confirmed is not None:
+    if view.mandate is not None:
         return view.confirmed if view.confirmed != decision else None
-    begun = {claim.cluster_id: claim for peer, claim in view.claims.items() if claim.init == peer != view.me}
-    if has_begun:
-        begun[decision.cluster_id] = decision
-    if not begun:
+    if not rivals(view, decision):
         return None
-    first = min(begun.values(), key=lambda each: (-each.seen, each.round, each.cluster_id))
-    return first if first.cluster_id != decision.cluster_id else None
+    ours = decision.cluster_id
+    running = _running(view)
+    if has_begun or decision.continues is not None:
+        running[ours] = decision
+    # A cluster that has not started gives way to whichever is kept.
+    kept = {_kept_instead(view, running, each) for each in ([ours] if ours in running else running)}
+    return running[kept.pop()] if len(kept) == 1 and ours not in kept else None
+
+
+def verdict_by_age(view: View, decision: Decision, at_most: float) -> Verdict | None:
+    """Return the verdict against this node's cluster, which is `at_most` seconds old, if it is safe to give one."""
+    # A restored cluster's data may be older than the cluster.
+    if at_most >= ESTABLISHED or decision.origin or any(has_older_rules(view, peer) for peer in view.claims):
+        return None
+    running = _running(view)
+    for cluster_id, rival in running.items():
+        if cluster_id == decision.cluster_id or _kept_instead(view, running, cluster_id) != cluster_id:
+            continue
+        members = [peer for peer, claim in view.claims.items() if claim.cluster_id == cluster_id]
+        ages = [view.ages[peer].at_least for peer in members if peer in view.ages]
+        if not ages or roles.masters(view, rival).isdisjoint(members):  # perhaps the last worker of a former cluster
+            continue
+        loses_tie = at_most < UNUSED and _size(rival) < _size(decision)
+        lead = -SAME_TIME if loses_tie else max(SAME_TIME, LEAD * at_most)
+        if max(ages) > at_most + lead:
+            return Verdict(0, decision.cluster_id, cluster_id)
+    return None
+
+
+def rivals(view: View, decision: Decision) -> set[str]:
+    """Return the IDs of the other clusters that nodes are in."""
+    others = (peer for peer, claim in view.claims.items() if claim.cluster_id != decision.cluster_id)
+    return {view.claims[peer].cluster_id for peer in others if view.wish_of(peer) is not Role.NONE}
+
+
+def has_older_rules(view: View, peer: PeerId) -> bool:
+    """Return True unless a node is known to report its cluster's age, and to follow verdicts."""
+    return peer not in view.nodes or FEATURE not in view.nodes[peer].reads
+
+
+def abandoned_for(view: View, decision: Decision) -> str | None:
+    """Return the ID of the cluster to which all masters of this cluster have moved, if they have."""
+    claims = (view.claims.get(peer, decision) for peer in roles.masters(view, decision))
+    ids = {claim.cluster_id for claim in claims}
+    return None if decision.cluster_id in ids else min(ids, default=None)
+
+
+def _running(view: View) -> dict[str, Decision]:
+    """Return the clusters that have started, by ID. If its first master describes a cluster, that version counts."""
+    running: dict[str, Decision] = {}
+    for peer, claim in sorted(view.claims.items()):
+        node = view.nodes.get(peer)
+        if view.wish_of(peer) is Role.NONE:
+            continue
+        if peer == claim.init:
+            running[claim.cluster_id] = claim
+        elif peer in view.ages or (node and (node.serves == claim.cluster_id or has_older_rules(view, peer))):
+            running.setdefault(claim.cluster_id, claim)
+    return dict(sorted(running.items())[:MAX_VERDICTS])
+
+
+def _kept_instead(view: View, running: Mapping[str, Decision], cluster_id: str) -> str:
+    """Follow the verdicts from a running cluster to the one that is kept, which may be the same cluster."""
+    kept = {each.cluster_id: each.kept for each in merged(view.verdicts.values())}
+    # `kairos cluster adopt` leaves no verdict on an older version.
+    kept |= {each: other for each, claim in running.items() if (other := abandoned_for(view, claim))}
+    path = [cluster_id]
+    while (following := kept.get(path[-1], path[-1])) != path[-1]:
+        if following in path:  # the verdicts contradict each other
+            return cluster_id
+        path.append(following)
+    return next(each for each in reversed(path) if each in running)
+
+
+def _size(decision: Decision) -> tuple[int, int, str]:
+    """Return a sort key that puts the cluster first whose election had the most nodes."""
+    return -decision.seen, decision.round, decision.cluster_id

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from kairos_core.cluster.age import Age, Stopwatch
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election import Candidacy
 from kairos_core.cluster.join_token_versions import JoinToken
@@ -42,3 +43,8 @@ class LocalState:
     is_dismissed: bool = False  # this process has removed Kubernetes from the machine
     is_stopped: bool = False  # this process has stopped Kubernetes and kept its data
     restored: Restore | None = field(default=None, kw_only=True)  # the snapshot that this process has restored
+    unix_now: float = field(default=0.0, kw_only=True)  # the wall time of this step
+    slept: float = field(default=0.0, kw_only=True)  # seconds of suspend, which the monotonic time omits
+    behind: float | None = field(default=None, kw_only=True)  # since when another cluster is ahead (monotonic)
+    stopwatch: Stopwatch | None = field(default=None, kw_only=True)  # continues `durable.uptime`
+    published_age: Age | None = field(default=None, kw_only=True)  # None unless there is another cluster

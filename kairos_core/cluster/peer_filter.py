@@ -77,6 +77,8 @@ class PeerFilter:
             registers=self._rows(view.registers),
             proposals=self._rows(view.proposals),
             claims=self._rows(view.claims),
+            ages=self._rows(view.ages),
+            verdicts=self._rows(view.verdicts),
             servers=tuple(server for server in view.servers if server.peer not in hidden),
             departures={place: row for place, row in view.departures.items() if place[-1] not in hidden},
             farewells={place: row for place, row in view.farewells.items() if place[-1] not in hidden},

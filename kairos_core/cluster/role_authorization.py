@@ -22,6 +22,7 @@ from dataclasses import replace
 from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.durable_state import Leaving
 from kairos_core.cluster.election import SETTLE
+from kairos_core.cluster.fencing import stronger
 from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
@@ -63,6 +64,8 @@ def following_confirmed_cluster(local: LocalState, view: View) -> LocalState:
             return local  # a crash has erased the later entry from this node's ledger
     elif decided is not None and decided.cluster_id in (durable.runs, durable.intent):
         return local
+    elif decided is not None and view.mandate is None and stronger(view, confirmed, has_begun=True) == decided:
+        return local  # the cluster that was continued is not the one that is kept
     durable = replace(durable, ballots=replace(durable.ballots, decided=confirmed))
     return replace(local, durable=durable, joined=None, join_token=None)
 

@@ -9,8 +9,10 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Any
 
+from kairos_core.cluster.age import Age
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
+from kairos_core.cluster.verdicts import Verdict
 from kairos_core.deprecation import keep_old_names
 from kairos_core.model import API_PORT, PeerId, Role
 
@@ -207,6 +209,9 @@ class View:
     leave_requests: Mapping[PeerId, str] = field(default_factory=dict, kw_only=True)
     removed: Mapping[PeerId, NodeEntry] = field(default_factory=dict, kw_only=True)  # those hidden from `nodes`
     replacements: Mapping[PeerId, Replacement] = field(default_factory=dict, kw_only=True)  # by dead machine
+    ages: Mapping[PeerId, Age] = field(default_factory=dict, kw_only=True)  # of the cluster that each node runs
+    verdicts: Mapping[PeerId, tuple[Verdict, ...]] = field(default_factory=dict, kw_only=True)  # that each node knows
+    ahead: int = field(default=0, kw_only=True)  # a later generation that only another cluster has reached, or 0
 
     @property
     def revoked(self) -> Mapping[PeerId, str]:

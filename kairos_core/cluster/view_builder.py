@@ -11,10 +11,12 @@ times a second. It returns the same view as `read_view`, which parses all entrie
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
+from kairos_core.cluster.age import Age
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
+from kairos_core.cluster.verdicts import decode_verdicts
 from kairos_core.cluster.view import (
     GENERATION_BYTES,
     MAX_NEEDED,
@@ -59,6 +61,8 @@ class Electorate:
     quorum: int = 1
     masters: frozenset[PeerId] = frozenset()
     mandate: OrderedState | None = None
+    cluster_id: str = field(default="", kw_only=True)  # the cluster that this node follows
+    is_running: bool = field(default=False, kw_only=True)  # that cluster runs on this node
 
 
 ANYBODY = Electorate()
@@ -85,6 +89,7 @@ class ViewBuilder:
         self._generation = 0
         self._asked: dict[PeerId, int] = {}  # the generations in the entries of nodes
         self._continuations: list[Decision] = []  # the latest first
+        self._ahead = 0
         self._entries: dict[Place, Entry] = {}
         self._changed: set[Place] = set()
         self._rows: dict[str, dict[str, Row]] = {bucket: {} for bucket in (*_READERS, buckets.GENERATIONS)}
@@ -122,16 +127,18 @@ class ViewBuilder:
         view = self._view
         are_same = alive is self._alive or alive == self._alive
         mandate = electorate.mandate
+        continued = None if mandate else self._continued(electorate.cluster_id)
         if (
             view is None
             or stale
             or not are_same
             or (view.me, view.generation, view.mandate) != (me, self._generation, mandate)
+            or (view.continued, view.ahead) != (continued, self._ahead)
         ):
             self._alive = alive
-            view = self._assemble(me, alive | {me}, stale)
+            view = self._assemble(me, alive | {me}, stale, continued)
             if mandate is not None:
-                view = replace(view, mandate=mandate, overrides=mandate.roles, setters={}, asked=0, continued=None)
+                view = replace(view, mandate=mandate, overrides=mandate.roles, setters={}, asked=0)
                 view = replace(view, leave_requests=mandate.leave_requests, replacements=mandate.replacements)
             self._view = view
         return view
@@ -148,6 +155,8 @@ class ViewBuilder:
             self._continuations = sorted(continuations, key=_continuation_rank, reverse=True)
         is_plain = not (self._asked or self._continuations or electorate.mandate)
         generation = max(1, least) if is_plain else self._latest(least, electorate)
+        reached = (each.generation for each in self._continuations if not electorate.mandate)
+        self._ahead = next((number for number in reached if 0 < number - generation <= GENERATION_REACH), 0)
         if generation != self._generation:
             self._generation = generation
             changed.update(place for place in self._entries if place[0] in _OF_A_GENERATION)
@@ -163,8 +172,17 @@ class ViewBuilder:
         following = max(1, least) + 1
         by_masters = (min(number, following) for peer, number in asked.items() if peer in electorate.masters)
         by_many = sorted(asked.values(), reverse=True)[electorate.quorum - 1 :]
-        continued = (each.generation for each in self._continuations if each.generation <= least + GENERATION_REACH)
+        followed = self._continuations
+        if electorate.is_running and all(number <= least for number in asked.values()):
+            # No election has replaced our cluster, so any other one is a rival; see `continuation.catch_up`.
+            followed = [each for each in followed if each.cluster_id == electorate.cluster_id]
+        continued = (each.generation for each in followed if each.generation <= least + GENERATION_REACH)
         return max([1, least, *by_masters, *by_many[:1], *continued])
+
+    def _continued(self, cluster_id: str) -> Decision | None:
+        """Return the latest change in this generation: of the given cluster if it has one, or else of any other."""
+        current = (each for each in self._continuations if each.generation == self._generation)
+        return min(current, key=lambda each: each.cluster_id != cluster_id, default=None)
 
     def _read(self, bucket: str, key: str, unix_now: float | None) -> bool:
         """Parse one ledger entry; return True if the parsed data differs from the cached data."""
@@ -194,13 +212,14 @@ class ViewBuilder:
                 self._until = min(self._until, turn)
         return is_visible(entry, unix_now)
 
-    def _assemble(self, me: PeerId, alive: frozenset[PeerId], stale: Iterable[str]) -> View:
+    def _assemble(self, me: PeerId, alive: frozenset[PeerId], stale: Iterable[str], continued: Decision | None) -> View:
         # New tables for changed buckets: an older view keeps its own.
         for bucket in stale:
             self._tables[bucket] = dict(self._rows[bucket].values())
         tables: Mapping[str, Mapping[Any, Any]] = self._tables
         assigned = tables[buckets.ASSIGNMENTS]
         servers = tables[buckets.CLUSTERS]
+        claims = tables[buckets.DECISIONS]
         requests = tables[buckets.ROLES]
         return View(
             me=me,
@@ -213,7 +232,9 @@ class ViewBuilder:
             registers=tables[buckets.REGISTERS],
             proposals=tables[buckets.PROPOSALS],
             servers=tuple(servers[place] for place in sorted(servers)),
-            claims=tables[buckets.DECISIONS],
+            claims={peer: decision for peer, (decision, _, _) in claims.items()},
+            ages={peer: age for peer, (_, age, _) in claims.items() if age},
+            verdicts={peer: verdicts for peer, (_, _, verdicts) in claims.items() if verdicts},
             assignments={place: ha for place, (ha, _, _) in assigned.items()},
             epochs={place: epoch for place, (_, epoch, _) in assigned.items()},
             expelled={place: expelled for place, (_, _, expelled) in assigned.items() if expelled},
@@ -224,7 +245,8 @@ class ViewBuilder:
             reports=tables[buckets.REPORTS],
             departures=tables[buckets.DEPARTURES],
             farewells=tables[buckets.FAREWELLS],
-            continued=next((each for each in self._continuations if each.generation == self._generation), None),
+            continued=continued,
+            ahead=self._ahead,
         )
 
 
@@ -299,7 +321,11 @@ def _read_proposal(entry: Entry, election: str) -> Row | None:
 
 
 def _read_claim(entry: Entry, election: str) -> Row | None:
-    return (entry.author, Decision.decode(entry.content)) if _is_of(entry, election) else None
+    if not _is_of(entry, election):
+        return None
+    content = entry.content
+    age = Age.decode(content["age"]) if "age" in content else None
+    return entry.author, (Decision.decode(content), age, decode_verdicts(content.get("verdicts", ())))
 
 
 def _read_server(entry: Entry, _: str) -> Row | None:

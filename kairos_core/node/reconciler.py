@@ -16,7 +16,7 @@ from math import inf
 from random import Random
 from typing import Any
 
-from kairos_core.cluster import continuation, leave_requests, roles, succession
+from kairos_core.cluster import continuation, fencing, leave_requests, roles, succession
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.controller import reconcile
 from kairos_core.cluster.durable_state import DurableState, Leaving, adopted, forgotten
@@ -26,6 +26,7 @@ from kairos_core.cluster.node_removal import NodeRemoval, with_secrets_of
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.peer_filter import REMOVED
 from kairos_core.cluster.secret_distribution import SERVER_TOKEN
+from kairos_core.cluster.verdicts import merged, with_choice
 from kairos_core.cluster.view import GENERATION_BYTES, MAX_OWN, OrderedState, RemovalStatus, Report, View, shortened
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder
 from kairos_core.ledger.buckets import CONTINUATIONS, FAREWELLS, GENERATIONS, PEERS, REPORTS, SECRETS
@@ -58,7 +59,14 @@ MAX_REPORT_PAUSE = 60.0
 SAVE_AGAIN = 5.0
 """Seconds until a failed save of the durable state (a full disk) is tried again."""
 
-READS = (SERVER_TOKEN, continuation.FEATURE, leave_requests.FEATURE, succession.FEATURE, sealed_secrets.FEATURE)
+READS = (
+    SERVER_TOKEN,
+    continuation.FEATURE,
+    leave_requests.FEATURE,
+    succession.FEATURE,
+    sealed_secrets.FEATURE,
+    fencing.FEATURE,
+)
 """The newer secrets and ledger values that this version can read. Peers read only the first eight."""
 
 
@@ -79,6 +87,7 @@ class Observation:
     is_dismissed: bool = False
     is_stopped: bool = False
     restored: Restore | None = field(default=None, kw_only=True)
+    slept: float = field(default=0.0, kw_only=True)  # seconds for which the machine was suspended since it booted
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,11 +124,13 @@ class Reconciler:
     def look(self) -> View:
         """Return a snapshot of the cluster's current state."""
         alive = self._replica.gossip.membership.alive_peers
-        generation = self.actions.local.durable.generation
+        durable = self.actions.local.durable
         decision = self.actions.decision
         masters = frozenset(roles.masters(self.view, decision)) if decision else frozenset()
         electorate = Electorate(self.spec.rules.quorum, masters, self._sources.mandate())
-        view = self._views.view(self._replica.me, alive, self._replica.unix_now, generation, electorate)
+        if ours := durable.ballots.decided:
+            electorate = replace(electorate, cluster_id=ours.cluster_id, is_running=durable.runs == ours.cluster_id)
+        view = self._views.view(self._replica.me, alive, self._replica.unix_now, durable.generation, electorate)
         return self._replica.screen.view(view)
 
     # -- save before publish --------------------------------------------------------------------------------------
@@ -174,6 +185,8 @@ class Reconciler:
             is_dismissed=seen.is_dismissed,
             is_stopped=seen.is_stopped,
             restored=seen.restored,
+            slept=seen.slept,
+            unix_now=self._replica.unix_now,
         )
         now = self._replica.now
         wait = self.listed.wait(now)
@@ -203,8 +216,17 @@ class Reconciler:
             self._after_save(durable, lambda: self._keep(durable))
 
     def adopt(self, decision: Decision) -> None:
-        """Make this node abandon its current cluster and join the given cluster."""
-        durable = adopted(self.actions.local.durable, decision)
+        """Make this node join the given cluster. Without an operator key, also record that this cluster is kept."""
+        view = self.look()
+        durable = self.actions.local.durable
+        if view.mandate is None and (others := fencing.rivals(view, decision)):
+            known = merged([durable.verdicts, *view.verdicts.values()])
+            durable = replace(durable, verdicts=with_choice(known, decision.cluster_id, others))
+            ours = self.actions.decision
+            if ours and ours.cluster_id == decision.cluster_id and not self.actions.is_held:  # it stays as it is
+                self._after_save(durable, lambda: self._keep(durable))
+                return
+        durable = adopted(durable, decision)
 
         def join() -> None:
             local = replace(self.actions.local, joined=None, join_token=None)

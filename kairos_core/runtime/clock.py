@@ -21,6 +21,12 @@ class SystemClock(NetworkTime):
         return self.read(self._wall(), time.monotonic())
 
 
+def seconds_asleep() -> int:
+    """Return for how long this machine was suspended since it booted, or 0 on a system that does not tell."""
+    clock = getattr(time, "CLOCK_BOOTTIME", None)
+    return 0 if clock is None else round(time.clock_gettime(clock) - time.monotonic())
+
+
 async def wait_until_set(event: asyncio.Event, seconds: float | None) -> bool:
     """Wait for an event, for at most `seconds` (None: no limit). Return False if the time has run out."""
     try:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from kairos_core.cluster import continuation, roles
-from kairos_core.cluster.fencing import is_disputed
+from kairos_core.cluster.fencing import UNDECIDED, is_disputed, is_undecided
 from kairos_core.cluster.lost_cluster import check_is_lost
 from kairos_core.cluster.ordered_state import draft_generation
 from kairos_core.cluster.paxos import Decision
@@ -71,6 +71,8 @@ class OrderPreview:
         decision = self._reconciler.actions.decision
         if decision is None or is_disputed(view, decision) or self._reconciler.actions.fenced_by is not None:
             raise ControlError("this network has not agreed on one cluster yet. See: kairos doctor")
+        if is_undecided(view, decision):  # the command might change the wrong one
+            raise ControlError(UNDECIDED)
         if not after == decision.generation == view.generation:
             raise ControlError(
                 "another command has changed the cluster in the meantime. Check the cluster first: kairos status"

@@ -23,6 +23,7 @@ from kairos_core.health.situation import Situation
 from kairos_core.interfaces import Engine
 from kairos_core.node.ready import Ready
 from kairos_core.node.reconciler import SAVE_AGAIN, Observation, Reconciler, pause_after
+from kairos_core.runtime.clock import seconds_asleep
 from kairos_core.runtime.engines import EngineRunner
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.networks import Attachments
@@ -153,7 +154,7 @@ class ReconcilerDriver:
         seen = Observation(attached.used, attached.lan, attached.address, attached.error)
         if runner is None:
             return seen
-        seen = replace(seen, engine=runner.status, restored=runner.restored)
+        seen = replace(seen, engine=runner.status, restored=runner.restored, slept=seconds_asleep())
         return replace(seen, is_dismissed=runner.is_dismissed, is_stopped=runner.is_stopped)
 
     async def _flush(self) -> Ready:

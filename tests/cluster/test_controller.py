@@ -10,7 +10,6 @@ from kairos_core import SecretStr
 from kairos_core.cluster.controller import TURN, Actions, DurableState, LocalState, Spec, reconcile
 from kairos_core.cluster.durable_state import ClusterTokens
 from kairos_core.cluster.election import Moment, Rules
-from kairos_core.cluster.fencing import stronger
 from kairos_core.cluster.join_token_versions import JoinToken
 from kairos_core.cluster.paxos import Ballots, Decision
 from kairos_core.cluster.view import ApiServer, NodeEntry, Report, View
@@ -309,20 +308,6 @@ def test_a_master_from_an_earlier_cluster_generation_keeps_its_data_and_waits() 
     with_ha = replace(durable, ballots=Ballots(decided=Decision("kairos-2", B, "1", generation=2, masters=2)))
     held = reconcile(state, spec(), replace(moved.local, durable=with_ha), MOMENT)
     assert "kairos cluster adopt kairos-2" in held.message, "also before the HA masters are assigned"
-
-
-def test_competing_clusters_are_ranked_by_size_then_election_round_then_id() -> None:
-    stays = Decision("kairos-9", A, "1", seen=3, round=7)
-    for other in (
-        Decision("kairos-1", B, "1", seen=2, round=1),
-        Decision("kairos-1", B, "1", seen=3, round=8),
-        Decision("kairos-99", B, "1", seen=3, round=7),
-    ):
-        both = view(C, claims={A: stays, B: other})
-        assert stronger(both, stays, has_begun=False) is None
-        assert stronger(both, other, has_begun=False) == stays
-        only_decided = view(C, claims={C: stays, B: other})
-        assert stronger(only_decided, other, has_begun=True) is None, "a cluster that has not started fences no other"
 
 
 def test_an_elected_first_master_joins_an_existing_cluster_instead_of_creating_one() -> None:

@@ -123,12 +123,7 @@ def test_doctor_does_not_suggest_a_new_cluster_if_one_of_two_machines_is_lost() 
     assert "this machine's cable" in finding.remedy
 
 
-def test_two_competing_clusters_are_reported_on_the_nodes_of_both() -> None:
-    other = Decision("kairos-2", C, "1")
-    winner = look(claims={A: DECISION, C: other})["one cluster"]
-    assert (winner.verdict, winner.remedy) == (Severity.WRONG, "on those nodes: kairos cluster adopt kairos-1")
-    fenced = findings(replace(HEALTHY, actions=replace(HEALTHY.actions, fenced_by=other)))["one cluster"]
-    assert (fenced.verdict, fenced.remedy) == (Severity.WRONG, "kairos cluster adopt kairos-2")
+def test_two_manually_configured_masters_are_reported() -> None:
     by_hand = replace(
         HEALTHY,
         spec=replace(HEALTHY.spec, automatic=False),

@@ -370,6 +370,29 @@ def test_a_new_node_joins_the_winner_of_two_competing_clusters() -> None:
     assert (late.role, late.durable.runs) == (Role.WORKER, large[0].actions.decision.cluster_id)
 
 
+def test_a_laptop_and_a_waiting_node_follow_the_older_cluster_when_one_node_finds_it() -> None:
+    world = World(seed=3)
+    world.watch.allows_rivals = True
+    rules = Rules("kairos", quorum=2, nodes_to_start=2)
+    home = [world.add(rules) for _ in range(2)]
+    world.meet_all(within=1.0)
+    world.run(until=60.0)
+    alone = world.add(rules)
+    shop = [world.add(rules) for _ in range(3)]
+    laptop = world.add(rules, kind="operator")
+    for node in (*shop, laptop):
+        world.meet(node, shop, within=1.0)
+    world.run(until=90.0)
+    older = home[0].actions.decision
+    assert laptop.actions.decision not in (None, older)
+    world.meet(shop[0], home[:1], within=1.0)
+    world.run(until=110.0)
+    world.meet(alone, shop, within=1.0)
+    world.run(until=120.0)
+    assert {node.actions.fenced_by for node in shop} == {older}
+    assert (laptop.actions.decision, alone.durable.runs) == (older, older.cluster_id)
+
+
 def test_a_lost_ha_master_is_replaced_by_a_worker_and_returns_as_a_worker() -> None:
     world = World(seed=4)
     for _ in range(5):

@@ -183,6 +183,11 @@ def both_clusters_stay(patch: Patch) -> None:
     patch.setattr(controller, "stronger", lambda *_: None)
 
 
+def size_decides(patch: Patch) -> None:
+    """Let the larger cluster win, however new it is."""
+    patch.setattr(fencing, "SAME_TIME", 1e9)
+
+
 def fenced_still_offers(patch: Patch) -> None:
     """Make a fenced cluster keep advertising its API server."""
 
@@ -251,7 +256,10 @@ def a_quorum_needs_no_order(patch: Patch) -> None:
 
 
 def the_larger_claim_stays(patch: Patch) -> None:
-    patch.setattr(controller, "stronger", lambda view, *rest: fencing.stronger(replace(view, mandate=None), *rest))
+    def larger(view: View, decision: Decision, _: bool) -> Decision | None:
+        return next((claim for claim in view.claims.values() if claim.seen > decision.seen), None)
+
+    patch.setattr(controller, "stronger", larger)
 
 
 def every_worker_is_a_spare(patch: Patch) -> None:
@@ -319,7 +327,7 @@ def an_old_master_is_not_fenced(patch: Patch) -> None:
     patch.setattr(continuation, "is_outdated", lambda *_: False)
 
 
-FIRST_SEEDS = {nothing_is_republished: 78, the_larger_claim_stays: 18, signing_again_is_writing: 49}
+FIRST_SEEDS = {nothing_is_republished: 78, the_larger_claim_stays: 4, signing_again_is_writing: 49}
 """The first seed to try, for bugs that few seeds expose."""
 
 
@@ -338,6 +346,7 @@ FIRST_SEEDS = {nothing_is_republished: 78, the_larger_claim_stays: 18, signing_a
         (a_restored_master_starts_without_data, "restores", "starts an API server with the data"),
         (an_old_master_is_not_fenced, "restores", "keeps serving"),
         (both_clusters_stay, "two_clusters_meet", "not fenced off"),
+        (size_decides, "late_sites", "fenced off by the newer cluster"),
         (fenced_still_offers, "two_clusters_meet", "fenced off and shares"),
         (any_round_is_accepted, "absurd_claims", "after the last fault"),
         (any_generation_is_accepted, "absurd_claims", "only the malicious member requested"),

@@ -34,7 +34,8 @@ async def test_doctor_advice_merges_two_competing_clusters_into_one(lab: Lab) ->
     await lab.heal()
     give_key(one)
     found = await advice(one, "one cluster", "kairos cluster confirm")
-    await run_advice(one, found, "kairos cluster confirm", NODE=one.name)
+    [command] = [each for each in found["commands"] if each.endswith(one.name)]
+    await one.run(*command.split(), env=KEY)
     await follow_advice(two, "one cluster", "kairos cluster adopt")
     await cleared(one, "one cluster")
     await until_roles({agents[0]: "master", agents[1]: "worker"})

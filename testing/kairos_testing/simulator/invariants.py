@@ -5,7 +5,7 @@ The function `unsettled` does the final checks.
 At most one node initialises a cluster in each generation. A decision never changes, and belongs to the node's
 generation. No ballot gets votes for two values. No node runs in a role that the decision does not give it. No control
 plane is discarded unless an administrator requests it. Nothing is published or started before it is saved. After the
-network heals, all nodes agree.
+network heals, all nodes agree. A cluster is fenced off by a newer one only if an administrator has chosen that.
 
 A node that knows of a restore serves only the restored data, and joins only the restored cluster's masters.
 """
@@ -17,6 +17,7 @@ from collections.abc import Iterator, Sequence
 from kairos_core.cluster import roles
 from kairos_core.cluster.actions import Actions
 from kairos_core.cluster.durable_state import DurableState
+from kairos_core.cluster.fencing import SAME_TIME
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Ballot, Decision
 from kairos_core.deprecation import keep_old_names
@@ -43,6 +44,7 @@ class InvariantChecker:
         self.begun: dict[str, Decision] = {}  # every cluster that was initialised, by its id
         self.allows_rivals = False
         """True if two clusters may be decided, which needs more than 2q - 1 voters. Fencing then applies."""
+        self.begun_at: dict[str, float] = {}
         self._expelled: set[tuple[str, PeerId]] = set()
         self._members: set[tuple[str, PeerId]] = set()
         self._votes: dict[tuple[Generation, Ballot], Decision] = {}
@@ -60,6 +62,7 @@ class InvariantChecker:
         if register is not None and register.ballot is not None and register.value is not None:
             self._voted(node, register.ballot, register.value)
         self._kept(node, before, after)
+        self._judged(node, before, after)
         if decision is not None and decision != before.decision:
             self._learnt(node, decision)
         if decision is not None and decision.generation < after.local.durable.generation:
@@ -88,6 +91,7 @@ class InvariantChecker:
         this = (node.peer, durable.incarnation, actions.decision.cluster_id)
         first = self.initialisations.setdefault(generation, this)
         self.begun.setdefault(actions.decision.cluster_id, actions.decision)
+        self.begun_at.setdefault(actions.decision.cluster_id, self._world.now)
         self._world.note(node, f"initialises cluster {actions.decision.cluster_id}")
         self._world.initialised.append((self._world.now, node.peer, durable.intent))
         if first != this and not self.allows_rivals:
@@ -139,7 +143,8 @@ class InvariantChecker:
 
         The node must also stop serving while the cluster is paused.
         """
-        is_outdated = node.kubernetes.serves not in (None, datastore_of(decision))
+        serves = node.kubernetes.serves or ""  # a master that has just adopted this cluster still serves its former one
+        is_outdated = serves.startswith(decision.cluster_id) and serves != datastore_of(decision)
         if is_outdated and not after.stop:
             raise self._violation(f"{node.name} knows of a restore, and keeps serving {node.kubernetes.serves}")
         if decision.is_paused and node.kubernetes.serves and not after.stop:
@@ -155,6 +160,20 @@ class InvariantChecker:
         is_out = durable.runs is None and (served, node.peer) in self._expelled
         if served and durable.runs != served and not is_out:
             raise self._violation(f"{node.name} gives up the control plane of {served} for {durable.runs} on its own")
+
+    def _judged(self, node: SimulatedNode, before: Actions, after: Actions) -> None:
+        """Check that, without an administrator, no cluster loses to a newer one, and no fence is lifted."""
+        is_chosen = node.reconciler.view.mandate or any(each.serial for each in after.local.durable.verdicts)
+        if after.decision is None or is_chosen:
+            return
+        ours = after.decision.cluster_id
+        if after.fenced_by is None:
+            if before.fenced_by in node.reconciler.view.claims.values() and before.decision == after.decision:
+                raise self._violation(f"{node.name} was fenced off in {ours}, and is not any more")
+            return
+        kept = after.fenced_by.cluster_id
+        if {ours, kept} <= self.begun_at.keys() and self.begun_at[kept] > self.begun_at[ours] + SAME_TIME:
+            raise self._violation(f"{node.name} is in {ours}, and is fenced off by the newer cluster {kept}")
 
     def _voted(self, node: SimulatedNode, ballot: Ballot, value: Decision) -> None:
         place = (_generation(node, value), ballot)

@@ -390,6 +390,7 @@ class SimulatedNode:
             is_dismissed=kubernetes.is_dismissed,
             is_stopped=kubernetes.is_stopped,
             restored=kubernetes.restored,
+            slept=self.world.slept,
         )
 
     def _try_to_save(self, durable: DurableState) -> None:

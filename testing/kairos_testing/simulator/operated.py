@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
+from kairos_core.cluster.continuation import Change, draft
 from kairos_core.cluster.election import Rules
+from kairos_core.cluster.fencing import SAME_TIME, is_undecided
 from kairos_core.cluster.paxos import Decision
 from kairos_testing.simulator.invariants import Violation, held
 from kairos_testing.simulator.node import SimulatedNode
@@ -107,13 +110,83 @@ def two_clusters_meet(world: World) -> None:
         revive(world, victim)
     world.heal()
     world.meet_all(within=2.0)
-    world.settle(AGREE, complaints=unfenced)
+    world.run(until=world.now + AGREE / 2)
+    complaints = partial(unfenced, stays=_cluster_to_keep(world))
+    world.settle(AGREE, complaints=complaints)
     _restart_one_fenced(world)
-    world.settle(AGREE, complaints=unfenced)
+    world.settle(AGREE, complaints=complaints)
     for node in world.up():
         if node.actions.fenced_by is not None:
             node.adopt(node.actions.fenced_by)
     world.settle(AGREE)
+
+
+def _cluster_to_keep(world: World) -> Decision | None:
+    """Return the cluster that must be kept, and choose it if the nodes ask. None means the larger one.
+
+    Size must decide, unless a crash has delayed one cluster, or has made its age uncertain.
+    """
+    times = world.watch.begun_at.values()
+    is_uncertain = any(node.lives > 1 and node.durable.intent for node in world.nodes)
+    if not times or (max(times) - min(times) < SAME_TIME / 2 and not is_uncertain):
+        return None
+    larger = _larger(world)
+    master = next(node for node in world.nodes if node.peer == larger.init)
+    if is_undecided(master.view(), larger):
+        master.adopt(larger)
+    return master.actions.fenced_by or larger
+
+
+def _larger(world: World) -> Decision:
+    return min(world.watch.begun.values(), key=lambda each: (-each.seen, each.round, each.cluster_id))
+
+
+def late_sites(world: World) -> None:
+    """Later sites form clusters of their own, with wrong clocks and more machines. The first cluster must be kept.
+
+    Any cluster may have reached a later generation by the time they meet.
+    """
+    world.watch.allows_rivals = True
+    sites = [_start_site(world, 2, skew=0.0)]
+    for _ in range(world.random.choice((1, 1, 2))):
+        sites.append(_start_site(world, 3, skew=world.random.choice((0.0, -3e7, -50.0, 50.0))))
+    established = sites[0][0].durable.runs
+    ran = [node.durable.runs for node in world.nodes]
+    for node in world.nodes:
+        node.skew = node.skew if abs(node.skew) < 60 else 0.0  # the internet brings the time
+    world.run(until=world.now + 15.0)
+    restarted = world.random.choice(sites[0])
+    restarted.crash()
+    revive(world, restarted)
+    world.meet_all(within=2.0)
+    world.run(until=world.now + AGREE)
+    kept = sites[0][0].actions.decision
+    if kept is None or kept.cluster_id != established or ran != [node.durable.runs for node in world.nodes]:
+        raise Violation("a node has changed its cluster without a command")
+    world.settle(AGREE, complaints=partial(unfenced, stays=kept))
+    _restart_one_fenced(world)
+    for node in world.random.sample(world.nodes[2:], len(world.nodes) - 2):
+        node.adopt(kept)
+        world.run(until=world.now + world.random.uniform(0.0, 2.0))
+    world.settle(AGREE)
+
+
+scenario(late_sites, weight=4)
+
+
+def _start_site(world: World, count: int, skew: float) -> list[SimulatedNode]:
+    """Let new machines that find only each other form a cluster, and run it for about a minute."""
+    nodes = [world.add(Rules("kairos", nodes_to_start=count), skew=skew) for _ in range(count)]
+    for node in nodes:
+        world.meet(node, nodes, within=1.0)
+    world.run(until=world.now + world.random.uniform(45.0, 75.0))
+    first = nodes[0]
+    for serial in range(world.random.choice((0, 0, 0, 1, 2))):
+        assert first.actions.decision is not None
+        first.reconciler.continue_as(draft(first.view(), first.actions.decision, Change(), 1 + serial))
+        first.flush()
+        world.run(until=world.now + 3.0)
+    return nodes
 
 
 def _restart_one_fenced(world: World) -> None:
@@ -125,16 +198,18 @@ def _restart_one_fenced(world: World) -> None:
         world.run(until=world.now + 2.0)
 
 
-def unfenced(world: World) -> Iterator[str]:
-    """Yield the problems that remain after two clusters meet. Only one of the two may still accept new nodes."""
+def unfenced(world: World, *, stays: Decision | None = None) -> Iterator[str]:
+    """Yield the problems that remain after two clusters meet. Only one of the two may still accept new nodes.
+
+    That is `stays`, by default the larger one.
+    """
     running = world.up()
     if len({node.ledger.digest for node in running}) > 1:
         yield "the ledgers differ"
-    begun = world.watch.begun.values()
-    if not begun:
+    if not world.watch.begun:
         yield "no cluster was initialised"
         return
-    stays = min(begun, key=lambda each: (-each.seen, each.round, each.cluster_id))
+    stays = stays or _larger(world)
     for node in running:
         yield from _not_fenced(node, stays)
     offered = {server.cluster_id for server in running[0].view().servers}
