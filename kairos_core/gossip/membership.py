@@ -79,6 +79,7 @@ class MemberState:
     timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
     is_metered: bool = field(default=False, kw_only=True)  # its entry asks for fewer probes; see `metered_probes`
     last_source: Address | None = field(default=None, kw_only=True)  # the last address that worked
+    published: tuple[Address, ...] = field(default=(), kw_only=True)  # in its latest entry
 
     def took(self, seconds: float) -> None:
         """Update the peer's round-trip time with a new measurement.
@@ -113,6 +114,16 @@ class MemberState:
         """Append new addresses to the list of addresses at which to try this peer."""
         known = dict.fromkeys((*self.candidates, *addresses))
         self.candidates = list(known)[:MAX_CANDIDATES]
+
+    def use_published(self, addresses: Sequence[Address]) -> None:
+        """Replace the addresses from the peer's previous entry. Otherwise old addresses would crowd out new ones."""
+        if tuple(addresses) == self.published:
+            return
+        withdrawn = {*self.published} - {*addresses, self.last_source}
+        others = [each for each in self.candidates[1:] if each not in withdrawn]
+        first = [each for each in self.candidates[:1] if each not in withdrawn or not addresses]
+        self.candidates = list(dict.fromkeys((*first, *addresses, *others)))[:MAX_CANDIDATES]
+        self.published = tuple(addresses)
 
     def prefer(self, address: Address, now: float) -> None:
         """Try this working address first from now on, unless it is relayed and a direct address worked recently."""

@@ -437,7 +437,8 @@ class Gossip:
         tag = tag_of(entry.author, self.ledger.network)
         ours = self._addresses()  # in two sites, the same address may be in each LAN
         addresses = [address for address in addresses_of(entry) if address not in ours]
-        member, is_new = self.membership.add(entry.author, tag, addresses)
+        member, is_new = self.membership.add(entry.author, tag, ())
+        member.use_published(addresses)
         member.is_metered = is_metered(entry)
         if is_new:
             self._detector.begin(member, now)

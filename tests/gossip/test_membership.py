@@ -149,3 +149,20 @@ def test_a_suspected_peer_is_told_of_the_suspicion_before_other_updates() -> Non
     assert items[0] == first
     assert len(items) == MAX_PIGGYBACKED
     assert [len(batch) for batch in queue.to_push(NOW + 1)] == [64, 36]
+
+
+def test_a_peer_that_gets_a_new_address_every_night_is_tried_at_the_latest_one() -> None:
+    _, (member,) = table(1)
+    lan = Address("10.0.0.1", 7373)
+    for night in range(1, 20):
+        member.use_published([lan, Address(f"203.0.113.{night}", 7373)])
+    assert member.candidates == [lan, Address("203.0.113.19", 7373)]
+
+
+def test_an_address_that_works_is_kept_although_the_peer_has_withdrawn_it() -> None:
+    _, (member,) = table(1)
+    old, new = Address("203.0.113.1", 7373), Address("203.0.113.2", 7373)
+    member.use_published([old])
+    member.prefer(old, NOW)
+    member.use_published([new])
+    assert member.candidates[:2] == [old, new]
