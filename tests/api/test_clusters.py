@@ -13,7 +13,7 @@ from kairos_app.api.client import AgentError, ApiClient
 from kairos_app.api.clusters import known_clusters, new_cluster_file, remember_cluster, selected_cluster
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.cli import kairos
-from kairos_app.cli.idle_bridge import DELIVERY, TICK, IdleTimer
+from kairos_app.cli.idle_bridge import DELIVERY, TICK, IdleTimer, idle_limit
 from kairos_app.cli.operator_key import key_files
 from kairos_core.errors import ConfigError, ControlError
 from kairos_testing.agents import Network
@@ -141,3 +141,10 @@ def test_a_write_keeps_the_bridge_running_until_it_has_had_unbroken_contact():
 
 def test_a_limit_of_zero_never_stops_the_bridge():
     assert not elapse(IdleTimer(0), 3600)
+
+
+def test_by_default_a_bridge_is_idle_after_ten_minutes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("KAIROS_BRIDGE_IDLE", raising=False)
+    timer = IdleTimer(idle_limit())
+    assert not elapse(timer, 599)
+    assert elapse(timer, 1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -15,6 +16,8 @@ from kairos_deploy.processes import DeployError
 from kairos_deploy.ssh import Connection
 
 from kairos_testing.agents import Network
+from kairos_testing.lab import Lab
+from kairos_testing.virtual import run
 
 
 class Reporting(Machine):
@@ -113,3 +116,24 @@ async def test_a_machine_without_progress_is_shown_again_with_its_own_finding(
     machine.refresh_status = refresh
     await readiness.wait_until_ready([machine], bridge, timeout=3600)
     assert "starting: pulling (no VPN peer answers) (" in capsys.readouterr().out
+
+
+async def seconds_until_deploy_gives_up(_lab: Lab, bridge: Bridge) -> list[float]:
+    failed = Reporting("master", role="master", phase="failed", cluster_id="one")
+    orphan = Reporting("worker")
+    orphan.status = AgentStatus(peer="worker", role="worker", phase="waiting", cluster_id="one", lost_masters=("old",))
+    seconds = []
+    for waiting in (
+        readiness.wait_until_ready([failed], bridge, timeout=3600),
+        readiness.wait_until_ready([orphan], bridge, timeout=3600),
+        readiness.wait_for_other_machines([Reporting("alone", phase="discovering")], 2),
+    ):
+        began = time.monotonic()
+        with pytest.raises(DeployError):
+            await waiting
+        seconds.append(time.monotonic() - began)
+    return seconds
+
+
+def test_deploy_waits_45_seconds_for_a_failed_machine_and_30_for_a_missing_one(bridge: Bridge) -> None:
+    assert run(seconds_until_deploy_gives_up, bridge).result == pytest.approx([45, 30, 30], abs=4)

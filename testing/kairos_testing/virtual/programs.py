@@ -41,7 +41,7 @@ def find(computer: Computer, command: Sequence[str]) -> Program | None:
         return Program(main=_run_kairos, start_time=_KAIROS_START)
     if command[0] == RESTIC:
         return Program(main=restic.on_export, start_time=_RESTIC_START)
-    if command[0] == PYTHON:
+    if command[0] in (PYTHON, "python"):
         return _python(command)
     if list(command[:2]) == ["/bin/sh", "-c"]:
         return Program(main=_run_wrapper)
