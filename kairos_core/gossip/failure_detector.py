@@ -362,15 +362,14 @@ class FailureDetector:
         return self._burst <= PROBE_BURST
 
     def _start(self, member: MemberState, now: float) -> None:
-        if (address := self._relayed.begin(member)) is None:
-            member.next_probe = inf
-            return
+        address = self._relayed.begin(member)  # None if its only address is also ours; a helper may still reach it
         nonce = self._random.getrandbits(32)
         is_last = member.life is Life.DEAD  # a dead member is pinged once, without a second try
         member.probe = (nonce, now + (PROBE_INTERVAL if is_last else DIRECT_TIMEOUT) * member.timeout_scale, is_last)
         member.next_probe = inf
         member.probed_at = now
-        self._ping(member, nonce, address)
+        if address is not None:
+            self._ping(member, nonce, address)
         if is_last:
             self._relayed.ping(member, nonce)
             ask_for_help(member, nonce, self._send)
@@ -381,15 +380,15 @@ class FailureDetector:
         assert member.probe is not None
         nonce, _, is_last = member.probe
         # Move the address that did not answer to the end: another one may work.
-        member.candidates.append(member.candidates.pop(0))
+        member.candidates = member.candidates[1:] + member.candidates[:1]
         if not is_last:
             self._relayed.ping(member, nonce)
             member.probe = (nonce, now + (PROBE_INTERVAL - DIRECT_TIMEOUT) * member.timeout_scale, True)
             if member.alive:
-                self._ping(member, nonce, member.candidates[0])
+                self.ping(member, nonce)
                 ask_for_help(member, nonce, self._send, self.some_living(HELPERS, without=(member.peer,)))
             elif self._has_room(now):
-                self._ping(member, nonce, member.candidates[0])
+                self.ping(member, nonce)
                 ask_for_help(member, nonce, self._send)
             return
         member.end_probe()
@@ -430,7 +429,7 @@ class FailureDetector:
         member.due = due
 
     def ping(self, member: MemberState, nonce: int) -> None:
-        """Send a member a ping that is not part of a probe. The caller handles the answer."""
+        """Send a member a ping, if it has an address. The caller handles the answer."""
         if member.address is not None:
             self._ping(member, nonce, member.address)
 

@@ -323,6 +323,14 @@ async def test_a_neighbour_with_the_targets_private_address_is_not_taken_for_it(
     assert (await laptop.call(home))[0].peer == home.id
 
 
+async def test_a_member_whose_only_address_is_also_ours_is_found_through_another(join):
+    cloud = await join("cloud")
+    home = await join("home", cloud)
+    laptop = await join("laptop", cloud, apart=[home], addresses=[str(home.address)])
+    await until(lambda: home.knows(laptop).alive and laptop.knows(home).alive)
+    assert (await home.call(laptop))[0].is_relayed
+
+
 async def test_a_relay_cannot_pass_off_another_member_as_the_target(trio, impatient):
     laptop, cloud, home = trio
     cloud.router.redirected[home.address] = cloud.address
