@@ -137,9 +137,9 @@ class ClusterBridge(OnDemandBridge):
                 with suppress(OSError):
                     (self.directory / "waited").touch()
                 return False
-            if reason and not said and waited > QUIET_TIME:
-                said = f"Waiting for the cluster {self.cluster.name}: {reason}\n"
-                sys.stderr.write(said)
+            if reason not in ("", said) and waited > QUIET_TIME:
+                said = reason
+                sys.stderr.write(f"Waiting for the cluster {self.cluster.name}: {reason}\n")
             time.sleep(POLL)
         return True
 

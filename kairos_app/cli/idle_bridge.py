@@ -151,7 +151,7 @@ class IdleBridge:
         """Tell commands why they should wait, until the bridge has contact with a node."""
         written = None
         while not self._has_contact():
-            if (reason := self._node.search_reason) != written:
+            if (reason := self._node.reconciler.search_reason) != written:
                 written = reason
                 with suppress(OSError):
                     write_whole(self._directory / "searching", reason.encode())

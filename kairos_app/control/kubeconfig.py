@@ -18,7 +18,7 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
     actions = node.reconciler.actions
     view = node.reconciler.look()
     decision = actions.decision
-    if decision is None and (reason := node.search_reason or node.listed.describe()):
+    if decision is None and (reason := node.reconciler.search_reason or node.listed.describe()):
         raise ControlError(f"this machine has not reached the cluster: {reason}. See: kairos doctor")
     if decision is None and node.kind == "operator" and view.alive <= {view.me}:
         raise ControlError("this bridge has not reached any node yet. See: kairos doctor")

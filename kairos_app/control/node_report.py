@@ -88,11 +88,11 @@ class NodeReport:
             nat=next((each.message for each in _findings_of(self._node.parts.discoveries) if each.check == _NAT), ""),
             facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},
             activities=self._activities(facts.situation),
-            searching=self._node.search_reason,
+            searching=self._reconciler.search_reason,
         )
 
     def _summary(self, facts: ClusterFacts, findings: Sequence[Finding]) -> Finding:
-        if not facts.situation.nodes and (self._node.search_reason or self._node.listed.describe()):
+        if not facts.situation.nodes and (self._reconciler.search_reason or self._node.listed.describe()):
             message = "this machine has not reached any node yet"
             return Finding(NETWORK, Severity.NOTE, message, WATCH, code="no-machines")
         return judge(facts.situation, findings)

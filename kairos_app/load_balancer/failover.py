@@ -332,7 +332,7 @@ def failover_of(node: Node) -> Failover:
         find_forward=partial(_find_forward, node),
         always_listens=node.kind == "operator",
         forward_problem=lambda: getattr(node.parts.peer_services.get(FORWARD_SERVICE), "client_problem", ""),
-        is_searching=lambda: bool(node.search_reason),
+        is_searching=lambda: bool(node.reconciler.search_reason),
     )
 
 

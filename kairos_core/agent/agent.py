@@ -469,13 +469,6 @@ class Node:
         return self._pure.reconciler.listed
 
     @property
-    def search_reason(self) -> str:
-        """Why commands should wait for this machine to reach a cluster; "" if it has, or there is no such reason."""
-        wait = self.listed.wait(time.monotonic())
-        has_cluster = self.reconciler.actions.decision is not None and bool(self.driver.gossip.membership.alive_peers)
-        return wait.reason if wait and not has_cluster else ""
-
-    @property
     def state_directory(self) -> Path:
         """The directory with this node's state."""
         return self._state.path

@@ -110,6 +110,13 @@ class ReconcilerDriver:
         """True if this node is a voter and no cluster has been elected yet."""
         return self.spec.rules.votes and self.actions.decision is None
 
+    @property
+    def search_reason(self) -> str:
+        """Why commands should wait for this machine to reach a cluster; "" if it has, or there is no such reason."""
+        wait = self.reconciler.listed.wait(time.monotonic())
+        has_cluster = self.actions.decision is not None and bool(self._driver.gossip.membership.alive_peers)
+        return wait.reason if wait and not has_cluster else ""
+
     def look(self) -> View:
         """Return a snapshot of the cluster's current state."""
         self._driver.tick()
