@@ -145,12 +145,14 @@ class Lab:
 
     def _environment(self) -> dict[str, str]:
         """Return all environment variables for a machine. Only PATH is based on the calling process's environment."""
-        path = os.pathsep.join((str(self.programs), sysconfig.get_path("scripts"), os.environ.get("PATH", os.defpath)))
+        own = f"{self.programs}:{sysconfig.get_path('scripts')}"
+        inherited = os.environ.get("PATH", os.defpath)
+        path = f"{own}:{inherited}"
         # /tmp is shared with the host, so a killed process's files there would outlive the lab.
         environment = {"PATH": path, "HOME": "/root", "LANG": "C.UTF-8", "TMPDIR": "/run/tmp", **ISOLATED}
         if self._kind is not Kind.PLAIN:
             # /root is the host's too, and kubectl would keep its cache there.
-            environment |= {"PATH": f"{path}:/usr/local/bin", "HOME": "/var/lib/home"}
+            environment |= {"PATH": f"{own}:/usr/local/bin:{inherited}", "HOME": "/var/lib/home"}
         return environment | self.environment
 
 
