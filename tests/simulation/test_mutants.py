@@ -327,7 +327,7 @@ def an_old_master_is_not_fenced(patch: Patch) -> None:
     patch.setattr(continuation, "is_outdated", lambda *_: False)
 
 
-FIRST_SEEDS = {nothing_is_republished: 78, the_larger_claim_stays: 4, signing_again_is_writing: 49}
+FIRST_SEEDS = {nothing_is_republished: 85, the_larger_claim_stays: 4, signing_again_is_writing: 10}
 """The first seed to try, for bugs that few seeds expose."""
 
 
