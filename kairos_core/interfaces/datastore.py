@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
@@ -12,13 +13,17 @@ from kairos_core.model import NodePlan
 _MAX_TEXT = 253
 """Characters in a field of a snapshot's description. The longest one is a node name (RFC 1123)."""
 
+_WITH_COMMIT = re.compile(r"(v\d\S*) \(\S*\)")
+"""How Kairos 0.4.0 and earlier recorded the version of k3s: `v1.33.4+k3s1 (8dac81b2)`."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
     """Describes a snapshot of a cluster's datastore. Contains no secret.
 
     `engine` and `version` name the Kubernetes that wrote it, and `node_name` the master. `kind` is "sqlite" or "etcd".
-    `cluster_uid` is the UID of the namespace kube-system, which identifies a cluster.
+    `cluster_uid` is the UID of the namespace kube-system, which identifies a cluster. A restore may download the
+    release `version`, so spell it as `Upgrader.installed` does.
     """
 
     engine: str
@@ -41,6 +46,8 @@ class Snapshot:
             if not (isinstance(text, str) and 0 < len(text) <= _MAX_TEXT and text.isprintable()):
                 raise EngineError(f"the snapshot's description has no valid {name}. Use another backup.")
             texts[name] = text
+        if texts["engine"] == "k3s" and (found := _WITH_COMMIT.fullmatch(texts["version"])):
+            texts["version"] = found[1]
         return cls(**texts)
 
 

@@ -20,3 +20,10 @@ def test_snapshot_metadata_with_an_invalid_version_is_rejected(version: object) 
 def test_snapshot_metadata_that_is_not_a_mapping_is_rejected() -> None:
     with pytest.raises(EngineError, match="no valid engine"):
         Snapshot.from_json(["k3s"])
+
+
+@pytest.mark.parametrize("commit", ["c5b15879", "HEAD", ""])
+def test_the_commit_in_the_version_of_an_older_k3s_backup_is_dropped(commit: str) -> None:
+    older = {**SNAPSHOT.to_json(), "version": f"v1.35.1+k3s1 ({commit})"}
+    assert Snapshot.from_json(older) == SNAPSHOT
+    assert Snapshot.from_json({**older, "engine": "other"}).version == older["version"]

@@ -8,6 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import EngineError, keep_old_names, sync_to_disk
+from kairos_engine_k3s.release import parse_version
+from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.host.commands import locate_program
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
@@ -41,13 +43,13 @@ def find_program(root: Path) -> str | None:
 
 
 async def program_version(program: str) -> str:
-    """Return the version from `k3s --version`: `FILE_NAME version v1.35.1+k3s1 (c5b15879)`. Raises EngineError."""
+    """Return the name of a k3s binary's release, such as v1.35.1+k3s1. Raises EngineError."""
     _, output = await run_program(program, "--version", timeout=VERSION_TIMEOUT)
     return _version_in(output) or "unknown"
 
 
 def program_version_sync(program: str) -> str:
-    """Return the version that `k3s --version` prints, or "" on failure. Blocking."""
+    """Like `program_version`, but return "" on failure. Blocking."""
     try:
         done = subprocess.run(
             [program, "--version"], capture_output=True, text=True, timeout=VERSION_TIMEOUT, check=True
@@ -58,7 +60,9 @@ def program_version_sync(program: str) -> str:
 
 
 def _version_in(output: str) -> str:
-    return (output.splitlines() or [""])[0].rpartition(" version ")[2].strip()
+    """The first line is `FILE_NAME version v1.35.1+k3s1 (c5b15879)`. A text that names no release stays whole."""
+    text = output.partition("\n")[0].rpartition(" version ")[2].strip()
+    return parse_version(text) if version_numbers(text) else text
 
 
 def put_program(draft: Path, disk: Disk) -> str:

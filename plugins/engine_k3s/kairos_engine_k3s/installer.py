@@ -33,7 +33,6 @@ from kairos_engine_k3s.release import (
     channel_url,
     checked_version,
     parse_sums,
-    parse_version,
 )
 from kairos_engine_k3s.settings import Install
 from kairos_sdk.datastore.compatibility import version_numbers
@@ -120,7 +119,7 @@ class Installer:
     async def _is_wanted(self, found: str) -> bool:
         """Return True if k3s has the configured version. Raises EngineError if it differs and may not be replaced."""
         reported = await program_version(found)
-        if parse_version(reported) == self._install.version:
+        if reported == self._install.version:
             return True
         if found != str(self._disk.path(PROGRAM)):
             raise EngineError(
@@ -157,7 +156,7 @@ class Installer:
         return ""
 
     def _channel_version(self, stopped: threading.Event) -> str:
-        from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - the HTTP client is a node may never run Kubernetes
+        from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - a node may never run Kubernetes
 
         channel = self._install.channel or STABLE
         url = channel_url(self._install.channel_url or CHANNELS, channel)
@@ -184,7 +183,7 @@ class Installer:
         try:
             await asyncio.to_thread(draft.chmod, 0o755)  # its checksum was right
             reported = await self._version_of(draft, origin)
-            if version and parse_version(reported) != version:
+            if version and reported != version:
                 raise InvalidReleaseError(f"{origin} is k3s {reported}, not {version}. Check the k3s.install settings.")
         except InvalidReleaseError:
             await asyncio.to_thread(draft.unlink, missing_ok=True)

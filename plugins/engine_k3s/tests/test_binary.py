@@ -1,14 +1,26 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 import pytest
-from kairos_engine_k3s.binary import KUBECTL, PROGRAM, find_program, link_kubectl, put_program, unlink_kubectl
+from kairos_engine_k3s.binary import (
+    KUBECTL,
+    PROGRAM,
+    find_program,
+    link_kubectl,
+    program_version,
+    program_version_sync,
+    put_program,
+    unlink_kubectl,
+)
 from kairos_engine_k3s.launch import HOME
 
 from kairos_core import EngineError
 from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
+from kairos_testing.k3s import install_fake_k3s
 
 
 @pytest.fixture
@@ -95,3 +107,11 @@ def test_kubectl_is_not_linked_if_a_package_provides_it(disk: Disk) -> None:
     disk.path("/usr/bin/kubectl").touch(mode=0o755)
     link_kubectl(disk)
     assert not disk.path(KUBECTL).is_symlink()
+
+
+async def test_the_version_is_the_name_of_the_release_without_the_commit(tmp_path: Path) -> None:
+    program = str(install_fake_k3s(tmp_path, version="v1.35.1+k3s1"))
+    for flag in ("--version", "-v"):
+        _, output = await run_program(program, flag)
+        assert re.fullmatch(r"k3s version v1\.35\.1\+k3s1 \([0-9a-f]{8}\)\ngo version go\S+\n", output)
+    assert await program_version(program) == program_version_sync(program) == "v1.35.1+k3s1"

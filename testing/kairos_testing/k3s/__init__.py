@@ -16,11 +16,21 @@ from pathlib import Path
 from kairos_testing.k3s.guest import settings
 
 _DEFAULT_VERSION = "stand-in v1.0 (kairos_testing)"
+_COMMIT = "8dac81b2"
+
+GO_VERSION = "go version go1.24.9"
+"""The second line of `k3s --version`."""
 
 
 def running_version() -> str:
-    """Return the version in `k3s --version`, in the node list and in the log."""
+    """Return the version in the node list and in the API."""
     return os.environ.get("KAIROS_FAKE_VERSION", _DEFAULT_VERSION)
+
+
+def version_with_commit() -> str:
+    """Return the version in `k3s --version` and in the log."""
+    version = os.environ.get("KAIROS_FAKE_VERSION")
+    return f"{version} ({_COMMIT})" if version else _DEFAULT_VERSION
 
 
 VERSION = running_version()
@@ -45,7 +55,8 @@ def install_fake_k3s(directory: Path, root: Path = Path("/"), *, flannel: bool =
         f"{set_version}\n"
         f"{set_flannel}\n"
         'export KAIROS_STAND_IN_NAME="${0##*/}"\n'
-        f'[ "$1" = --version ] && exec echo "${{0##*/}} version ${{KAIROS_FAKE_VERSION-{_DEFAULT_VERSION}}}"\n'
+        f'version="${{KAIROS_FAKE_VERSION:-{_DEFAULT_VERSION}}}${{KAIROS_FAKE_VERSION:+ ({_COMMIT})}}"\n'
+        f'[ "$1" = --version ] && echo "${{0##*/}} version $version" && exec echo {GO_VERSION}\n'
         f'exec {shlex.quote(sys.executable)} -m kairos_testing.k3s "$@"\n'
     )
     program.chmod(0o755)

@@ -8,7 +8,7 @@ import sys
 import threading
 from pathlib import Path
 
-from kairos_testing.k3s import running_version
+from kairos_testing.k3s import GO_VERSION, running_version, version_with_commit
 from kairos_testing.k3s.configuration import configured_arguments
 from kairos_testing.k3s.flags import Options, UsageError
 from kairos_testing.k3s.guest import end_with_owner
@@ -33,13 +33,13 @@ VERSION:
 def main() -> int:
     command = (sys.argv[1:2] or ["help"])[0]
     argv = sys.argv[2:]
-    usage = _USAGE.format(version=running_version())
+    usage = _USAGE.format(version=version_with_commit())
     if command in ("server", "agent"):
         _record_start()
     if command in ("--version", "-v"):
-        print(
-            f"{os.environ.get('KAIROS_STAND_IN_NAME', 'k3s')} version {running_version()}"
-        )  # like k3s, print the executable's name
+        name = os.environ.get("KAIROS_STAND_IN_NAME", "k3s")  # like k3s, print the executable's name
+        print(f"{name} version {version_with_commit()}")
+        print(GO_VERSION)
         return 0
     if command == "kubectl" or [command, *argv[:1]] == ["etcd-snapshot", "save"]:
         return _run_client(command, argv)

@@ -41,6 +41,11 @@ class Entry:
     term: str
     serial: int = 0
 
+    @property
+    def release(self) -> str:
+        """The `version` without the commit of k3s, which Kairos 0.4.0 wrote after it."""
+        return self.version.partition(" (")[0]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
@@ -70,7 +75,7 @@ def kept_entries(newest_first: Sequence[Entry], recent: int) -> list[Entry]:
     """Return the backups to keep. They include the last before an upgrade and before a restore, to undo either."""
     newest = newest_first[0]
     kept = {*newest_first[:recent], *retained(newest_first, lambda each: each.time)}
-    kept.update([each for each in newest_first if each.version != newest.version][:1])
+    kept.update([each for each in newest_first if each.release != newest.release][:1])
     kept.update([each for each in newest_first if each.term != newest.term][:1])
     return [each for each in newest_first if each in kept]
 
