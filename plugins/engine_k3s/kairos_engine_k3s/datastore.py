@@ -20,6 +20,7 @@ from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.isolated import IsolatedServer
 from kairos_engine_k3s.launch import AGENT_TOKEN, ARGUMENTS, ISOLATED_LOG, MEMORY, Launch, launch_on
+from kairos_engine_k3s.node_password import delete_lost_password
 from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory, recover
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_engine_k3s.snapshots import (
@@ -189,6 +190,8 @@ class K3sDatastore(Datastore):
                         raise
                     cause = f"k3s {version} has a known bug in this conversion (k3s#12478)"
                     raise EngineError(f"{str(error).rstrip('.')}. {cause}: upgrade Kubernetes first.") from None
+            if snapshot.node_name != _node_name(launch):
+                await delete_lost_password(self._isolated(launch), server.path, _node_name(launch))
 
     async def _convert(self, before: Snapshot, launch: Launch, server: ServerDirectory) -> None:
         """Convert SQLite to etcd in one run, since k3s would skip a failed conversion at its next start (k3s#3231)."""

@@ -13,7 +13,7 @@ from pathlib import Path
 from kairos_core import EngineError, server_health
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_sdk.host.processes import child_process
-from kairos_sdk.service.supervisor import read_tail
+from kairos_sdk.service.supervisor import read_tail, run_program
 
 STOP_TIMEOUT = 30.0
 """Seconds that k3s has to exit after SIGTERM before it is killed."""
@@ -55,22 +55,32 @@ class IsolatedServer:
 
         Raises EngineError if k3s exits by itself, and OSError.
         """
-        deadline = time.monotonic() + timeout
         async with self._running(flags) as process:
-            while time.monotonic() < deadline:
-                if process.returncode is not None:
-                    raise self.failure("k3s has exited")
-                with contextlib.suppress(FileNotFoundError):
-                    if not (await server_health(self.kubeconfig.read_text())).trouble:
-                        return True
-                await asyncio.sleep(POLL)
-        return False
+            return await self._becomes_ready(process, timeout)
+
+    async def run_kubectl(self, *arguments: str, timeout: float) -> None:
+        """Run k3s for one kubectl command. It has `timeout` seconds to start. Raises EngineError, OSError."""
+        async with self._running(()) as process:
+            if not await self._becomes_ready(process, timeout):
+                raise self.failure(f"k3s did not start within {timeout:.0f} s")
+            await run_program(self.program, "kubectl", f"--kubeconfig={self.kubeconfig}", *arguments)
 
     def failure(self, what: str) -> EngineError:
         """Return an EngineError that quotes the last line of the k3s log, with secrets redacted."""
         secrets = [value for name, value in self.environment.items() if "TOKEN" in name]
         last = JOURNAL.blotted(read_tail(self.log).strip().rpartition("\n")[2], secrets)
         return EngineError(f"{what}: {last[-300:] or 'no output'} (see {self.log})")
+
+    async def _becomes_ready(self, process: asyncio.subprocess.Process, timeout: float) -> bool:
+        deadline = time.monotonic() + timeout
+        while time.monotonic() < deadline:
+            if process.returncode is not None:
+                raise self.failure("k3s has exited")
+            with contextlib.suppress(FileNotFoundError):
+                if not (await server_health(self.kubeconfig.read_text())).trouble:
+                    return True
+            await asyncio.sleep(POLL)
+        return False
 
     @contextlib.asynccontextmanager
     async def _running(self, flags: Sequence[str]) -> AsyncIterator[asyncio.subprocess.Process]:

@@ -66,7 +66,7 @@ JOURNAL = LogParser(
             "token CA hash does not match": "the join token belongs to another cluster than this server",
             "Node password rejected": (
                 "another machine has joined under this node's name: delete that node from the cluster, "
-                "or give this machine another host name. If that node is deleted already, wait ten minutes"
+                "or give this machine another host name. After that deletion or a restore, wait ten minutes"
             ),
             "different token": (
                 "the cluster's data was written with another token than the one given now: was it rotated? The new one "

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -191,3 +193,28 @@ def test_keys_with_a_lifetime_are_deleted_before_a_conversion(tmp_path: Path) ->
     write_database(tmp_path / "state.db", "uid-1", "kept", leases={"expires": 15, "stays": 0})
     delete_expiring_keys(tmp_path / "state.db")
     assert read_leases(tmp_path / "state.db") == {"stays": 0}
+
+
+@pytest.mark.parametrize(
+    ("name", "is_node", "is_deleted"),
+    [("worker", False, True), ("worker", True, False), ("spare", False, False)],
+    ids=["rebuilt", "same-machine", "new-name"],
+)
+async def test_a_restore_deletes_only_the_password_that_a_lost_machine_had_for_the_masters_name(
+    machine: Make, tmp_path: Path, name: str, is_node: bool, is_deleted: bool
+) -> None:
+    old, new = machine("old"), machine(name)
+    first, join = await begun(old, role=Role.MASTER)
+    second = await joined(new, Role.WORKER, join) if is_node else new.engine()
+    await datastore_of(first).stop_api()
+    with closing(sqlite3.connect(old.root / SERVER / "db/state.db")) as database, database:
+        key = "/registry/secrets/kube-system/worker.node-password.k3s"
+        database.execute("INSERT INTO kine (name, deleted, lease, value) VALUES (?, 0, 0, x'')", [key])
+    snapshot = await datastore_of(first).final_snapshot(tmp_path / "backup")
+    calls = tmp_path / "calls"
+    calls.touch()
+    alter_k3s(new, f'kubectl*delete*) echo "$@" >>{calls}; exit 1')  # a failure must not stop the restore
+
+    await second.apply(await datastore_of(second).restore(tmp_path / "backup", snapshot, new.plan(Role.MASTER)))
+    await reached(second, EngineState.READY)
+    assert (f"delete secret {name}.node-password.k3s" in calls.read_text()) == is_deleted
