@@ -7,14 +7,13 @@ libnftables-json(5).
 from __future__ import annotations
 
 import shlex
-import shutil
-import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kairos_sdk.firewall.iptables_programs import save_rules
 from kairos_sdk.host.files import read_or_empty
-from kairos_sdk.host.nftables import NFT_TIMEOUT, read_ruleset
+from kairos_sdk.host.nftables import read_ruleset
 
 Entry = Mapping[str, Any]
 
@@ -32,12 +31,12 @@ def read_all_rules() -> list[Entry] | None:
     ruleset = list(native or ())
     is_read = native is not None
     for family, program in _FAMILIES.items():
-        if saved := _save(program, is_legacy=False):
-            ruleset = _replaced(ruleset, list(convert(saved[1], family, saved[0])))
+        if saved := save_rules(program, is_legacy=False):
+            ruleset = _replaced(ruleset, list(convert(saved.text, family, saved.command)))
             is_read = True
         if _has_legacy_tables(family):
-            saved = _save(program, is_legacy=True)
-            ruleset += convert(saved[1], family, saved[0], is_legacy=True) if saved else _unreadable(family)
+            saved = save_rules(program, is_legacy=True)
+            ruleset += convert(saved.text, family, saved.command, is_legacy=True) if saved else _unreadable(family)
             is_read = is_read or saved is not None
     return ruleset if is_read else None
 
@@ -146,19 +145,3 @@ def _unreadable(family: str) -> Iterator[Entry]:
 
 def _has_legacy_tables(family: str) -> bool:
     return "filter" in read_or_empty(Path(f"/proc/net/{family}_tables_names"))
-
-
-def _save(program: str, *, is_legacy: bool) -> tuple[str, str] | None:
-    """Return the command name of one iptables variant and its iptables-save output; None if it has no rules."""
-    variant = "legacy" if is_legacy else "nft"
-    for name in (program, f"{program}-{variant}"):
-        path = shutil.which(f"{name}-save") or shutil.which(f"{name}-save", path="/usr/sbin:/sbin")
-        try:
-            done = path and subprocess.run(
-                [path], capture_output=True, text=True, errors="replace", check=True, timeout=NFT_TIMEOUT
-            )
-        except (OSError, subprocess.SubprocessError):
-            continue
-        if done and "\n*" in done.stdout and ("(nf_tables)" not in done.stdout.partition("\n*")[0]) == is_legacy:
-            return name, done.stdout
-    return None

@@ -1,21 +1,23 @@
-"""Removes k3s' containers, mounts, interfaces and data from this machine.
+"""Removes k3s' containers, mounts, interfaces, firewall chains and data from this machine.
 
 Source: k3s-killall.sh and k3s-uninstall.sh, which k3s' install.sh writes.
 
 Kept: /etc/rancher/node, the password under which the cluster knows this node's name; the binary (unless we
-installed it), the firewall rules of Kubernetes (a reboot clears them), and whatever is outside of k3s' own
-directories.
+installed it), and whatever is outside of k3s' own directories.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import signal
 from pathlib import Path
 
 from kairos_core import EngineError
+from kairos_sdk.errors import OperationError
+from kairos_sdk.firewall.iptables_programs import delete_chains
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.supervisor import run_program
 
@@ -26,6 +28,10 @@ DATA = ("agent", "data", "server.until-*", "server.previous", "server.previous.u
 
 `storage`, with the pods' local volumes, is kept."""
 INTERFACES = ("cni0", "flannel.1", "flannel-v6.1", "flannel-wg", "flannel-wg-v6", "kube-ipvs0")
+CHAINS = ("KUBE-", "CNI-", "FLANNEL-")
+"""The prefixes of the iptables chains that are deleted. They would keep sending host ports to the killed pods."""
+
+_log = logging.getLogger(__name__)
 
 
 async def tear_down(root: Path, data_directory: str) -> None:
@@ -47,13 +53,17 @@ def has_unpacked(data: Path) -> bool:
 
 
 async def _remove_pods(root: Path, data: Path) -> None:
-    """Remove the pods' containers, mounts and interfaces, and the pod directories outside the k3s data directory."""
+    """Remove the pods' containers, mounts, interfaces and chains, and their directories outside k3s' data directory."""
     _kill_containers(data)
     for mount in await asyncio.to_thread(_mounts, root):
         await run_program("umount", "-f", mount, accept=(0, 1, 32))
     if root == Path("/"):
         for interface in INTERFACES:
             await run_program("ip", "link", "delete", interface, accept=(0, 1, 2))  # 1: no such interface
+        try:
+            await asyncio.to_thread(delete_chains, CHAINS, [data / "data/current/bin/aux"])
+        except OperationError as error:  # the cluster's keys must still be deleted
+            _log.warning("cannot delete the firewall rules of Kubernetes: %s. Reboot to clear them", error)
     for name in DIRECTORIES:
         await asyncio.to_thread(_delete, root / name)
 
