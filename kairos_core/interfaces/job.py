@@ -126,6 +126,7 @@ class Activity:
     `kind` is a stable name for programs, such as "volume-move", and `title` is for people. A command that touches one
     of the `machines` warns of the operation. `message` describes the current step. The user copies the two commands
     into a shell, so they must contain no text from a peer. Leave `stop_command` empty if nothing can stop it now.
+    `claims` (NAMESPACE/NAME) are those whose pods the operation stops on purpose.
     """
 
     kind: str
@@ -135,6 +136,7 @@ class Activity:
     message: str = ""
     follow_command: str = ""
     stop_command: str = ""
+    claims: tuple[str, ...] = ()
 
 
 class _UnusedByDefault:

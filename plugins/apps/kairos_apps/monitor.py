@@ -21,6 +21,8 @@ from kairos_apps.outages import Outages
 from kairos_apps.report import PAGE, Report, State, matching
 from kairos_apps.states import HostState
 from kairos_core import JobHost
+from kairos_core.interfaces.job import ActivityState
+from kairos_core.model import Command
 from kairos_sdk.errors import OperationError
 
 if TYPE_CHECKING:
@@ -43,6 +45,9 @@ ROUNDS = 5
 
 BLIND_TIME = 30.0
 """Seconds without current lists after which a master withdraws its entry, because it may no longer be true."""
+
+RECHECK = 5.0
+"""Seconds between two looks at a move or a restore that keeps an application's pods away."""
 
 _UNCHECKED = Verdict(state=State.UNKNOWN, reason="the master has not checked it yet")
 
@@ -216,6 +221,7 @@ class Monitor:
         unix_since = self._derived.values.get(key, _UNCHECKED).unix_since or unix_now
         try:
             verdict = judge(self._observations.facts_of(*key, (unix_since, unix_now)))
+            verdict = self._as_planned(verdict, unix_now)
         except Exception:  # any user can write these objects, and they must not affect the other applications
             logger.exception("cannot check the Service %s/%s", key.namespace, key.service)
             verdict = Verdict(state=State.UNKNOWN, reason="the master cannot check it; see the log of its agent")
@@ -227,6 +233,22 @@ class Monitor:
         # A probe's output may have a secret, and all members may ask. The rest is Kubernetes' own words.
         start, mark, output = verdict.reason.partition("Unhealthy: ")
         return replace(verdict, reason=start + mark + self._host.redact(output)) if output else verdict
+
+    def _as_planned(self, verdict: Verdict, unix_now: float) -> Verdict:
+        """Pods that get no node while their volume is moved or restored are no outage, unless that work has stalled."""
+        volumes = self._host.job("volumes")
+        if volumes is None or verdict.state is not State.DOWN or verdict.nodes or not verdict.claims:
+            return verdict
+        work = next((each for each in volumes.activities() if set(each.claims) & set(verdict.claims)), None)
+        if work is None:
+            return verdict
+        return replace(
+            verdict,
+            state=State.STARTING if work.state is ActivityState.RUNNING else State.DOWN,
+            reason=f"{work.title}: {work.message}",
+            remedy=Command(work.follow_command),
+            unix_expiry=unix_now + RECHECK,
+        )
 
 
 def _encode(report: Report) -> tuple[dict[str, Any], int]:

@@ -92,8 +92,14 @@ def backup_of(claims: Sequence[str], volumes: Volumes | None) -> Backup:
     wanted = [volumes.get(claim, {}) for claim in claims if volumes.get(claim, {}).get("mode") != "no"]
     if not wanted:
         return Backup("excluded")
-    oldest = min(map(_time_of, wanted))
-    return Backup("done", oldest) if oldest else Backup("never")
+    if missing := [each for each in wanted if not _time_of(each)]:
+        return Backup("unknown" if all(map(_is_restored, missing)) else "never")
+    return Backup("done", min(map(_time_of, wanted)))
+
+
+def _is_restored(volume: Mapping[str, Any]) -> bool:
+    """A volume that was moved or restored has a backup, but its new node reports only those that it has taken."""
+    return str(volume.get("restore")).split()[1:2] == ["done"]
 
 
 def _time_of(volume: Mapping[str, Any]) -> int:

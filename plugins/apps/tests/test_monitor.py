@@ -12,6 +12,7 @@ from kairos_apps.report_requests import read_reports
 
 from kairos_core import ClusterInfo, Member, PeerId, Severity
 from kairos_core.cluster.node_sync import Record
+from kairos_core.interfaces.job import Activity, ActivityState, Job
 from kairos_core.kubernetes.node_records import NodeRecords
 from kairos_testing.jobs import FakeJobHost, running
 from kairos_testing.kubernetes.ingress import ingress_object
@@ -377,3 +378,29 @@ async def test_questions_cost_no_request_and_a_change_only_its_own_work(cluster,
     assert sorted(each.host for each in reports) == sorted(f"{name}.kairos" for name in names)
     assert judged == ["app-7"]
     assert (cluster.lists, cluster.watches) == before
+
+
+class Volumes(Job):
+    work = ()
+
+    async def run(self, host):
+        pass
+
+    def activities(self):
+        return self.work
+
+
+async def test_an_application_is_not_down_while_the_move_of_its_volume_runs(cluster, monkeypatch):
+    monkeypatch.setattr(monitor, "RECHECK", 0.05)
+    move = Activity(kind="volume-move", title="Move of the volume", message="copying", claims=("default/shop-data",))
+    volumes = cluster.host.jobs["volumes"] = Volumes()
+    volumes.work = [move]
+    for name in ("shop", "wiki"):
+        waiting = unready_pod(name, node="", phase="Pending", condition=UNSCHEDULABLE)
+        await cluster.add(ingress(name), service(name), deployment(name, f"{name}-data"), waiting)
+    await until_state(cluster.host, "shop", "starting", "Move of the volume: copying")
+    await until_state(cluster.host, "wiki", "down", "0/2 nodes", is_complete=lambda report: report.claims)
+    volumes.work = [replace(move, state=ActivityState.WAITING)]
+    await until_state(cluster.host, "shop", "down", "Move of the volume")
+    volumes.work = []
+    await until_state(cluster.host, "shop", "down", "0/2 nodes")

@@ -173,6 +173,8 @@ def test_an_empty_table_says_how_to_add_an_application(tmp_path, capsys):
         ("new cache", Backup("done", 200)),
         ("cache", Backup("excluded")),
         ("new first", Backup("never")),
+        ("new moved", Backup("unknown")),
+        ("first moved", Backup("never")),
         ("new unlisted", Backup("never")),
     ],
 )
@@ -181,6 +183,7 @@ def test_the_age_of_the_backups_is_that_of_the_oldest_claim(claims, backup):
         "new": {"report": {"time": 200}},
         "old": {"report": {"time": 100}},
         "first": {"report": {"time": 0}},
+        "moved": {"report": {"time": 0}, "restore": "4f2a done"},
         "cache": {"mode": "no", "report": None},
     }
     assert backup_of(claims.split(), volumes) == backup

@@ -61,6 +61,7 @@ def _directed(host: JobHost, master: PeerId, group: Sequence[Restore], row: Mapp
         message=message,
         follow_command="kairos volume list",
         stop_command="" if is_swapping else _cancel_command(claims[0]),
+        claims=tuple(claims),
     )
 
 

@@ -76,6 +76,7 @@ def test_only_the_master_can_report_a_step_and_only_of_a_signed_order(host):
     host.topics[RESTORES][MASTER] = {"move": {"step": "\x1b" * 9000, "is_swapping": True}}
     [found] = volume_activities(host)
     assert (found.message, found.stop_command) == ("?" * MAX_STEP, "")
+    assert found.claims == (ORDER.claim,)
 
 
 def test_a_move_whose_command_has_died_is_listed_only_during_its_own_backup(host):

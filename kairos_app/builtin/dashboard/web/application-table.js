@@ -88,10 +88,13 @@ const image = (name) => h("code", { title: name }, shorten(name.replace(/(@sha25
 function describeBackups(claims, volumes) {
   if (!claims.length) return "–";
   if (!volumes) return "unknown";
-  const times = claims.map((claim) => volumes.get(claim)).filter((volume) => volume?.mode !== "no").map((volume) => Number(volume?.report?.time) || 0);
+  const wanted = claims.map((claim) => volumes.get(claim)).filter((volume) => volume?.mode !== "no");
+  const times = wanted.map((volume) => Number(volume?.report?.time) || 0);
   if (!times.length) return "excluded";
   const oldest = Math.min(...times), age = Date.now() / 1000 - oldest;
-  if (!oldest) return "never";
+  // A volume that was moved or restored has a backup, but its new node reports only those that it has taken.
+  const hasBackup = (volume, index) => times[index] || String(volume?.restore).split(" ")[1] === "done";
+  if (!oldest) return wanted.every(hasBackup) ? "unknown" : "never";
   return age < 120 ? "just now" : `${duration(age)} ago`;
 }
 
