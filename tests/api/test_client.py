@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -227,3 +228,21 @@ def test_a_command_on_a_terminal_reports_that_it_waits_for_a_slow_agent(monkeypa
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(HungAgentError):
         ApiClient(f"127.0.0.1:{silent.getsockname()[1]}", {}).get("status")
     assert capsys.readouterr().err.startswith("Waiting for the agent at http://127.0.0.1:")
+
+
+def test_a_silent_agent_is_reported_after_three_seconds_and_given_up_after_ten(monkeypatch, capsys) -> None:
+    now = 0.0
+    reported_at = []
+
+    def time_out_at_once(readers, writers, errors, timeout):
+        nonlocal now
+        if "Waiting for the agent" in capsys.readouterr().err:
+            reported_at.append(now)
+        now += timeout
+        return [], [], []
+
+    monkeypatch.setattr(client_module, "select", SimpleNamespace(select=time_out_at_once))
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(HungAgentError):
+        ApiClient(f"127.0.0.1:{silent.getsockname()[1]}", {}).get("status")
+    assert (reported_at, now) == ([3], 10)

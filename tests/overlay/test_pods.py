@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ipaddress import ip_network
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -115,3 +116,16 @@ def test_a_node_reuses_its_published_pod_networks_until_kubernetes_reports_new_o
     assert not local.pods.own, "Kubernetes does not use this interface"
     host.publish("vpn", {"pods": {"own": 7}})
     assert not LocalPods(host, "kairos0", lambda tunnel: "").pods.own
+
+
+def test_pod_traffic_stays_with_flannel_for_three_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 100.0
+    monkeypatch.setattr("kairos_sdk.overlay.local_pods.time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(FakeNetworkHost, "pods", PodNetworks("kairos0", ("10.42.1.0/24",), ("10.42.0.0/16",)))
+    local = LocalPods(SharedLedger().host(1), "kairos0", lambda tunnel: "")
+    assert local.refresh(())
+    now = 102.9
+    assert not local.refresh(())
+    assert not local.may_route
+    now = 103.0
+    assert local.may_route

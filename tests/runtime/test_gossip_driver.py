@@ -13,6 +13,7 @@ from kairos_core.runtime import gossip_driver as driver_module
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.plugin_hosts import read_topic
 from kairos_testing.stores import MemoryStore
+from tests.virtual_clock import virtual_clock
 
 
 class FaultyStore(MemoryStore):
@@ -42,11 +43,6 @@ class FaultyStore(MemoryStore):
 
     def close(self) -> None:
         self.closed = True
-
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(driver_module, "SAVE_AGAIN", 0.01)
 
 
 async def test_two_nodes_that_sync_hold_the_union_of_their_ledgers(world):
@@ -92,6 +88,19 @@ async def test_a_failed_save_is_reported_and_retried_with_all_its_entries(world,
     await peer.driver.saved()
     assert set(store.disk) == {("reports", key), ("values", other)}
     await world.until(lambda: peer.driver.store_error is None)
+
+
+async def test_a_failed_save_is_repeated_every_five_seconds(world):
+    store = FaultyStore(StoreError("the disk is full"))
+    with virtual_clock():
+        async with world.running("one", store) as peer:
+            key = peer.write("values", 1)
+            await asyncio.sleep(9.9)
+            assert store.tries == 2
+            store.error = None
+            await asyncio.sleep(0.2)
+            assert ("values", key) in store.disk
+            assert peer.driver.store_error is None
 
 
 async def test_waiting_for_the_ledger_to_be_saved_includes_a_save_in_progress(world):

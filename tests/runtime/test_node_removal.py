@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +21,7 @@ from kairos_core.runtime.node_removal import NodeRemovalDriver
 from kairos_core.settings import SecretStr
 from kairos_testing.engines import FakeEngine
 from kairos_testing.k3s.in_process import api_server
+from tests.virtual_clock import virtual_clock
 
 FIRST, SECOND = (NodeRemoval("kairos-1", PeerId(bytes([n]) * 32), f"node-{n}") for n in (1, 2))
 
@@ -83,6 +85,20 @@ async def test_a_failed_removal_is_reported_and_retried_without_blocking_others(
     assert len(status.message) <= MAX_SENTENCE
     assert await reported.get() == (SECOND, RemovalStatus(is_done=True))
     assert await reported.get() == (FIRST, RemovalStatus(is_done=True))
+
+
+async def test_a_failed_removal_is_repeated_after_ten_seconds(reported) -> None:
+    engine = RemovingEngine()
+    engine.failures["node-1"] = [EngineError("a budget blocks the drain")]
+    remover = NodeRemovalDriver(engine, lambda _, status: reported.put_nowait(status))
+    remover.want((FIRST,))
+    with virtual_clock():
+        task = asyncio.create_task(remover.run())
+        assert not (await reported.get()).is_done
+        failed_at = time.monotonic()
+        assert (await reported.get()).is_done
+        assert time.monotonic() - failed_at == pytest.approx(10, abs=0.1)
+        task.cancel()
 
 
 async def test_the_removal_of_a_revoked_node_is_repeated(

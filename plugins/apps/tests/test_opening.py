@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from functools import partial
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from click.testing import CliRunner
 from kairos_apps import opening
 from kairos_apps.authority import Authority
 from kairos_apps.proxy import browsers
+from kairos_apps.proxy.browsers import START_TIME
 from kairos_apps.proxy.connector import Network
 from kairos_apps.proxy.names import Translation, Wanted, first_path, parse_wanted
 from kairos_apps.report import PathReport, Report, State
@@ -157,6 +159,25 @@ def test_a_profile_keeps_the_users_preferences_when_it_gets_the_root(tmp_path, v
     preferences = json.loads(file.read_text())
     [root] = preferences["certificates"]["ca_certificates_with_constraints"]
     assert (preferences["zoom"], root["constraints"]) == (2, {"permitted_dns_names": ["kairos"]})
+
+
+def test_a_browser_counts_as_started_after_one_and_a_half_seconds(tmp_path, visit, monkeypatch):
+    def start(command):
+        started.append(real_start(command))
+        return started[0]
+
+    started = []
+    real_start = browsers.start_detached
+    monkeypatch.setattr(browsers, "start_detached", start)
+    monkeypatch.setattr(browsers, "START_TIME", START_TIME)  # `visit` has replaced it
+    browser = program(tmp_path, "chromium", 0)
+    browser.write_text("#!/bin/sh\nexec sleep 30\n")
+    began = time.monotonic()
+    browsers.start_browser(browser, visit)
+    with started[0] as process:
+        assert time.monotonic() - began >= 1.5
+        assert process.poll() is None
+        process.kill()
 
 
 def test_a_browser_that_fails_is_not_reported_as_started(tmp_path, visit):

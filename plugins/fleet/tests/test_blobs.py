@@ -19,6 +19,7 @@ from kairos_sdk.blobs import transfer
 from kairos_sdk.blobs.store import KEEP_UNPINNED
 from kairos_sdk.blobs.transfer import CHUNK
 from kairos_sdk.peers import messages
+from tests.virtual_clock import virtual_clock
 
 DATA = os.urandom(8 * CHUNK + 5)
 
@@ -149,6 +150,20 @@ async def test_a_file_is_sent_only_once_to_a_site_with_several_nodes(network, mo
     paths = await asyncio.gather(*[node.blobs.fetch(blob, [source.peer], others=others) for node in shop])
     assert all(path.read_bytes() == DATA for path in paths)
     assert sum(size for (sender, _), size in network.traffic.items() if sender == "source") < 1.01 * len(DATA)
+
+
+async def test_a_node_asks_its_neighbour_for_a_file_twice_a_second(network) -> None:
+    async def download_time(node):
+        began = time.monotonic()
+        await node.blobs.fetch(blob, [source.peer], others=[each.peer for each in shop])
+        return time.monotonic() - began
+
+    with virtual_clock():
+        source = await network.add("source", site="home")
+        shop = [await network.add(f"shop-{number}", site="shop") for number in range(2)]
+        blob = source.put(DATA)
+        seconds = await asyncio.gather(*map(download_time, shop))
+    assert sorted(seconds) == pytest.approx([0, 0.5], abs=0.01)
 
 
 async def test_a_node_fetches_from_another_site_if_its_neighbours_make_no_progress(network, monkeypatch) -> None:

@@ -10,6 +10,7 @@ from kairos_fleet.inventory.certificate_expiry import Expiry, read_expiry
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
 from kairos_core import Certificate, Certificates, EngineError, EngineState, EngineStatus, Role
+from tests.virtual_clock import virtual_clock
 
 
 class FakeCertificates(Certificates):
@@ -229,14 +230,15 @@ async def test_a_master_delays_its_restart_while_another_master_has_invalid_argu
     assert waits_for(first) == ""
 
 
-async def test_the_only_master_does_not_wait_for_itself_to_become_ready(network, monkeypatch):
-    monkeypatch.setattr("kairos_fleet.turns.local_turns.DOWN_TIMEOUT", 1e9)
-    monkeypatch.setattr("kairos_fleet.turns.local_turns.ONLY_MASTER_DOWN_TIMEOUT", 0.05)
-    [master] = await masters(network, 1)
-    await master.stop()
-    master.engine_state = EngineState.STARTING
-    await master.start()
-    await asyncio.wait_for(take_turn(master), 30)
+async def test_the_only_master_waits_just_five_seconds_for_itself_to_become_ready(network):
+    with virtual_clock():
+        [master] = await masters(network, 1)
+        await master.stop()
+        master.engine_state = EngineState.STARTING
+        await master.start()
+        began = time.monotonic()
+        await asyncio.wait_for(take_turn(master), 30)
+        assert time.monotonic() - began == pytest.approx(5, abs=0.1)
     assert waits_for(master) == ""
 
 

@@ -1,6 +1,7 @@
 """How one machine gets the ordered Kubernetes version, with the real k3s upgrader and scripts as its binaries."""
 
 import platform
+import time
 from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
@@ -15,6 +16,7 @@ from kairos_fleet.rollout.rules import Need
 
 from kairos_core import Identity, Member
 from kairos_sdk.blobs.store import Blob
+from tests.virtual_clock import virtual_clock
 
 OLD = "v1.33.4+k3s1"
 ME = Identity(b"n" * 32).peer_id
@@ -138,3 +140,19 @@ async def test_a_new_machine_waits_a_while_for_the_holders_of_the_files(tmp_path
     action._fleet.rollouts.fetch = fetch
     await action.install_before_start(Target.from_json(order.target))
     assert await engine.upgrader().installed() == version
+
+
+async def test_a_new_machine_asks_for_the_files_every_three_seconds(tmp_path):
+    order = order_with_lost_files()
+    _, action = new_machine(tmp_path, "v1.33.1+k3s1", order)
+    asked_at = []
+
+    async def fetch(order, blob):
+        asked_at.append(time.monotonic() - began)
+        return await fetch_nothing(order, blob)
+
+    action._fleet.rollouts.fetch = fetch
+    with virtual_clock():
+        began = time.monotonic()
+        await action.install_before_start(Target.from_json(order.target))
+    assert asked_at == pytest.approx([0, 3, 6, 9, 12, 15, 18, 21], abs=0.1)

@@ -19,6 +19,7 @@ from kairos_sdk.offsite.index import IndexKey
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_testing.seaweedfs import KEEPING_BUCKET, SeaweedFS
+from tests.virtual_clock import virtual_clock
 
 DAY = 86400
 OUTSIDER = Identity(b"s" * 32)
@@ -88,6 +89,20 @@ async def test_a_missing_directory_is_reported_until_the_copy_has_caught_up(netw
 
     await restart_with(store, OffsiteSettings())
     await network.until(lambda: not boss.published(TOPIC))
+
+
+async def test_a_failed_copy_is_repeated_after_15_seconds(network, tmp_path):
+    nas = tmp_path / "nas"
+    with virtual_clock():
+        [boss] = await network.with_master()
+        await restart_with(boss, settings_for(nas, network.operator))
+        record = await boss.take()
+        await asyncio.sleep(1)
+        nas.mkdir()
+        await asyncio.sleep(13.9)
+        assert not stored(nas)
+        await asyncio.sleep(0.2)
+        assert stored(nas) == {record.id}
 
 
 async def test_the_daily_check_reports_a_damaged_file_and_the_writer_replaces_it(network, nas, monkeypatch):

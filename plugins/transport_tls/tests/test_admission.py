@@ -224,7 +224,6 @@ async def test_the_total_number_of_inbound_streams_is_limited(member, friend, ma
 
 
 async def test_accepting_connections_resumes_after_file_descriptors_run_out(member, friend, monkeypatch):
-    monkeypatch.setattr(admission, "_PAUSE", 0.01)
     loop = asyncio.get_running_loop()
     accept, failures = loop.sock_accept, [24, 23, 103]
 
@@ -234,9 +233,11 @@ async def test_accepting_connections_resumes_after_file_descriptors_run_out(memb
         return await accept(listener)
 
     monkeypatch.setattr(loop, "sock_accept", scarce)
+    began = loop.time()
     await friend.open_stream(member)  # served by the accept call that was already waiting
     await friend.open_stream(member)
     assert dict(member.host.drops) == {"no_descriptors": 2}
+    assert loop.time() - began >= 1, "each of the two failures pauses the listener for half a second"
 
 
 async def test_each_cause_of_a_failed_connection_has_its_own_error_message(make_tls, member):

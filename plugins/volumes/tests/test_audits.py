@@ -1,11 +1,12 @@
 """A node checks the files on its holders, and rarely downloads one for that."""
 
+import itertools
 import os
 from types import SimpleNamespace
 
 import pytest
 from kairos_volumes.backup import copies
-from kairos_volumes.backup.copies import Copies
+from kairos_volumes.backup.copies import READ_ONE_IN, Copies
 from kairos_volumes.holding.retention import HOUR
 from kairos_volumes.record import format_files
 
@@ -92,6 +93,18 @@ async def test_an_occasional_download_finds_holders_that_all_lie(site, monkeypat
     for holder in site.holders:
         make_liar(holder)
     assert await audit(site, site.holders[:count]) == []
+
+
+async def test_one_of_28_checks_finds_two_holders_that_tell_the_same_lie(site, monkeypatch):
+    draws = itertools.count(1)
+    monkeypatch.setattr(copies.secrets, "randbelow", lambda limit: next(draws) % limit)
+    monkeypatch.setattr(copies, "READ_ONE_IN", READ_ONE_IN)  # `site` has replaced it
+    for holder in site.holders:
+        make_liar(holder)
+    for _ in range(27):
+        assert await audit(site, site.holders) == site.holders
+    assert site.downloaded == 0
+    assert await audit(site, site.holders) == []
 
 
 async def test_the_files_of_an_unchanged_volume_outlive_the_backup_that_has_brought_them(site):

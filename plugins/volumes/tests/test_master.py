@@ -320,6 +320,21 @@ async def test_a_claim_is_lost_only_if_it_was_bound(world, monkeypatch):
     await world.until_field("is_lost", {"lost": True, "db": True})
 
 
+async def test_a_claim_is_lost_three_seconds_after_its_volume(world, monkeypatch):
+    now = 100.0
+    monkeypatch.setattr(tracker, "time", SimpleNamespace(monotonic=lambda: now))
+    world.add_volumes("db")
+    await world.until_field("is_lost", {"db": False})
+    tracked = world.parts.master._tracker
+    await world.cluster.delete(VOLUME, "db", "")
+    await until(lambda: tracked.inventory.missing_since)
+    now = 102.9
+    tracked.update()
+    assert not (await world.volumes())["db"]["is_lost"]
+    now = 103.0
+    await world.until_field("is_lost", {"db": True})
+
+
 @pytest.mark.parametrize("resource", ["persistentvolumes", "persistentvolumeclaims", "configmaps", "pods", "nodes"])
 async def test_a_failing_list_fails_the_status_and_never_looks_like_no_volumes(world, monkeypatch, resource):
     monkeypatch.setattr(cache, "FAILING_AFTER", 0)

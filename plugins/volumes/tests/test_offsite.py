@@ -27,6 +27,7 @@ from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite_settings import OffsiteSettings
 from plugins.volumes.tests.holders import open_site
 from plugins.volumes.tests.records import identity
+from tests.virtual_clock import virtual_clock
 
 KEY = IndexKey.derive(identity(0), b"s" * 16)
 
@@ -447,6 +448,28 @@ async def test_the_writer_runs_again_after_a_failure_for_a_new_volume_and_after_
     finally:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
+
+
+async def test_the_writer_waits_five_seconds_before_a_run_and_30_after_a_failure(world):
+    master = world.site.master
+    settings = OffsiteSettings(destination=str(world.nas), salt=KEY.salt.hex(), index_key=SecretStr(KEY.secret.hex()))
+    await world.back_up(b"db")
+    world.nas.rmdir()
+    with virtual_clock():
+        task = asyncio.create_task(writer.Writer(master.parts, settings).run())
+        try:
+            await asyncio.sleep(4.9)
+            assert "error" not in master.published(OFFSITE)[master.peer]
+            await asyncio.sleep(0.2)
+            assert "does not exist" in master.published(OFFSITE)[master.peer]["error"]
+            world.nas.mkdir()
+            await asyncio.sleep(30 + 4.8)
+            assert not world.packs()
+            await asyncio.sleep(0.2)
+            assert world.packs() == {b"db"}
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
 
 
 @pytest.mark.parametrize(("place", "expected"), [("s3://bucket/home", "s3://bucket/home"), (".", Path())])

@@ -18,6 +18,7 @@ from kairos_core import EngineState
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.operations import finish_in_thread
 from plugins.fleet.tests.rollout.fake_cluster import state_of
+from tests.virtual_clock import virtual_clock
 
 
 async def test_a_worker_that_was_offline_during_two_rollouts_applies_only_the_last_one(cluster):
@@ -126,6 +127,17 @@ async def test_a_change_is_not_repeated_if_its_result_cannot_be_saved_immediatel
     obstacle.rmdir()
     await cluster.until(lambda: cluster.status() == "complete")
     assert cluster.log == ["m1", "m2", "w1", "w2"]
+
+
+async def test_a_failed_save_delays_a_turn_by_five_seconds(network):
+    with virtual_clock():
+        [master] = await network.with_master()
+        obstacle = block_saving(master)
+        asyncio.get_running_loop().call_later(1, obstacle.rmdir)
+        began = time.monotonic()
+        async with asyncio.timeout(60), master.fleet.rollouts.local_turn():
+            assert time.monotonic() - began == pytest.approx(5, abs=0.1)
+            assert not cannot_save(master)
 
 
 @pytest.mark.parametrize("damage", [{}, {"ticket": -1}], ids=["intact", "damaged"])
