@@ -23,12 +23,12 @@ GO_VERSION = "go version go1.24.9"
 
 
 def running_version() -> str:
-    """Return the version in the node list and in the API."""
+    """Return the version in the node list, in the API and in the log."""
     return os.environ.get("KAIROS_FAKE_VERSION", _DEFAULT_VERSION)
 
 
 def version_with_commit() -> str:
-    """Return the version in `k3s --version` and in the log."""
+    """Return the version in `k3s --version` and in the help."""
     version = os.environ.get("KAIROS_FAKE_VERSION")
     return f"{version} ({_COMMIT})" if version else _DEFAULT_VERSION
 

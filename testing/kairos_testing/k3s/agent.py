@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from kairos_testing.k3s import version_with_commit
+from kairos_testing.k3s import running_version
 from kairos_testing.k3s.access import Access, JoinRefusal, Unauthorized, Unreachable
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
@@ -39,7 +39,7 @@ def run_agent(options: Options, environment: Mapping[str, str], stop: threading.
     server = options.value("server")
     if not server:
         raise Fatal("--server is required")
-    log("info", f"Starting k3s agent {version_with_commit()}")
+    log("info", f"Starting k3s agent {running_version()}")
     places = Places.of(options, environment)
     heartbeat = heartbeat_of(options, places, ())
     access = join(server, token, heartbeat, stop, lambda: check_interface(options))

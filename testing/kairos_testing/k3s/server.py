@@ -14,7 +14,7 @@ from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from kairos_testing.k3s import objects, running_version, version_with_commit
+from kairos_testing.k3s import objects, running_version
 from kairos_testing.k3s.access import Access, JoinRefusal, Unreachable
 from kairos_testing.k3s.agent import BEAT, join_token
 from kairos_testing.k3s.api import UNHEALTHY, Api, ErrorAnswer
@@ -59,7 +59,7 @@ class Server:
     def __init__(self, options: Options, environment: Mapping[str, str]) -> None:
         """Check the options and open the state. Raises Fatal."""
         check(options)
-        log("info", f"Starting k3s {version_with_commit()}")
+        log("info", f"Starting k3s {running_version()}")
         self._options = options
         self._places = Places.of(options, environment)
         self._directory = self._places.data / "server"
