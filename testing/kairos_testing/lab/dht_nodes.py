@@ -27,13 +27,14 @@ def main() -> None:
 
     sessions = []
     for number in range(1, NODES + 1):
-        settings = {
+        settings: Any = {
+            **_QUIET,
             "listen_interfaces": ",".join(map(str, addresses_of(number))),
             "dht_bootstrap_nodes": "" if number == 1 else ",".join(map(str, addresses_of(1))),
             "enable_dht": True,
             "alert_mask": 0,
         }
-        sessions.append(libtorrent.session(_QUIET | settings))
+        sessions.append(libtorrent.session(settings))
     turn = 0
     while min(map(_known_nodes, sessions)) < _ENOUGH:
         for place, session in enumerate(sessions):
