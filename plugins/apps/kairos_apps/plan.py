@@ -212,7 +212,7 @@ def _problems_of(states: Iterable[HostState], seen: Snapshot) -> list[Problem]:
     for target, reason in seen.failures.items():
         if target == POLICY:
             message = f"hosts are not protected against other namespaces: {reason}"
-            remedy = Remedy("check that `", Command("kubectl version"), "` shows 1.30 or later")
+            remedy = Remedy("check that Kairos supports this version of Kubernetes: ", Command("kubectl version"))
             found.append(("", Problem(message, remedy, code="hosts-not-protected")))
         elif target.kind == "ConfigMap" or target == KEY_SECRET:
             remedy = Command(f"kubectl describe namespace {target.namespace}")

@@ -110,7 +110,7 @@ class ServicePorts(Controller):
                     CHECK,
                     Severity.NOTE,
                     message,
-                    Remedy("check that `", Command("kubectl version"), "` shows 1.31 or later"),
+                    Remedy("check that Kairos supports this version of Kubernetes: ", Command("kubectl version")),
                     code="ports-not-protected",
                 )
             )

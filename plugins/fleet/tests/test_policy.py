@@ -8,7 +8,7 @@ import pytest
 from kairos_fleet.backup.health import Health
 from kairos_fleet.backup.policy import DAY, WEEK, rank_holders, retained
 from kairos_fleet.backup.record import Record
-from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
+from kairos_fleet.inventory.versions import Machine, examine_age, examine_skew, summarize
 
 from kairos_core import Identity, Member, PeerId, ProtocolError, Snapshot
 from kairos_sdk.blobs.store import Blob
@@ -115,6 +115,15 @@ def test_unsupported_version_skew_is_reported(masters: list[str], workers: list[
     machines = {PeerId(bytes([n]) * 32): Machine(f"n{n}", "0.2.0", each) for n, each in enumerate(masters + workers)}
     found = [each.message for each in examine_skew(machines, list(machines)[: len(masters)])]
     assert [problem in each for each in found] == ([True] if problem else [])
+
+
+@pytest.mark.parametrize(
+    ("masters", "count"), [(["v1.21.2+k3s1", "v1.22.1"], 1), (["v1.31.0", "v1.30.9"], 1), (["v1.31.0", ""], 0), ([], 0)]
+)
+def test_masters_below_the_oldest_supported_version_give_one_finding(masters: list[str], count: int) -> None:
+    versions = enumerate([*masters, "v1.29.0"])
+    machines = {PeerId(bytes([n]) * 32): Machine(f"n{n}", "0.2.0", each) for n, each in versions}
+    assert [each.code for each in examine_age(machines, list(machines)[:-1])] == ["kubernetes-too-old"] * count
 
 
 def test_the_version_summary_names_machines_that_run_an_uncommon_version() -> None:

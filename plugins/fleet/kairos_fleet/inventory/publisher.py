@@ -19,7 +19,7 @@ from kairos_app.install.upgrades import describe_installation
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__, safe_name
 from kairos_fleet.inventory.certificate_expiry import read_expiry
 from kairos_fleet.inventory.reboot_required import watch_reboot_required
-from kairos_fleet.inventory.versions import Machine, examine_skew, summarize, summarize_reboots
+from kairos_fleet.inventory.versions import Machine, examine_age, examine_skew, summarize, summarize_reboots
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.system.processes import seconds_since_boot
 from kairos_sdk.text import clean
@@ -105,9 +105,12 @@ class Inventory:
         return {label: line for label, line in lines.items() if line}
 
     def examine(self) -> Sequence[Finding]:
-        """Return a finding for each unsupported version skew."""
+        """Return a finding for an unsupported version, and for each unsupported version skew."""
         cluster = self._host.cluster
-        return tuple(examine_skew(self.machines(), cluster.masters)) if cluster else ()
+        if cluster is None:
+            return ()
+        machines = self.machines()
+        return *examine_age(machines, cluster.masters), *examine_skew(machines, cluster.masters)
 
     def _is_ready(self) -> bool:
         return self._host.engine_state is EngineState.READY

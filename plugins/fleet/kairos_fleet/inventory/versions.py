@@ -11,7 +11,11 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from kairos_core import Finding, PeerId, Severity
+from kairos_core.model import Command, Remedy
 from kairos_fleet.inventory.certificate_expiry import Expiry
+
+OLDEST_MINOR = 31
+"""The oldest Kubernetes that Kairos supports. Its admission policies and its files for kubeadm need this version."""
 
 MAX_KUBELET_LAG = 3
 """Minor versions by which a kubelet may be older than an API server. Before Kubernetes 1.25 it was two."""
@@ -75,9 +79,27 @@ def _names(names: Collection[str]) -> str:
     return ", ".join(sorted(names)) if len(names) <= SHOWN else f"{len(names)} machines"
 
 
+def _minors(machines: Mapping[PeerId, Machine]) -> dict[PeerId, int]:
+    return {peer: int(found[1]) for peer, each in machines.items() if (found := _VERSION.search(each.kubernetes))}
+
+
+def examine_age(machines: Mapping[PeerId, Machine], masters: Collection[PeerId]) -> Iterator[Finding]:
+    """Yield one finding if a master's Kubernetes is older than Kairos supports. Workers may be older than that."""
+    oldest = min((minor for peer, minor in _minors(machines).items() if peer in masters), default=OLDEST_MINOR)
+    if oldest < OLDEST_MINOR:
+        yield Finding(
+            "versions",
+            Severity.NOTE,
+            f"the cluster runs Kubernetes 1.{oldest}, and Kairos supports 1.{OLDEST_MINOR} and later. Some features "
+            "do not work, such as the protection of the nodes' ports",
+            Remedy("upgrade one minor version at a time: ", Command("kairos upgrade kubernetes --help")),
+            code="kubernetes-too-old",
+        )
+
+
 def examine_skew(machines: Mapping[PeerId, Machine], masters: Collection[PeerId]) -> Iterator[Finding]:
     """Yield a finding for each violation of Kubernetes' version skew policy. Unknown versions are ignored."""
-    minors = {peer: int(found[1]) for peer, each in machines.items() if (found := _VERSION.search(each.kubernetes))}
+    minors = _minors(machines)
     servers = [minor for peer, minor in minors.items() if peer in masters]
     if not servers:
         return
