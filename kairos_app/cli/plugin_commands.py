@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from kairos_core.registry.providers import Provider
     from kairos_sdk.offsite.destination import Destination
 
-__all__ = ["fetch_cluster_file", "run_after_loss"]
+__all__ = ["fetch_cluster_file", "plugin_command_names", "run_after_loss"]
 
 
 def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:

@@ -22,7 +22,7 @@ from kairos_core.model import Address
 if TYPE_CHECKING:
     from kairos_sdk.kubernetes.client import KubernetesClient
 
-__all__ = ["run_in_pod"]
+__all__ = ["read_from_pod", "run_in_pod"]
 
 PROTOCOLS = ("v5.channel.k8s.io", "v4.channel.k8s.io")
 """Version 5 needs Kubernetes 1.30. Versions before 4 do not report the exit code."""
@@ -36,6 +36,10 @@ PAUSE = 0.02
 MAX_STATUS = 1 << 16
 """Bytes of the outcome that are kept. It normally has 200."""
 
+MAX_OUTPUT = 1 << 16
+"""Bytes of the standard output that are kept."""
+
+_OUTPUT_CHANNEL = 1
 _STATUS_CHANNEL = 3
 
 
@@ -45,18 +49,34 @@ async def run_in_pod(client: KubernetesClient, pod: Object, container: str, comm
     The caller sets a timeout. Kubernetes cannot stop the command, so it may continue after a cancellation.
     Raises EngineError. Kubernetes' own messages can quote the command and its secrets, so no error repeats them.
     """
-    path = path_of("Pod", pod["metadata"]["namespace"], pod["metadata"]["name"])
     query = {"container": container, "command": list(command), "stderr": "true"}  # the API requires one stream
+    code, _ = await _execute(client, pod, query)
+    return code
+
+
+async def read_from_pod(client: KubernetesClient, pod: Object, container: str, command: Sequence[str]) -> str:
+    """Like `run_in_pod`, but return the first 64 KiB of the standard output. Any exit code but 0 raises EngineError."""
+    code, output = await _execute(client, pod, {"container": container, "command": list(command), "stdout": "true"})
+    if code:
+        raise EngineError(f"the command has exited with {code}")
+    return output.decode(errors="replace")
+
+
+async def _execute(client: KubernetesClient, pod: Object, query: Object) -> tuple[int, bytes]:
+    path = path_of("Pod", pod["metadata"]["namespace"], pod["metadata"]["name"])
     status = bytearray()
+    output = bytearray()
     try:
         async with aclosing(_pieces(client._credentials, f"{path}/exec?{urlencode(query, doseq=True)}")) as pieces:
             async for channel, data in pieces:
                 if channel == _STATUS_CHANNEL and len(status) < MAX_STATUS:
                     status += data
+                elif channel == _OUTPUT_CHANNEL:
+                    output += data[: MAX_OUTPUT - len(output)]
     except OSError as error:
         if not status:
             raise EngineError(f"the connection to the API server failed: {error.strerror or error}") from None
-    return _exit_code(bytes(status))
+    return _exit_code(bytes(status)), bytes(output)
 
 
 async def _pieces(credentials: Credentials, target: str) -> AsyncGenerator[tuple[int, bytes], None]:

@@ -7,17 +7,13 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from kairos_sdk.kubernetes import probes
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import Kubectl, eventually, is_ready
 from kairos_testing.lab import LabError
 
-REQUEST_TIMEOUT = 3
+REQUEST_TIMEOUT = probes.REQUEST_TIMEOUT
 """Seconds that a pod waits for one response."""
-
-# The response is larger than any MTU, to expose a wrong MTU. Its last line is the node's name.
-_SERVER = "mkdir -p /www; { seq 2000; echo $NODE; } >/www/index.html; trap exit TERM; httpd -f -h /www & wait"
-_FETCH = f"timeout {REQUEST_TIMEOUT} wget -qO- http://$1/ | tail -n 1"
-_RESOLVE = f"timeout {REQUEST_TIMEOUT} nslookup -type=a $1 | grep -Fw $2"
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,23 +74,22 @@ class Workload:
     async def fetch(self, node: str, address: str) -> str | None:
         """Request the page at an address from the pod on `node`. Return the node that answered, or None."""
         pod = (await self._pods_on([node]))[node]
-        return (await self._execute(pod, f"fetch {address}")).strip() or None
+        return (await self._execute(pod, probes.fetch_command(address))).strip() or None
 
     async def probe(self, nodes: Collection[str]) -> Answers:
         """Check once what the pods on these nodes can reach. Raises LabError if one of them has no ready pod."""
         pods = await self._pods_on(nodes)
         address = await self._address(self.name)
-        checks = [f'[ "$(fetch {pod.address})" = {node} ] && echo pod/{node}' for node, pod in pods.items()]
-        checks.append(f'[ -n "$(fetch {address})" ] && echo service')
+        checks = {f"pod/{node}": probes.page_probe(pod.address, node) for node, pod in pods.items()}
+        checks["service"] = probes.page_probe(address)
         if self._dns:
-            checks.append(f'[ -n "$(resolve {self.name}.default.svc.cluster.local {address})" ] && echo dns')
-        script = "".join(f"{check} &\n" for check in checks) + "wait"
-        outputs = await asyncio.gather(*(self._execute(pod, script) for pod in pods.values()))
-        passed = {node: output.split() for node, output in zip(pods, outputs, strict=True)}
+            checks["dns"] = probes.dns_probe(self.name, address)
+        outputs = await asyncio.gather(*(self._execute(pod, probes.script_of(checks)) for pod in pods.values()))
+        passed = {node: probes.read_results(checks, output) for node, output in zip(pods, outputs, strict=True)}
         return Answers(
-            pods={(source, target): f"pod/{target}" in passed[source] for source in pods for target in pods},
-            service={node: "service" in passed[node] for node in pods},
-            dns={node: "dns" in passed[node] for node in pods if self._dns},
+            pods={(source, target): passed[source][f"pod/{target}"] for source in pods for target in pods},
+            service={node: passed[node]["service"] for node in pods},
+            dns={node: passed[node]["dns"] for node in pods if self._dns},
         )
 
     async def until_answering(self, nodes: Collection[str], timeout: float = 120.0) -> Answers:
@@ -118,17 +113,13 @@ class Workload:
         return str((await self.kubectl.get("service", service))["spec"]["clusterIP"])
 
     async def _execute(self, pod: Pod, script: str) -> str:
-        functions = f"fetch() {{ {_FETCH}; }}\nresolve() {{ {_RESOLVE}; }}\n"
-        return await self.kubectl.run("exec", pod.name, "--", "sh", "-c", functions + script)
+        return await self.kubectl.run("exec", pod.name, "--", "sh", "-c", script)
 
     def _daemon_set(self) -> dict[str, Any]:
         container = {
-            "name": "web",
-            "image": BUSYBOX,
+            **probes.server_container(BUSYBOX, 80),
             "imagePullPolicy": "Never",
-            "command": ["sh", "-c", _SERVER],
             "resources": {"requests": {"cpu": "100m"}},  # without a request, a pod gets almost no time on a busy master
-            "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
         }
         pod = {
             "containers": [container],
