@@ -47,6 +47,7 @@ SIGNS = {
         "Ingress HTTPRoute LoadBalancer NodePort topology.kubernetes.io",
         keys="apps zones",
     ),
+    "cluster_test": Signs(commands="test", words="cluster-test"),
     "deploy": Signs(commands="deploy build-archive init", words="build-archive install.sh", keys="deploy"),
     "discovery_dht": Signs(commands="relay", words="dht p2p.bootstrap KAIROS_PUBLIC_DHT", keys="bootstrap metered"),
     "discovery_mdns": Signs(words="mdns", is_default=True),

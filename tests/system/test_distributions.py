@@ -18,6 +18,7 @@ ROOT = Path(__file__).parents[2]
 LICENCE = (ROOT / "LICENSE").read_text()
 BUNDLE = {
     "kairos-apps",
+    "kairos-cluster-test",
     "kairos-deploy",
     "kairos-discovery-dht",
     "kairos-discovery-mdns",

@@ -15,6 +15,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.output import printable
+from kairos_app.cli.plugin_commands import plugin_command_names
 from kairos_app.doctor.plugin_settings import check_plugin_settings
 from kairos_core import KairosError
 from kairos_deploy.archives import Archive, find_archive
@@ -145,6 +146,8 @@ class Deployment:
         await self._masters.name_spares(bridge)
         await self._offer_growth(config, bridge)
         await set_up_kubectl(bridge, cluster_id, self._options.bridge)
+        if "test" in plugin_command_names("cluster"):
+            click.echo(f"To test the network, DNS, storage and Ingress, run: {bridge.shell_command('cluster test')}")
 
     async def _plan_masters(self, config: ConfigFile, bridge: Bridge, *, has_cluster: bool) -> None:
         """Plan the masters of a cluster that has yet to form, and measure the machines of one that could grow."""

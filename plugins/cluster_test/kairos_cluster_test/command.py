@@ -1,0 +1,94 @@
+"""The command `kairos cluster test`."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing, suppress
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.examples import examples
+from kairos_app.cli.kubeconfig import fetch_kubeconfig
+from kairos_app.cli.options import api_option, json_option
+from kairos_app.cli.output import print_json
+from kairos_app.cli.progress import timeout_option
+from kairos_cluster_test.checks import Checks
+from kairos_cluster_test.manifests import OWNER, Options
+from kairos_cluster_test.namespace import Namespace
+from kairos_cluster_test.report import Check, Report
+from kairos_cluster_test.survey import LanAddresses, read_lan_addresses, survey_cluster
+from kairos_cluster_test.waiting import retry, say, step
+from kairos_core import EngineError
+from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.system.event_loop import on_signals, run
+
+IMAGE = "docker.io/library/busybox:1.37"
+
+_EXAMPLES = {
+    "kairos cluster test": "Test every node.",
+    "kairos cluster test --image registry.example/busybox:1.37": "Test a cluster that cannot reach Docker Hub.",
+}
+
+
+@click.command("test", epilog=examples(_EXAMPLES))
+@click.option("--image", default=IMAGE, show_default=True, metavar="IMAGE", help="The BusyBox image for the pods.")
+@timeout_option("2m", "How long to wait for each step.")
+@api_option
+@json_option
+def command(image: str, timeout: float, api: str | None, as_json: bool) -> None:
+    """Test pods, their network, DNS, storage and the Ingress.
+
+    Starts a small pod on each node, in a new namespace, and deletes that namespace at the end. Names the node and the
+    likely fix for each failure, and then exits with 1.
+    """
+    with closing(ApiClient(api)) as agent:
+        client = KubernetesClient(fetch_kubeconfig(agent, wait=timeout), OWNER)
+        lan = read_lan_addresses(agent)
+    try:
+        report = run(_test(client, lan, Options(image=image, timeout=timeout)))
+    except asyncio.CancelledError:
+        raise click.Abort from None
+    if as_json:
+        print_json(report.to_json())
+    else:
+        click.echo(report.to_text())
+    if report.failures:
+        raise SystemExit(1)
+
+
+async def _test(client: KubernetesClient, lan: LanAddresses, options: Options) -> Report:
+    async with step("Reading the cluster"):
+        survey = await retry(lambda: survey_cluster(client, lan))
+    report = Report(survey.nodes, survey.skipped)
+    namespace = Namespace(client, options)
+    checking = asyncio.create_task(Checks(namespace, survey, options, report).run())
+    on_signals(checking.cancel, "SIGINT", "SIGTERM", "SIGHUP")
+    await asyncio.wait([checking])
+    if left := await _clean_up(namespace, may_skip=checking.cancelled()):
+        remedy = f"Run: kubectl delete namespace {namespace.name}. A later test also deletes what is left"
+        report.fail(Check.CLEANUP, (), left, remedy)
+        if checking.cancelled() or checking.exception():
+            say(f"Warning: {left}. {remedy}")
+    checking.result()
+    return report
+
+
+async def _clean_up(namespace: Namespace, *, may_skip: bool) -> str:
+    """Delete the namespace, and return what is left. Only the second Ctrl-C of a test ends the wait."""
+    deleting = asyncio.create_task(namespace.delete())
+
+    def allow_skipping() -> None:
+        say("To stop without waiting for the cleanup, press Ctrl-C again.")
+        on_signals(deleting.cancel, "SIGINT")
+
+    on_signals(allow_skipping, "SIGINT")
+    if may_skip:
+        allow_skipping()
+    try:
+        with suppress(asyncio.CancelledError):
+            async with step(f"Deleting the namespace {namespace.name}"):
+                return await deleting
+    except EngineError as error:
+        return f"cannot delete the namespace {namespace.name}: {error}"
+    return f"the namespace {namespace.name} may still exist"
