@@ -38,6 +38,9 @@ class EngineAdapter(ABC):
     reports_replaced_pods = False
     """True if `replaced_pods` works. The test then keeps a pod on each machine, whose image does not exist."""
 
+    runs_pods = False
+    """True if pods really start, and the machines have the test kit's BusyBox image."""
+
     patience = 90.0
     """Seconds for which an unsettled cluster may show no progress."""
 

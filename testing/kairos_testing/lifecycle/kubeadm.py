@@ -18,6 +18,7 @@ class Kubeadm(EngineAdapter):
     """Real Kubernetes in two minor versions. Creating the adapter downloads them once. Raises LabError."""
 
     name = "kubeadm"
+    runs_pods = True
     patience = 400.0
 
     def __init__(self) -> None:

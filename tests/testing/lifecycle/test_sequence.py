@@ -12,7 +12,7 @@ from kairos_testing.lifecycle.runner import shrink
 from kairos_testing.lifecycle.sequence import pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
 
-SEEDS = [generate(seed, 12) for seed in range(1, 95)]
+SEEDS = [generate(seed, 12) for seed in range(1, 100)]
 
 
 def test_94_seeds_of_twelve_steps_make_every_step_follow_every_step():

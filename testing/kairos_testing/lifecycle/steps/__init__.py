@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from kairos_testing.lifecycle.steps import (
     applications,
     backups,
+    cluster_test,
     images,
     machines,
     masters,
@@ -31,6 +32,7 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "rotate": machines.rotate,
     "write": objects.write,
     "access": applications.access,
+    "cluster-test": cluster_test.check_cluster,
     "backup": backups.back_up,
     "backup-test": backups.prove,
     "restore-in-place": backups.restore_in_place,
