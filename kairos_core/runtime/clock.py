@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import Callable
 
@@ -23,8 +24,10 @@ class SystemClock(NetworkTime):
 
 def seconds_asleep() -> int:
     """Return for how long this machine was suspended since it booted, or 0 on a system that does not tell."""
-    clock = getattr(time, "CLOCK_BOOTTIME", None)
-    return 0 if clock is None else round(time.clock_gettime(clock) - time.monotonic())
+    asleep = 0.0
+    if sys.platform == "linux":
+        asleep = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+    return round(asleep)
 
 
 async def wait_until_set(event: asyncio.Event, seconds: float | None) -> bool:
