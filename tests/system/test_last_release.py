@@ -99,7 +99,7 @@ async def test_a_node_keeps_all_its_state_after_an_upgrade_from_the_last_release
 
     new = [Agent(agent.machine) for agent in old]
     await new[0].start()  # alone, so that its state can come only from its disk
-    await until(new[:1], lambda seen: seen[0]["me"]["engine"] not in (None, "absent"), 90, "the VPN and the engine")
+    await until(new[:1], lambda seen: seen[0]["me"]["engine"] not in ("", "absent"), 90, "the VPN and the engine")
     assert await saved_state(new[0], "kairos") == before
     await new[1].start()
     await until_ready(new)
