@@ -59,6 +59,9 @@ MAX_REPORT_PAUSE = 60.0
 SAVE_AGAIN = 5.0
 """Seconds until a failed save of the durable state (a full disk) is tried again."""
 
+SAVE_UPTIME_AGAIN = 600.0
+"""Seconds after a failed save in which the cluster's uptime alone causes no other one."""
+
 READS = (
     SERVER_TOKEN,
     continuation.FEATURE,
@@ -118,6 +121,7 @@ class Reconciler:
         self._deferred: Callable[[], None] | None = None  # the effects of the state that is being saved
         self._logged_errors: set[str] = set()
         self._reported_at = -inf
+        self._save_failed_at = -inf
         self._views = ViewBuilder(spec.rules.network_id)
         replica.ledger.follow(self._views.note)
 
@@ -155,6 +159,7 @@ class Reconciler:
     def save_failed(self) -> None:
         """Discard the unsaved state and the actions waiting for it. The driver retries after SAVE_AGAIN seconds."""
         self._deferred = None
+        self._save_failed_at = self._replica.now
 
     # -- inputs ---------------------------------------------------------------------------------------------------
 
@@ -192,6 +197,8 @@ class Reconciler:
         wait = self.listed.wait(now)
         moment = Moment(now, self._sources.random.random, awake_since=self._replica.awake_since, wait=wait)
         actions = reconcile(self.view, self.spec, local, moment)
+        if now < self._save_failed_at + SAVE_UPTIME_AGAIN:
+            actions = _without_saving_uptime(actions, before)
         if actions.local.durable == before.durable:  # nothing to save, so nothing to wait for
             self._act(actions, tokens, seen)
         else:
@@ -367,6 +374,14 @@ class Reconciler:
         self._reported_at = self._replica.now
         self._write_entry(REPORTS, str(self._replica.me), content)
         return inf
+
+
+def _without_saving_uptime(actions: Actions, before: LocalState) -> Actions:
+    """Undo a change of the uptime if nothing else must be saved, so that a full disk does not stop a running node."""
+    durable = actions.local.durable
+    if durable == before.durable or replace(durable, uptime=before.durable.uptime) != before.durable:
+        return actions
+    return replace(actions, local=replace(actions.local, durable=before.durable, stopwatch=before.stopwatch))
 
 
 def _essentials(report: Any) -> tuple[object, ...]:

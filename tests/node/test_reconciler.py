@@ -12,6 +12,7 @@ from kairos_core.crypto.keyring import Keyring
 from kairos_core.gossip.state_machine import Gossip
 from kairos_core.ledger.buckets import PREPARES
 from kairos_core.ledger.ledger import Ledger
+from kairos_core.model import Attachment
 from kairos_core.node.network_time import NetworkTime
 from kairos_core.node.ready import Ready
 from kairos_core.node.reconciler import Observation, Sources
@@ -66,6 +67,21 @@ def test_a_failed_state_save_publishes_nothing_and_is_retried(node: PureNode) ->
     node.reconciler.save_failed()
     assert node.replica.ready() == Ready()
     assert step(node).durable == wanted != BLANK
+
+
+def test_a_running_node_goes_on_while_its_uptime_cannot_be_saved(node: PureNode) -> None:
+    def step_at(now):
+        node.replica.tick(now, 1.8e9 + now)
+        node.reconciler.step(Observation(Attachment("eth0", "192.168.1.7")))
+        return node.replica.ready()
+
+    for _ in range(10):  # the election, and the start of the cluster
+        if step_at(10.0).durable:
+            node.reconciler.saved()
+    assert step_at(4010.0).durable.uptime.seconds == 4000
+    node.reconciler.save_failed()
+    assert step_at(4015.0).actions.plan is not None
+    assert step_at(5010.0).durable.uptime.seconds == 5000
 
 
 def test_a_machine_pending_approval_creates_no_cluster(node: PureNode) -> None:
