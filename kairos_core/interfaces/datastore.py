@@ -13,8 +13,8 @@ from kairos_core.model import NodePlan
 _MAX_TEXT = 253
 """Characters in a field of a snapshot's description. The longest one is a node name (RFC 1123)."""
 
-_WITH_COMMIT = re.compile(r"(v\d\S*) \(\S*\)")
-"""How Kairos 0.4.0 and earlier recorded the version of k3s: `v1.33.4+k3s1 (8dac81b2)`."""
+_WITH_COMMIT = re.compile(r"(v\d\S*\+(\w+?)\d+) \(\S*\)")
+"""How Kairos 0.4.0 and earlier recorded a version that names its engine: `v1.33.4+k3s1 (8dac81b2)`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +46,8 @@ class Snapshot:
             if not (isinstance(text, str) and 0 < len(text) <= _MAX_TEXT and text.isprintable()):
                 raise EngineError(f"the snapshot's description has no valid {name}. Use another backup.")
             texts[name] = text
-        if texts["engine"] == "k3s" and (found := _WITH_COMMIT.fullmatch(texts["version"])):
+        found = _WITH_COMMIT.fullmatch(texts["version"])
+        if found and found[2] == texts["engine"]:
             texts["version"] = found[1]
         return cls(**texts)
 
