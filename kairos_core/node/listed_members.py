@@ -29,7 +29,7 @@ MAX_NAMED = 3
 
 
 class ListedMembers:
-    """What all discoveries of one node have reported. Times are monotonic seconds."""
+    """The reports of all discoveries of one node. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._unanswered: dict[str, frozenset[Address]] = {}  # by source; empty while the source is being read

@@ -24,7 +24,7 @@ _DAY = 86400
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """What the user has chosen. `timeout` is the seconds for one step."""
+    """The command's options. `timeout` is the seconds for one step."""
 
     image: str
     timeout: float

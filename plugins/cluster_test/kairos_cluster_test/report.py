@@ -31,7 +31,7 @@ _COLUMNS: list[Check] = [check for check in Check if check is not Check.CLEANUP]
 
 
 class Failure(NamedTuple):
-    """What has failed, where, and the likely fix. A failure of the whole cluster has no `nodes`."""
+    """A failed check, its nodes, and the likely fix. A failure of the whole cluster has no `nodes`."""
 
     check: Check
     nodes: Sequence[str]

@@ -21,7 +21,7 @@ from kairos_testing.lab import LabError, Machine
 VARIABLE = "KAIROS_TEST_K3S"
 
 ADDONS = ("local-storage", "metrics-server", "servicelb", "traefik")
-"""What k3s has and upstream Kubernetes lacks."""
+"""The add-ons of k3s that upstream Kubernetes lacks."""
 
 _PROGRAMS = ("k3s", "k3s-arm64", "k3s-armhf")
 _REFUSES_CGROUP_V1 = (1, 35)
