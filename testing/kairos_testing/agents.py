@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-import shutil
 import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -101,11 +100,9 @@ class Observed(Protocol):
 def fork_server() -> ForkServer:
     """Return a server that starts `kairos` processes by forking, which saves each process a second of imports.
 
-    If `install_engine` would install the fake k3s, the server forks its commands too.
+    The server also forks the commands of the fake k3s.
     """
-    programs = {"kairos": "kairos_core.cli:main"}
-    if not shutil.which("k3s"):
-        programs["k3s"] = "kairos_testing.k3s.__main__:main"
+    programs = {"kairos": "kairos_core.cli:main", "k3s": "kairos_testing.k3s.__main__:main"}
     return ForkServer(programs, [f"{__name__}:preload"])
 
 
@@ -129,12 +126,10 @@ def preload() -> None:
 
 
 def install_engine(lab: Lab, *, flannel: bool = False) -> str:
-    """Install `k3s` on the machines: the real one if it is on the PATH, else the fake. Return which was used.
+    """Install the fake k3s on the machines, and return "stand-in". For the real one, see `K3sRelease`.
 
     With `flannel`, the fake creates the pod network like the real k3s.
     """
-    if shutil.which("k3s"):
-        return "k3s"
     install_fake_k3s(lab.programs, flannel=flannel)
     return "stand-in"
 

@@ -1,6 +1,6 @@
 """Forms a Kubernetes cluster from real agents, with an administrator's laptop beside it.
 
-The engine is kubeadm, unless KAIROS_TEST_K3S names a directory with a release of k3s.
+The engine is kubeadm, unless `./run test acceptance` selects another.
 """
 
 import asyncio
@@ -12,14 +12,13 @@ import yaml
 
 from kairos_testing.agents import CONFIG, Agent, Network, until
 from kairos_testing.kubernetes import (
-    Distribution,
-    K3sRelease,
     Kubectl,
     Workload,
     fetch_kubernetes,
     selected_distribution,
 )
 from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.kubernetes.selection import AnyDistribution
 from kairos_testing.lab import ForkServer, Lab, Machine
 from kairos_testing.lab.link import ipv4_of
 
@@ -50,7 +49,7 @@ class Cluster:
     workload: Workload
     add_computer: Callable[[str], Awaitable[Machine]]
     lab: Lab | None = None
-    distribution: Distribution | K3sRelease | None = None
+    distribution: AnyDistribution | None = None
 
     @property
     def agents(self):

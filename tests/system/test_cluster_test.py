@@ -5,21 +5,26 @@ import json
 import os
 import signal
 import sys
+import time
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from kairos_testing.agents import CONFIG
-from kairos_testing.kubernetes import K3sRelease, selected_distribution
 from kairos_testing.kubernetes.images import BUSYBOX, REPOSITORY
-from kairos_testing.kubernetes.ingress import install_traefik, until_traefik_runs
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
+from tests.system.engines import distribution_with_addons, provide_ingress
 from tests.system.real_cluster import KEY, TIMEOUT, cluster_of, kairos
 
-pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(2400)]
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.kubernetes,
+    pytest.mark.acceptance,
+    pytest.mark.thorough,
+    pytest.mark.timeout(2400),
+]
 
 AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "true", sys.base_prefix)
 HOME = "/run/user"
@@ -41,16 +46,12 @@ async def test_the_command_passes_on_a_healthy_cluster_and_locates_each_fault(fo
 
 @asynccontextmanager
 async def full_cluster(forks):
-    distribution = await asyncio.to_thread(selected_distribution)
-    if is_k3s := isinstance(distribution, K3sRelease):
-        distribution = replace(distribution, addons=("local-storage", "servicelb", "traefik"))
+    distribution = await distribution_with_addons()
     private = {"apps": {"private": True}}
     async with cluster_of(forks, 3, distribution=distribution, elects=False, p2p=private) as cluster:
-        if is_k3s:
+        if distribution.engine == "k3s":
             await eventually(lambda: open_new_volumes(cluster.kubectl), TIMEOUT)
-        else:
-            await eventually(lambda: install_traefik(cluster.kubectl), TIMEOUT)
-        await eventually(lambda: until_traefik_runs(cluster.kubectl), TIMEOUT)
+        await provide_ingress(distribution, cluster.kubectl)
         yield cluster
 
 
@@ -139,7 +140,9 @@ async def two_tests_pass_at_once_with_a_tainted_node_and_a_class_that_retains(cl
     await kubectl.run("taint", "--overwrite", "node", tainted, "dedicated=gpu:NoSchedule")
     async with default_class(kubectl, reclaimPolicy="Retain"):
         as_text = computer.run(*COMMAND, "--timeout=5m", env=USER, check=False, timeout=2 * TIMEOUT)
+        began = time.monotonic()
         report, output = await asyncio.gather(run_test(computer, "--timeout=5m"), as_text)
+        print(f"Two tests at once took {time.monotonic() - began:.0f} s")
     await kubectl.run("uncordon", tainted)
     await kubectl.run("taint", "node", tainted, "dedicated-")
     assert (report["failures"], report["skipped"]) == ([], {})

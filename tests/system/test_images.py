@@ -145,6 +145,7 @@ async def test_holders_are_replaced_and_the_advice_of_the_doctor_works(lab: Lab)
 @pytest.mark.thorough
 @pytest.mark.timeout(1200)
 @pytest.mark.kubernetes
+@pytest.mark.acceptance
 async def test_kubernetes_runs_a_pushed_image_while_the_laptop_is_off(forks) -> None:
     async with cluster_of(forks, 3, elects=False) as cluster:
         laptop, master = cluster.laptop, cluster.masters[0].machine

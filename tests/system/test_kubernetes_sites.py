@@ -12,7 +12,13 @@ from kairos_testing.lab import Lab
 from kairos_testing.lab.internet import Internet
 from kairos_testing.sites import Laptop, default_token, start_agents, until_pings, until_ready
 
-pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1500)]
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.kubernetes,
+    pytest.mark.acceptance,
+    pytest.mark.thorough,
+    pytest.mark.timeout(1500),
+]
 pytest.importorskip("libtorrent", reason="no libtorrent for this architecture or this Python")
 
 STEP = 400.0

@@ -1,4 +1,4 @@
-"""`kairos upgrade kubernetes` with real upstream Kubernetes."""
+"""`kairos upgrade kubernetes` with real Kubernetes."""
 
 import asyncio
 import sys
@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from kairos_testing.kubernetes import Kubectl, selected_distribution
 from kairos_testing.kubernetes.distribution import OLDER, VERSION, fetch_older_kubernetes
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
+from tests.system.engines import two_versions
 from tests.system.real_cluster import KEY, TIMEOUT, cluster_of
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(3000)]
@@ -20,8 +22,9 @@ PROBER = str(Path(__file__).with_name("prober.py"))
 LONGEST_GAP = 5.0
 
 
-async def upgrade(cluster, distribution):
-    words = ("upgrade", "kubernetes", VERSION, "--from", str(distribution.prefix / "bin"), "--yes")
+async def upgrade(cluster):
+    newer = await asyncio.to_thread(selected_distribution)
+    words = ("upgrade", "kubernetes", newer.version, "--from", str(newer.directory), "--yes")
     command = await cluster.laptop.start("kairos", *words, env=KEY, log="upgrade")
     return await command.wait(2000), command.log.read_text()
 
@@ -91,7 +94,7 @@ async def test_one_command_upgrades_kubernetes_on_three_masters_without_api_down
 
         await eventually(is_ready_to_begin, TIMEOUT)
         began = time.monotonic()
-        code, output = await upgrade(cluster, distribution)
+        code, output = await upgrade(cluster)
         assert code == 0, output
         assert f"not changed yet: {worker.name}" in output
         assert await versions(cluster) == {worker.name: f"v{OLDER}"} | {m.name: f"v{VERSION}" for m in cluster.masters}
@@ -117,7 +120,7 @@ async def test_a_disruption_budget_that_blocks_a_drain_halts_the_upgrade_and_nam
     async with cluster_of(forks, 2, distribution=distribution) as cluster:
         await deploy_shop(cluster, replicas=1, min_available=1)
         [pod] = (await cluster.kubectl.get("pods", "--selector=app=shop"))["items"]
-        code, output = await upgrade(cluster, distribution)
+        code, output = await upgrade(cluster)
         assert code == 1
         assert "the rollout has halted" in output
         assert pod["metadata"]["name"] in output
@@ -125,20 +128,27 @@ async def test_a_disruption_budget_that_blocks_a_drain_halts_the_upgrade_and_nam
         assert set((await versions(cluster)).values()) == {f"v{OLDER}"}
 
 
+@pytest.mark.acceptance
 async def test_one_command_undoes_an_upgrade_to_the_next_minor_version(forks):
-    distribution = await asyncio.to_thread(fetch_older_kubernetes)
-    async with cluster_of(forks, 2, distribution=distribution) as cluster:
+    older, newer = await two_versions()
+    async with cluster_of(forks, 2, distribution=older) as cluster:
         [master], uid = cluster.masters, await cluster.uid()
+
+        async def require_version(distribution):
+            number = distribution.version.partition("+")[0]  # the kubelet of k0s omits the build
+            assert number in await Kubectl(master.machine, distribution.admin_kubeconfig).run("get", "--raw=/version")
+            found = {name: version.partition("+")[0] for name, version in (await versions(cluster)).items()}
+            assert found == {agent.name: number for agent in cluster.agents}
+            await cluster.until_working()
+
         await cluster.kubectl.run("create", "configmap", "before-the-upgrade")
-        code, output = await upgrade(cluster, distribution)
+        code, output = await upgrade(cluster)
         assert code == 0, output
-        assert set((await versions(cluster)).values()) == {f"v{VERSION}"}
+        await require_version(newer)
 
         undo = await cluster.laptop.start("kairos", "rollout", "undo", "--yes", env=KEY, log="undo")
         assert await undo.wait(1200) == 0, undo.log.read_text()
         print(undo.log.read_text())
-        assert f"v{OLDER}" in await api_version(master)
-        assert await versions(cluster) == {agent.name: f"v{OLDER}" for agent in cluster.agents}
+        await require_version(older)
         assert await cluster.uid() == uid
         await cluster.kubectl.get("configmap", "before-the-upgrade")
-        await cluster.until_working()

@@ -10,7 +10,13 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
 from tests.system.real_cluster import TIMEOUT, cluster_of
 
-pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.kubernetes,
+    pytest.mark.acceptance,
+    pytest.mark.thorough,
+    pytest.mark.timeout(1800),
+]
 
 HOSTNAME = "kubernetes.io/hostname"
 UNREACHABLE = {"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute"}

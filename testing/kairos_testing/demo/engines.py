@@ -16,10 +16,8 @@ from kairos_core.errors import KairosError
 from kairos_core.registry.registry import Kind, load_plugins
 from kairos_testing.k3s import VERSION as FAKE_VERSION
 from kairos_testing.k3s import install_fake_k3s
-from kairos_testing.kubernetes import Distribution, fetch_kubernetes
+from kairos_testing.kubernetes import Distribution, K3sRelease, fetch_kubernetes
 from kairos_testing.kubernetes.cache import Progress
-from kairos_testing.kubernetes.images import BASE_IMAGES, PAUSE, busybox_files, image_archive
-from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import Lab, LabError, Machine
 
 MASTER_MEMORY = 900 << 20
@@ -67,22 +65,17 @@ class RealK3s(DemoEngine):
     name = "k3s"
 
     def __init__(self, program: Path) -> None:
-        self._program = program
-        self.title = f"k3s {_k3s_version(program)}".strip()
-        self._images = image_archive(busybox_files(fetch_busybox()), BASE_IMAGES)
+        self._release = K3sRelease.without_images(program)
+        self.title = f"k3s {self._release.version}"
 
     async def install(self, lab: Lab, nodes: Sequence[Machine]) -> None:
-        (lab.programs / "k3s").symlink_to(self._program)
+        (lab.programs / "k3s").symlink_to(self._release.program)
         _add_k3s_kubectl(lab)
         for node in nodes:
-            directory = node.path("/var/lib/rancher/k3s/agent/images")
-            directory.mkdir(parents=True)
-            (directory / "demo.tar").write_bytes(self._images)
+            await self._release.add_images(node, "demo", self._release.images)
 
     def sections(self) -> dict[str, Any]:
-        common = [f"--pause-image={PAUSE}"]
-        addons = [f"--disable={name}" for name in ("coredns", "local-storage", "metrics-server", "traefik")]
-        return {"k3s": {"args": [*common, *addons]}, "k3s-agent": {"args": common}}
+        return self._release.sections(installs=False)
 
 
 class UpstreamKubernetes(DemoEngine):

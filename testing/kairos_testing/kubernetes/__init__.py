@@ -1,4 +1,4 @@
-"""Upstream Kubernetes or k3s for the machines of a lab, and a workload that checks a cluster.
+"""Upstream Kubernetes, k3s or k0s for the machines of a lab, and a workload that checks a cluster.
 
 distribution = selected_distribution()
 async with Lab(3, containers=True) as lab:
@@ -12,8 +12,9 @@ async with Lab(3, containers=True) as lab:
 """
 
 from kairos_testing.kubernetes.distribution import Distribution, fetch_kubernetes
-from kairos_testing.kubernetes.k3s_release import K3sRelease, selected_distribution
+from kairos_testing.kubernetes.k3s_release import K3sRelease
 from kairos_testing.kubernetes.kubectl import Kubectl
+from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.kubernetes.workload import Answers, Workload
 
 __all__ = ["Answers", "Distribution", "K3sRelease", "Kubectl", "Workload", "fetch_kubernetes", "selected_distribution"]

@@ -89,11 +89,26 @@ class Distribution:
             mounts = {f"/programs/{OLDER}": self.older, f"/programs/{VERSION}": self.prefix / "bin"}
         configure_containerd(machine, self.prefix / "bin", {**mounts, **self.mounts})
         await enable_containerd(machine)
-        archive = "/run/tmp/images.tar"
-        for images in (self.images, *([_images(OLDER)] if self.older else [])):
-            machine.path(archive).write_bytes(images)
-            await machine.run("/usr/local/bin/ctr", "--namespace=k8s.io", "images", "import", archive, timeout=120)
-        machine.path(archive).unlink()
+        await self.add_images(machine, "kairos-testing", self.images)
+        if self.older:
+            await self.add_images(machine, "older", _images(OLDER))
+
+    async def add_images(self, machine: Machine, name: str, archive: bytes) -> None:
+        """Give a machine an archive of images, after `install`. Raises LabError."""
+        path = f"/run/tmp/{name}.tar"
+        machine.path(path).write_bytes(archive)
+        await machine.run("/usr/local/bin/ctr", "--namespace=k8s.io", "images", "import", path, timeout=120)
+        machine.path(path).unlink()
+
+    @property
+    def directory(self) -> Path:
+        """The directory for `kairos upgrade kubernetes --from`."""
+        return self.older or self.prefix / "bin"
+
+    @property
+    def kubectl_program(self) -> Path:
+        """A file that is kubectl, if a copy has that name."""
+        return self.kubectl
 
     @property
     def kubectl(self) -> Path:

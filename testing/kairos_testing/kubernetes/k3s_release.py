@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import os
+import json
 import shutil
 import subprocess
+import sys
 from collections.abc import Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, ClassVar
 
 from kairos_sdk.datastore.compatibility import version_numbers
-from kairos_testing.kubernetes.distribution import Distribution, fetch_kubernetes
-from kairos_testing.kubernetes.images import BASE_IMAGES, busybox_files, image_archive
+from kairos_testing.kubernetes.cache import cache_directory
+from kairos_testing.kubernetes.images import BASE_IMAGES, PAUSE, busybox_files, image_archive, image_names
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import LabError, Machine
 
-VARIABLE = "KAIROS_TEST_K3S"
-
-ADDONS = ("local-storage", "metrics-server", "servicelb", "traefik")
-"""The add-ons of k3s that upstream Kubernetes lacks."""
+ADDONS = {
+    "local-storage": ("local-path-provisioner", "busybox"),
+    "metrics-server": ("metrics-server",),
+    "servicelb": ("klipper-lb",),
+    "traefik": ("traefik", "klipper-helm"),
+}
+"""The add-ons of k3s that upstream Kubernetes lacks, with their images. Source: k3s, scripts/airgap/image-list.txt."""
 
 _PROGRAMS = ("k3s", "k3s-arm64", "k3s-armhf")
 _REFUSES_CGROUP_V1 = (1, 35)
@@ -36,7 +40,8 @@ class K3sRelease:
 
     program: Path
     version: str
-    images: bytes = field(repr=False)
+    images: bytes = field(repr=False)  # those of the test kit
+    own_images: Collection[str] = ()  # the names in the release's air-gap archive
     addons: Collection[str] = ()
 
     @classmethod
@@ -44,23 +49,50 @@ class K3sRelease:
         """Return the release in a directory. Blocks. Raises LabError."""
         directory = directory.resolve()
         program = next((directory / name for name in _PROGRAMS if (directory / name).is_file()), None)
-        if program is None or not any(directory.glob("k3s-airgap-images-*")):
+        archive = next(directory.glob("k3s-airgap-images-*"), None)
+        if program is None or archive is None:
             raise LabError(f"{directory} lacks k3s or its images. Run: kairos k3s download VERSION {directory}")
-        version = _version_of(program)
+        return replace(cls.without_images(program), own_images=image_names(archive), addons=addons)
+
+    @classmethod
+    def without_images(cls, program: Path) -> K3sRelease:
+        """Return a k3s that has only the test kit's images, and so no cluster DNS. Blocks. Raises LabError."""
         images = image_archive(busybox_files(fetch_busybox()), BASE_IMAGES)
-        return cls(program=program, version=version, images=images, addons=addons)
+        return cls(program=program, version=_version_of(program), images=images)
+
+    @property
+    def directory(self) -> Path:
+        """The directory for `kairos upgrade kubernetes --from`."""
+        return self.program.parent
+
+    @property
+    def kubectl_program(self) -> Path:
+        """A file that is kubectl, if a copy has that name."""
+        return self.program
+
+    @property
+    def available_addons(self) -> list[str]:
+        """The `ADDONS` whose images this release has."""
+        return [name for name, images in ADDONS.items() if all(map(self._has_image, images))]
+
+    def _has_image(self, name: str) -> bool:
+        return any(f"{name}:" in each for each in self.own_images)
 
     async def install(self, machine: Machine) -> None:
         """Install kubectl, ctr and the test kit's images. The agent installs k3s and its images. Raises LabError."""
         if not machine.path(str(self.program)).exists():
-            raise LabError(f"{machine.name} cannot see {self.program.parent}. Move it into your home directory")
+            raise LabError(f"{machine.name} cannot see {self.directory}. Move it into your home directory")
         await asyncio.to_thread(self.install_kubectl, machine)
         ctr = machine.path("/usr/local/bin/ctr")
         ctr.unlink(missing_ok=True)
         ctr.symlink_to("kubectl")
+        await self.add_images(machine, "kairos-testing", self.images)
+
+    async def add_images(self, machine: Machine, name: str, archive: bytes) -> None:
+        """Give a machine an archive of images, before its agent starts."""
         directory = machine.path("/var/lib/rancher/k3s/agent/images")
         directory.mkdir(parents=True, exist_ok=True)
-        (directory / "kairos-testing.tar").write_bytes(self.images)
+        (directory / f"{name}.tar").write_bytes(archive)
 
     def install_kubectl(self, machine: Machine) -> None:
         """Install only kubectl, which is k3s under that name. Raises LabError."""
@@ -68,26 +100,47 @@ class K3sRelease:
             raise LabError(f"cannot install kubectl on {machine.name}. Create the lab with containers=True")
         _copy_executable(self.program, machine.path("/usr/local/bin/kubectl"))
 
-    def sections(self, *, elects: bool = True) -> dict[str, Any]:
-        """Return the engine's sections of kairos.yaml, as `Distribution.sections` does."""
+    def sections(self, *, elects: bool = True, installs: bool = True) -> dict[str, Any]:
+        """Return the engine's sections of kairos.yaml, as `Distribution.sections` does.
+
+        With `installs=False`, something else must bring k3s to the machines.
+        """
         # The disk is the host's and may be almost full. Nothing could pull a deleted image again.
         kubelet = ["image-gc-high-threshold=100", "eviction-hard=nodefs.available<100Mi"]
         if (version_numbers(self.version) or ()) >= _REFUSES_CGROUP_V1:
             kubelet.append("fail-cgroupv1=false")
         common = [f"--kubelet-arg={each}" for each in kubelet]
         server = [f"--disable={name}" for name in ADDONS if name not in self.addons]
+        if not self._has_image("pause"):
+            common.append(f"--pause-image={PAUSE}")
+        if not self._has_image("coredns"):
+            server.append("--disable=coredns")
         if not elects:
             server += [f"--kube-{name}-arg=leader-elect=false" for name in ("controller-manager", "scheduler")]
-        return {
-            "k3s": {"install": {"source": str(self.program.parent)}, "args": [*common, *server]},
-            "k3s-agent": {"args": common},
-        }
+        install = {"install": {"source": str(self.directory)}} if installs else {}
+        return {"k3s": {**install, "args": [*common, *server]}, "k3s-agent": {"args": common}}
 
 
-def selected_distribution() -> Distribution | K3sRelease:
-    """Return the k3s in the directory $KAIROS_TEST_K3S, or else upstream Kubernetes. Blocks. Raises LabError."""
-    directory = os.environ.get(VARIABLE)
-    return K3sRelease.read(Path(directory)) if directory else fetch_kubernetes()
+def download_k3s() -> list[Path]:
+    """Download the stable release and the minor version before it, and return their directories in that order.
+
+    $KAIROS_K3S_URL and $KAIROS_K3S_CHANNEL_URL select a mirror. Blocks. Raises LabError.
+    """
+    stable = _kairos_k3s("resolve", "stable")["version"]
+    major, minor = stable.split(".")[:2]
+    previous = _kairos_k3s("resolve", f"{major}.{int(minor) - 1}")["version"]
+    directories = [cache_directory() / "k3s-releases" / version for version in (stable, previous)]
+    for directory in directories:
+        _kairos_k3s("download", directory.name, str(directory))
+    return directories
+
+
+def _kairos_k3s(*words: str) -> Any:
+    command = [str(Path(sys.executable).with_name("kairos")), "k3s", *words, "--json"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise LabError(done.stderr.strip().removeprefix("Error: "))
+    return json.loads(done.stdout)
 
 
 def _version_of(program: Path) -> str:

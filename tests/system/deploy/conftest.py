@@ -19,6 +19,8 @@ import yaml
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.kubernetes.cache import cache_directory
 from kairos_testing.kubernetes.distribution import Distribution, fetch_kubernetes
+from kairos_testing.kubernetes.k3s_release import K3sRelease
+from kairos_testing.kubernetes.selection import AnyDistribution
 from kairos_testing.lab import Lab, Machine, Output, Process
 from kairos_testing.lab.sshd import add_user, start_sshd
 
@@ -110,14 +112,20 @@ class Site:
             config.write(f"Host {machine.name} 10.0.0.{9 + machine.link.host}\n  HostName {machine.ipv4}\n  User pi\n")
         self.machines.append(machine)
 
-    async def install_kubernetes(self, distribution: Distribution | None = None) -> None:
-        """Give the machines kubeadm and containerd, and the laptop kubectl."""
+    async def install_kubernetes(self, distribution: AnyDistribution | None = None) -> None:
+        """Give the machines what the engine needs before `kairos deploy`, and the laptop kubectl."""
         distribution = distribution or await asyncio.to_thread(fetch_kubernetes)
         await asyncio.gather(*map(distribution.install, self.machines))
+        sections = distribution.sections()
+        if isinstance(distribution, K3sRelease):  # `kairos deploy` brings it
+            await asyncio.to_thread(shutil.copytree, distribution.directory, self.mirror / distribution.version)
+            (self.mirror / "stable").write_text(distribution.version)
+            await self.laptop.run("chown", "-R", "admin", f"{self.home}/mirror")
+            sections = distribution.sections(installs=False)
         for machine in self.machines:
-            machine.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump({"kubeadm": distribution.settings()}))
-        await self.laptop.run("install", "-m755", str(distribution.kubectl), f"{self.home}/bin/kubectl")
-        self.env["KAIROS_ENGINE"] = "kubeadm"
+            machine.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(sections))
+        await self.laptop.run("install", "-m755", str(distribution.kubectl_program), f"{self.home}/bin/kubectl")
+        self.env["KAIROS_ENGINE"] = distribution.engine
 
     async def deploy_cluster(self, *, real: bool, distribution: Distribution | None = None, options: str = "") -> None:
         """Deploy node-1 and node-2 with real Kubernetes or the fake k3s. node-3 (pi@10.0.0.13) stays a spare."""

@@ -12,7 +12,6 @@ import yaml
 
 from kairos_testing.chromium import require_page, trust_certificate
 from kairos_testing.kubernetes.images import busybox_files, image_archive
-from kairos_testing.kubernetes.ingress import install_traefik
 from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import LabError
@@ -20,9 +19,16 @@ from kairos_testing.ntfy import Ntfy
 from kairos_testing.volumes import fetch_restic
 from tests.system.deploy.conftest import ROOT
 from tests.system.deploy.test_deploy import ON_A_TERMINAL
+from tests.system.engines import distribution_with_addons, provide_ingress
 from tests.system.test_wireguard_guests import join
 
-pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.kubernetes,
+    pytest.mark.acceptance,
+    pytest.mark.thorough,
+    pytest.mark.timeout(1800),
+]
 
 PAGE = (ROOT / "docs/tutorial/first-application.md").read_text()
 
@@ -48,12 +54,12 @@ class Reader:
         return output.stdout
 
 
-async def prepare(site):
+async def prepare(site, distribution):
     """Provide what the reader has, and what the machines would download."""
     restic = {"p2p": {"volumes": {"restic": str(await asyncio.to_thread(fetch_restic))}}}
     for number in (1, 2, 3):
         await site.add(f"pi-{number}")
-    await site.install_kubernetes()
+    await site.install_kubernetes(distribution)
     for machine in site.machines:
         machine.path("/etc/kairos/restic.yaml").write_text(yaml.safe_dump(restic))
     base = image_archive(
@@ -87,15 +93,15 @@ async def get_a_message(reader, master):
 
 
 async def test_the_tutorial_ends_with_the_restored_shop_and_a_message_on_a_phone(site):
-    await prepare(site)
+    distribution = await distribution_with_addons()
+    await prepare(site, distribution)
     reader = Reader(site)
 
     nodes = await reader.run("kairos deploy", "kubectl get nodes")
     assert nodes.split().count("Ready") == 3
     reader.names["node-1"] = next(line.split()[0] for line in nodes.splitlines() if "control-plane" in line)
     master = next(each for each in site.machines if each.name == reader.names["node-1"])
-    kubectl = Kubectl(master, "/etc/kubernetes/admin.conf")
-    await install_traefik(kubectl)  # k3s includes it
+    await provide_ingress(distribution, Kubectl(master, distribution.admin_kubeconfig))
 
     await reader.run("chmod", "docker build", "kairos image push", "kubectl apply")
     opening = await site.start(f"{reader.next_command('kairos open')} --no-open")

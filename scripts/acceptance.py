@@ -1,0 +1,73 @@
+"""`./run test acceptance`: selects or downloads a release, and runs the tests that work with every engine on it."""
+
+from __future__ import annotations
+
+import os
+import sys
+from itertools import takewhile
+from pathlib import Path
+
+import click
+
+from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_testing.kubernetes import selection
+from kairos_testing.kubernetes.images import image_names
+from kairos_testing.kubernetes.k3s_release import download_k3s
+from kairos_testing.lab import LabError
+
+ROOT = Path(__file__).parents[1]
+KUBE_VIP = "KAIROS_TEST_KUBE_VIP"
+DOWNLOADS = {"k3s": download_k3s}
+
+
+@click.command(context_settings={"ignore_unknown_options": True})
+@click.option("--engine", required=True, type=click.Choice(["k3s", "k0s", "kubeadm"]))
+@click.option(
+    "--kube-vip",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True, path_type=Path),
+    help="The image of kube-vip, from `docker save`. The test of the elastic IP needs it.",
+)
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[DIRECTORY [OLDER]] [PYTEST OPTIONS]")
+def main(engine: str, kube_vip: Path | None, arguments: tuple[str, ...]) -> None:
+    """Test Kairos on a real engine, with one cluster at a time.
+
+    DIRECTORY has a release of k3s or k0s with its air-gap images, as `kairos k3s download` writes it. OLDER has the
+    release from which the tests upgrade. Without both, the stable release and the minor version before it are
+    downloaded. The summary lists each test that was not run, and what it lacks.
+    """
+    directories = [Path(each).resolve() for each in takewhile(lambda word: not word.startswith("-"), arguments)]
+    options = arguments[len(directories) :]
+    try:
+        if kube_vip:
+            click.echo(f"kube-vip: {', '.join(image_names(kube_vip))}")
+            os.environ[KUBE_VIP] = str(kube_vip)
+        select(engine, directories)
+    except LabError as error:
+        raise click.ClickException(str(error)) from None
+    os.chdir(ROOT)
+    pytest = [sys.executable, "-m", "pytest", "tests/system", "--thorough", "-m", "acceptance", "--verbose"]
+    times = f"--times=build/test-times-{engine}.csv"
+    os.execv(sys.executable, [sys.executable, "scripts/reaper.py", *pytest, times, *options])
+
+
+def select(engine: str, directories: list[Path]) -> None:
+    """Set the variables that the tests read, and check the releases before any test starts. Raises LabError."""
+    if len(directories) > 2:
+        raise click.UsageError("give at most two directories: a release, and an older one")
+    if directories and engine not in DOWNLOADS:
+        raise click.UsageError(f"--engine {engine} takes no directory, because the test kit builds its images")
+    if not directories and engine in DOWNLOADS:
+        click.echo(f"Downloading the stable release of {engine}, and the minor version before it")
+        directories = DOWNLOADS[engine]()
+    os.environ[selection.ENGINE] = engine
+    os.environ.pop(selection.OLDER_RELEASE, None)
+    os.environ.update(zip((selection.RELEASE, selection.OLDER_RELEASE), map(str, directories), strict=False))
+    newer = selection.selected_distribution()
+    older = selection.older_distribution()
+    if older and (version_numbers(older.version) or ()) >= (version_numbers(newer.version) or ()):
+        raise click.UsageError(f"the second directory has {older.version}, which is not older than {newer.version}")
+    click.echo(f"Testing {engine} {newer.version}" + (f", and the upgrade from {older.version}" if older else ""))
+
+
+if __name__ == "__main__":
+    main(prog_name="./run test acceptance")

@@ -1,0 +1,62 @@
+"""A backup that a released Kairos took of a real cluster restores on a machine with another version of Kubernetes."""
+
+import asyncio
+import json
+
+import pytest
+
+from kairos_testing.agents import Agent, Network, until
+from kairos_testing.kubernetes import Kubectl
+from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.lab import Lab
+from tests.system.conftest import build_released_wheels, make_venv
+from tests.system.engines import two_versions
+from tests.system.real_cluster import KEY, TIMEOUT, are_ready, kairos, logs_on_failure
+
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.kubernetes,
+    pytest.mark.acceptance,
+    pytest.mark.thorough,
+    pytest.mark.timeout(1800),
+]
+
+RELEASES = {"0.3.0": "672f4b32", "0.4.0": "52c48c7f"}
+FILE = "/var/lib/saved.backup"
+
+
+async def start_cluster(node, network, distribution, program="kairos"):
+    await distribution.install(node)
+    node.path(KEY["KAIROS_OPERATOR_KEY"]).write_text(network.operator_key)
+    agent = Agent(node, program)
+    sections = distribution.sections(elects=False)
+    agent.configure(network.cloud_config(sections=sections, plugins={"engine": distribution.engine}))
+    await agent.start()
+    await until([agent], are_ready, TIMEOUT, "Kubernetes is ready")
+    return Kubectl(node, distribution.admin_kubeconfig)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+async def test_a_released_backup_brings_its_version_of_kubernetes_back(forks, tmp_path, libraries, release):
+    older, newer = await two_versions()
+    wheels = await asyncio.to_thread(build_released_wheels, RELEASES[release], tmp_path / "release")
+    released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
+    network = Network.new(1, operator=True)
+    async with Lab(2, forks=forks, containers=True) as lab, logs_on_failure(lab):
+        lost, new = lab.machines
+        kubectl = await start_cluster(lost, network, newer, released)
+        await kubectl.run("create", "configmap", "kept")
+
+        async def back_up(*words):
+            return (await lost.run(released, "backup", *words, env=KEY, timeout=TIMEOUT)).stdout
+
+        backup = json.loads(await eventually(lambda: back_up("create", "--json"), TIMEOUT))["id"]
+        await back_up("download", backup, "--output", FILE)
+        new.path(FILE).write_bytes(lost.path(FILE).read_bytes())
+        await lost.power_off()
+
+        kubectl = await start_cluster(new, network, older)
+        print(await kairos(new, "restore", FILE, "--from", str(newer.directory), "--force", "--yes"))
+        await kubectl.get("configmap", "kept")
+        assert newer.version.partition("+")[0] in await kubectl.run("get", "--raw=/version")
+        await kubectl.until_ready([new.name], TIMEOUT)
