@@ -24,7 +24,7 @@ from pathlib import Path
 
 import backup_files
 import click
-from kairos_fleet.cli.backup_client import BackupClient
+from kairos_fleet.client.backups import BackupClient
 
 from kairos_app.api.agent_address import Endpoint
 from kairos_app.api.client import ApiClient

@@ -28,8 +28,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
-from kairos_fleet.cli.backup_client import BackupClient
-from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient
+from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient
 from kairos_fleet.rollout import kinds
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order

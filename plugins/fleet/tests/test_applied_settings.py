@@ -12,7 +12,7 @@ from kairos_fleet.apply.action import ApplySettings
 from kairos_fleet.apply.layers import Layer, Selector, describe_difference, format_file, is_protected, merge, stack
 from kairos_fleet.apply.sealing import read_layers, seal_layers
 from kairos_fleet.cli.apply import _listing, _read
-from kairos_fleet.cli.apply_files import SettingsFile
+from kairos_fleet.client.settings import SettingsFile
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import ask
 from kairos_fleet.rollout.order import Order

@@ -17,7 +17,7 @@ from click.testing import CliRunner, Result
 from kairos_fleet.backup import master
 from kairos_fleet.backup.packing import unpack
 from kairos_fleet.cli.backup import group
-from kairos_fleet.cli.backup_client import BackupClient
+from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.files import file_digest
 from kairos_fleet.job import fleet_of
 

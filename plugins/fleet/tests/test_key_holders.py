@@ -5,7 +5,7 @@ import time
 
 import pytest
 from kairos_fleet.backup import archive
-from kairos_fleet.cli.backup_client import _as_ssh_key
+from kairos_fleet.client.backups import _as_ssh_key
 from kairos_fleet.errors import FleetError
 from kairos_fleet.keys import set_aside
 from kairos_fleet.restore_requests import Request, Task

@@ -3,8 +3,8 @@
 import os
 
 import pytest
-from kairos_fleet.cli.kubernetes_release import ReleaseSource
 from kairos_fleet.cli.upgrade_kubernetes import _upgrader_of
+from kairos_fleet.client.kubernetes_release import ReleaseSource
 from kairos_fleet.definition.kubernetes_target import cluster_problems
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine

@@ -5,7 +5,7 @@ import shutil
 import pytest
 from kairos_fleet.backup import archive, mirror, mirror_directory
 from kairos_fleet.backup.policy import RECENT
-from kairos_fleet.cli.backup_client import _as_ssh_key
+from kairos_fleet.client.backups import _as_ssh_key
 from kairos_fleet.errors import FleetError
 
 

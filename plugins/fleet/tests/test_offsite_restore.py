@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 from kairos_fleet.cli import offsite_restore
 from kairos_fleet.cli import restore as commands
-from kairos_fleet.cli.backup_client import BackupClient, BackupFile
+from kairos_fleet.client.backups import BackupClient, BackupFile
 from kairos_fleet.offsite.copy import KIND, Entry
 from kairos_fleet.restore_requests import Progress
 

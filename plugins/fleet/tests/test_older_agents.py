@@ -1,8 +1,8 @@
 """The commands understand new agents by their fields, and those of 0.3.0 by their sentences."""
 
 import pytest
-from kairos_fleet.cli.restore_session import needs_release
-from kairos_fleet.cli.rollout_client import _summary
+from kairos_fleet.client.rollouts import _summary
+from kairos_fleet.recovery.session import needs_release
 from kairos_fleet.restore_requests import NO_RELEASE, Progress
 
 ROLLOUT = {"kind": "agent", "id": "a1", "attempt": 1, "title": "", "time": 0, "status": "running", "machines": []}

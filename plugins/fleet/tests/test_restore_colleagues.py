@@ -9,9 +9,9 @@ import pytest
 from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_fleet.cli import restore_colleagues as colleagues
-from kairos_fleet.cli.restore_choices import Machine
-from kairos_fleet.cli.restore_colleagues import Colleagues
+from kairos_fleet.recovery import colleagues
+from kairos_fleet.recovery.choices import Machine
+from kairos_fleet.recovery.colleagues import Colleagues
 from kairos_fleet.restore.accounts import PREFIX, list_accounts, read_records, revoke_again
 
 from kairos_app.api.client import ApiClient

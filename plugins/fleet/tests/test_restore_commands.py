@@ -8,8 +8,8 @@ import pytest
 from click.testing import CliRunner
 from kairos_fleet.backup.record import Listed, Record
 from kairos_fleet.cli import restore as commands
-from kairos_fleet.cli.backup_client import BackupClient, BackupFile
-from kairos_fleet.cli.restore_choices import forced_masters
+from kairos_fleet.client.backups import BackupClient, BackupFile
+from kairos_fleet.recovery.choices import forced_masters
 from kairos_fleet.restore_requests import Progress
 
 from kairos_app.cli.signing import Signer

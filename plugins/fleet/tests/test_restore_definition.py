@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_fleet.apply.layers import Layer, Selector
-from kairos_fleet.cli import restore_definition
-from kairos_fleet.cli.restore_definition import Rollback
 from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
+from kairos_fleet.recovery import definition as restore_definition
+from kairos_fleet.recovery.definition import Rollback
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.summary import Status
 

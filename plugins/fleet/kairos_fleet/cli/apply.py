@@ -27,9 +27,9 @@ from kairos_fleet.apply.layers import (
 )
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply_effect import check_effect
-from kairos_fleet.cli.apply_files import SettingsFile, open_layers, selects
-from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
-from kairos_fleet.cli.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
+from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.client.settings import SettingsFile, open_layers, selects
 from kairos_fleet.definition.differences import REPAIR
 from kairos_fleet.definition.kubernetes_target import minor_of
 from kairos_fleet.definition.record import KUBERNETES, Definition

@@ -11,7 +11,7 @@ from kairos_fleet.apply.layers import (
     Layer,
     Values,
 )
-from kairos_fleet.cli.apply_files import selects
+from kairos_fleet.client.settings import selects
 from kairos_fleet.definition.master_settings import shown_text
 from kairos_fleet.definition.record import Definition, may_be_same
 from kairos_fleet.errors import FleetError

@@ -16,9 +16,9 @@ from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import timeout_option
 from kairos_fleet.backup.record import Record
-from kairos_fleet.cli.backup_client import BackupClient, BackupFile, MissingKeyError
 from kairos_fleet.cli.backup_mirror import mirror
 from kairos_fleet.cli.backup_testing import backup_test
+from kairos_fleet.client.backups import BackupClient, BackupFile, MissingKeyError
 from kairos_fleet.errors import FleetError
 from kairos_sdk.text import format_age, format_size
 

@@ -22,8 +22,6 @@ from kairos_app.doctor.config_summary import summarize_config
 from kairos_fleet.apply.layers import Layer, Selector, stack
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply import applied_layers, replace_layers
-from kairos_fleet.cli.apply_files import selects
-from kairos_fleet.cli.backup_client import BackupClient
 from kairos_fleet.cli.mirror_settings import (
     Given,
     as_values,
@@ -32,7 +30,9 @@ from kairos_fleet.cli.mirror_settings import (
     describe_options,
     read_setup,
 )
-from kairos_fleet.cli.rollout_client import Options, RolloutClient
+from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.rollouts import Options, RolloutClient
+from kairos_fleet.client.settings import selects
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.offsite.cluster_file import seal_cluster_file
 from kairos_fleet.offsite.report import Report

@@ -13,10 +13,10 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.progress import timeout_option
-from kairos_fleet.cli.restore_choices import Cluster, Machine
-from kairos_fleet.cli.restore_session import Session, Source
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import number
+from kairos_fleet.recovery.choices import Cluster, Machine
+from kairos_fleet.recovery.session import Session, Source
 from kairos_sdk.text import clean
 
 _timeout_option = timeout_option(None, "How long to wait for other machines.  [default: no limit]")

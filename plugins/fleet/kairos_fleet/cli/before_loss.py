@@ -10,7 +10,7 @@ from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.output import printable
 from kairos_core import KairosError, PeerId
 from kairos_fleet.backup.record import Listed
-from kairos_fleet.cli.backup_client import BackupClient
+from kairos_fleet.client.backups import BackupClient
 
 
 @click.command()

@@ -7,7 +7,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
-from kairos_fleet.cli.rollout_client import RolloutClient
+from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.definition.record import Definition
 from kairos_fleet.errors import FleetError
 

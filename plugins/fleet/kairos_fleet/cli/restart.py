@@ -8,8 +8,8 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
-from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
-from kairos_fleet.cli.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
+from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.order import key_of
 
 _PLANS = {

@@ -20,15 +20,15 @@ from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.plugin_commands import run_after_loss
 from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, PeerId
-from kairos_fleet.cli.backup_client import BackupClient
 from kairos_fleet.cli.offsite_restore import absolute, download_backup, find_backup
-from kairos_fleet.cli.restore_choices import Machine, choose_additional, choose_target, restarted_pods
-from kairos_fleet.cli.restore_colleagues import Colleagues
-from kairos_fleet.cli.restore_definition import Rollback
-from kairos_fleet.cli.restore_session import START, Session, Source
-from kairos_fleet.cli.rollout_client import Options, RolloutClient
+from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.rollouts import Options, RolloutClient
 from kairos_fleet.definition.kubernetes_target import KIND, minor_of
 from kairos_fleet.errors import FleetError
+from kairos_fleet.recovery.choices import Machine, choose_additional, choose_target, restarted_pods
+from kairos_fleet.recovery.colleagues import Colleagues
+from kairos_fleet.recovery.definition import Rollback
+from kairos_fleet.recovery.session import START, Session, Source
 from kairos_fleet.restore_requests import Operation
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.offsite.destination import Destination

@@ -15,9 +15,9 @@ from kairos_app.cli.options import api_option
 from kairos_core import PeerId
 from kairos_fleet.agent.action import ADVICE
 from kairos_fleet.agent.archive import KIND, Archive, read_archive, release_of
-from kairos_fleet.cli.backup_client import BackupClient
-from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
-from kairos_fleet.cli.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
+from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.host.releases import Release

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import re
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -12,25 +11,20 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
-from kairos_core import PeerId, Upgrader, load_engine
-from kairos_fleet.cli.backup_client import BackupClient
-from kairos_fleet.cli.kubernetes_release import LocalFile, ReleaseSource
-from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient, rollout_options
-from kairos_fleet.cli.rollout_waiting import RolloutCommand
+from kairos_core import Upgrader, keep_old_names, load_engine
+from kairos_fleet.client.kubernetes_release import ReleaseSource
+from kairos_fleet.client.release_upload import architectures_of, describe_release, get_release, upload_release
+from kairos_fleet.client.rollout_waiting import RolloutCommand
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.definition.kubernetes_target import (
     KIND,
     Target,
-    architecture_of,
     cluster_problems,
     minor_of,
     sort_key,
 )
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
-from kairos_sdk.text import format_size
-
-Files = Mapping[str, Mapping[str, LocalFile]]
-"""By architecture and name."""
 
 
 @click.command(cls=RolloutCommand)
@@ -52,7 +46,7 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
         raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
     with tempfile.TemporaryDirectory(prefix="kairos-upgrade-") as downloads:
         source = ReleaseSource(place or upgrader.url, Path(downloads))
-        target, files = _get_release(source, upgrader, version, _architectures(machines), images=images)
+        target, files = get_release(source, upgrader, version, architectures_of(machines), images=images)
         previous = _previous(client, machines, target)
         proposal = Proposal(
             kind=KIND,
@@ -60,48 +54,14 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
             machines=machines,
             target=target.to_json(),
             previous=previous,
-            details=tuple(_details(machines, version, files)),
+            details=tuple(describe_release(machines, version, files)),
             drained=[each for each in machines if minor_of(each.kubernetes) not in (None, minor_of(version))],
-            upload=lambda: _upload(client.api, files),
+            upload=lambda: upload_release(client.api, files),
             is_lasting=True,
             masters_first=True,
             needs_backup=backup,
         )
         client.start(proposal, Options(**options))
-
-
-def send_release(client: RolloutClient, wanted: Target, place: str | None) -> Target:
-    """Get a release from `place` or the engine's server, and store it where the machines can fetch it.
-
-    Return the release with its files. Raises KairosError.
-    """
-    upgrader = load_engine(wanted.engine).upgrader()
-    if upgrader is None:
-        raise FleetError(f"the engine {wanted.engine} cannot change its version. Install {wanted.version} by hand")
-    with tempfile.TemporaryDirectory(prefix="kairos-upgrade-") as downloads:
-        source = ReleaseSource(place or upgrader.url, Path(downloads))
-        version = upgrader.release_name(wanted.version)
-        architectures = _architectures([each for each in client.machines() if each.is_alive])
-        target, files = _get_release(source, upgrader, version, architectures, images=False)
-        for line in _details((), version, files):
-            click.echo(line, err=True)
-        _upload(client.api, files)
-    return target
-
-
-def _get_release(
-    source: ReleaseSource, upgrader: Upgrader, version: str, architectures: Sequence[str], *, images: bool
-) -> tuple[Target, Files]:
-    files = {
-        architecture: {
-            file.name: source.get(file, architecture)
-            for file in upgrader.release_files(version, architecture)
-            if not file.is_images or images or source.has(file, architecture)
-        }
-        for architecture in architectures
-    }
-    blobs = {arch: {name: file.blob for name, file in found.items()} for arch, found in files.items()}
-    return Target(upgrader.engine, version, blobs), files
 
 
 def _upgrader_of(masters: Sequence[Machine]) -> Upgrader:
@@ -122,12 +82,6 @@ def _upgrader_of(masters: Sequence[Machine]) -> Upgrader:
     return upgrader
 
 
-def _architectures(machines: Sequence[Machine]) -> list[str]:
-    """Return the CPU architectures of the machines to upgrade. The names are self-reported, and are used in paths."""
-    names = {architecture_of(each.arch) for each in machines if KIND in each.accepts}
-    return sorted(name for name in names if re.fullmatch(r"[a-z0-9_]{1,16}", name))
-
-
 def _previous(client: RolloutClient, machines: Sequence[Machine], target: Target) -> Mapping[str, Any] | None:
     """Return the release that an undo returns to."""
     oldest = min((each.kubernetes for each in machines if each.is_master), key=sort_key)
@@ -138,25 +92,4 @@ def _previous(client: RolloutClient, machines: Sequence[Machine], target: Target
     return next(known, Target(target.engine, oldest).to_json())
 
 
-def _details(machines: Sequence[Machine], version: str, files: Files) -> Iterator[str]:
-    known = [each for each in machines if minor_of(each.kubernetes) is not None]
-    if machines:
-        yield f"Installed now: {', '.join(sorted({each.kubernetes for each in known}, key=sort_key)[:5])}"
-    for architecture, found in files.items():
-        for name, file in found.items():
-            advice = f"NOT VERIFIED: put the release's {file.checksums} in the same directory"
-            check = "checksum verified" if file.is_verified else advice
-            yield f"{architecture}: {name}, {format_size(file.blob.size)}, {check}"
-    for each in known:
-        if sort_key(each.kubernetes) > sort_key(version):
-            yield f"The worker {each.name} goes back from {each.kubernetes}."
-    if any(each.is_master and minor_of(each.kubernetes) != minor_of(version) for each in known):
-        drain = "Each node is drained first. " * (len(machines) > 1)
-        yield f"{drain}To undo a new minor version, `kairos rollout undo` restores a backup, which loses later changes."
-
-
-def _upload(api: ApiClient, files: Files) -> PeerId:
-    every = [file for found in files.values() for file in found.values()]
-    size = format_size(sum(file.blob.size for file in every))
-    click.echo(f"Storing {size} on this machine, from which the others download it", err=True)
-    return [BackupClient(api).upload(file.path, file.blob) for file in every][-1]
+keep_old_names(__name__)

@@ -16,7 +16,7 @@ async def cluster(network, monkeypatch):
     made = Cluster(network)
     monkeypatch.setattr(Actions, "of", lambda self, kind: self._fleet.host.action)
     monkeypatch.setattr(commands, "ApiClient", lambda _: made)
-    monkeypatch.setattr("kairos_fleet.cli.rollout_client.POLL", 0.01)
+    monkeypatch.setattr("kairos_fleet.client.rollouts.POLL", 0.01)
     monkeypatch.setattr("kairos_app.cli.signing.read_keys", lambda: {"file": network.operator})
     monkeypatch.setattr(driver, "CORDON_CHECK_DELAY", 0.05)
     monkeypatch.setattr(driver, "SAVE_RETRY", 0.05)

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from click.testing import CliRunner
 from kairos_fleet import routes
 from kairos_fleet.cli import rollout as commands
-from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.rules import Need
 from kairos_fleet.rollout.state import TOPIC, decode

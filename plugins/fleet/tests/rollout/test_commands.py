@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 from kairos_fleet.cli import rollout as commands
 from kairos_fleet.cli.apply import _behind
-from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient
 from kairos_fleet.dashboard_actions import ACTIONS
 from kairos_fleet.errors import FleetError
 
@@ -165,7 +165,7 @@ async def test_watching_a_rollout_as_json_prints_one_line_for_each_change(cluste
         print_json(value, **options)
         cluster.loop.call_soon_threadsafe(gate.set)
 
-    monkeypatch.setattr("kairos_fleet.cli.rollout_client.print_json", print_and_continue)
+    monkeypatch.setattr("kairos_fleet.client.rollouts.print_json", print_and_continue)
     gate.clear()
     await cluster.start(wait=False)
     lines = (await cluster.rollout("status", "-w", "-o", "json")).splitlines()
@@ -188,7 +188,7 @@ def test_the_dashboard_rejects_a_download_url_with_a_password_before_logging_the
 
 async def test_a_command_says_what_it_waits_for_and_gives_up_if_no_master_runs(cluster, monkeypatch, capsys):
     monkeypatch.setattr("kairos_app.cli.progress.REMINDER", 0)
-    monkeypatch.setattr("kairos_fleet.cli.rollout_client.LONGEST_STANDSTILL", 0.2)
+    monkeypatch.setattr("kairos_fleet.client.rollouts.LONGEST_STANDSTILL", 0.2)
     for node in cluster.nodes[:2]:
         await node.stop()
     assert "no progress for 0 min: waiting for a master that is offline" in await cluster.start()
@@ -225,7 +225,7 @@ async def test_a_command_blames_another_operator_only_if_the_signed_order_differ
     order = client.orders()["settings"]
     with pytest.raises(FleetError, match="another operator has replaced this rollout"):
         await asyncio.to_thread(client.watch, replace(order, id="earlier"))
-    monkeypatch.setattr("kairos_fleet.cli.rollout_client.PATIENCE", -1)
+    monkeypatch.setattr("kairos_fleet.client.rollouts.PATIENCE", -1)
     monkeypatch.setattr(client, "summaries", list)
     with pytest.raises(FleetError, match="no longer in the cluster"):
         await asyncio.to_thread(client.watch, order)

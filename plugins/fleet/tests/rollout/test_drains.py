@@ -5,7 +5,7 @@ import json
 import re
 
 import pytest
-from kairos_fleet.cli.rollout_client import Options, Proposal, RolloutClient
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient
 from kairos_fleet.rollout import drain_losses, driver
 
 from kairos_sdk.engine.drain import Kubectl

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from kairos_fleet.cli.rollout_client import Proposal, order_for
+from kairos_fleet.client.rollouts import Proposal, order_for
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Mode, key_of, prefix
 from kairos_fleet.rollout.planning import Machine, plan_batches

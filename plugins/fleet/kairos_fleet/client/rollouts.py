@@ -20,7 +20,7 @@ from kairos_app.cli.progress import Progress, Reminder, confirm, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, unknown_name_message
 from kairos_fleet import older_agents
-from kairos_fleet.cli.rollout_waiting import waiting_options
+from kairos_fleet.client.rollout_waiting import waiting_options
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
 from kairos_fleet.rollout.order import KEY_LENGTH, MAX_SIZE, Mode, Order, key_of, prefix, read_orders

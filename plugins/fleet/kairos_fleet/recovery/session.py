@@ -17,8 +17,8 @@ from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
 from kairos_fleet import older_agents
 from kairos_fleet.backup.record import Listed
-from kairos_fleet.cli.backup_client import BackupClient
-from kairos_fleet.cli.restore_choices import Cluster, Machine, forced_masters
+from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.recovery.choices import Cluster, Machine, forced_masters
 from kairos_fleet.restore_requests import NO_RELEASE, PREFIX, WORK, Operation, Progress, Request, State, Task
 from kairos_fleet.restore_requests import Progress as NodeProgress
 from kairos_sdk.blobs.store import Blob

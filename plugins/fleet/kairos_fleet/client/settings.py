@@ -12,7 +12,7 @@ from kairos_app.cli.signing import Signer
 from kairos_core import PeerId
 from kairos_fleet.apply.layers import Layer, Selector
 from kairos_fleet.apply.sealing import blob_of, read_layers, seal_layers
-from kairos_fleet.cli.backup_client import BackupClient
+from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.blobs.store import Blob

@@ -14,8 +14,8 @@ from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, load_yaml
-from kairos_fleet.cli.restore_choices import Machine
-from kairos_fleet.cli.restore_session import Session
+from kairos_fleet.recovery.choices import Machine
+from kairos_fleet.recovery.session import Session
 from kairos_fleet.restore.accounts import (
     PREFIX,
     Account,

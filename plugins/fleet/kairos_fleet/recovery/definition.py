@@ -14,14 +14,14 @@ import click
 
 from kairos_core import ControlError, PeerId
 from kairos_fleet.apply.layers import Layer, Values, is_below, with_successors
-from kairos_fleet.cli.apply_files import SettingsFile, open_layers
-from kairos_fleet.cli.restore_choices import Machine
-from kairos_fleet.cli.restore_session import MissingReleaseError, Session, Source
-from kairos_fleet.cli.rollout_client import POLL, Proposal, RolloutClient, order_for
-from kairos_fleet.cli.upgrade_kubernetes import send_release
+from kairos_fleet.client.release_upload import send_release
+from kairos_fleet.client.rollouts import POLL, Proposal, RolloutClient, order_for
+from kairos_fleet.client.settings import SettingsFile, open_layers
 from kairos_fleet.definition.kubernetes_target import Target, minor_of
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
+from kairos_fleet.recovery.choices import Machine
+from kairos_fleet.recovery.session import MissingReleaseError, Session, Source
 from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches

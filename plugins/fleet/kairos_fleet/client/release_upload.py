@@ -1,0 +1,96 @@
+"""Gets the files of a Kubernetes release, and stores them where the machines can fetch them."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_core import PeerId, Upgrader, load_engine
+from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.kubernetes_release import LocalFile, ReleaseSource
+from kairos_fleet.client.rollouts import RolloutClient
+from kairos_fleet.definition.kubernetes_target import (
+    KIND,
+    Target,
+    architecture_of,
+    minor_of,
+    sort_key,
+)
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.text import format_size
+
+Files = Mapping[str, Mapping[str, LocalFile]]
+"""By architecture and name."""
+
+
+def send_release(client: RolloutClient, wanted: Target, place: str | None) -> Target:
+    """Get a release from `place` or the engine's server, and store it where the machines can fetch it.
+
+    Return the release with its files. Raises KairosError.
+    """
+    upgrader = load_engine(wanted.engine).upgrader()
+    if upgrader is None:
+        raise FleetError(f"the engine {wanted.engine} cannot change its version. Install {wanted.version} by hand")
+    with tempfile.TemporaryDirectory(prefix="kairos-upgrade-") as downloads:
+        source = ReleaseSource(place or upgrader.url, Path(downloads))
+        version = upgrader.release_name(wanted.version)
+        architectures = architectures_of([each for each in client.machines() if each.is_alive])
+        target, files = get_release(source, upgrader, version, architectures, images=False)
+        for line in describe_release((), version, files):
+            click.echo(line, err=True)
+        upload_release(client.api, files)
+    return target
+
+
+def get_release(
+    source: ReleaseSource, upgrader: Upgrader, version: str, architectures: Sequence[str], *, images: bool
+) -> tuple[Target, Files]:
+    """Get the files of a version for each architecture. Raises KairosError."""
+    files = {
+        architecture: {
+            file.name: source.get(file, architecture)
+            for file in upgrader.release_files(version, architecture)
+            if not file.is_images or images or source.has(file, architecture)
+        }
+        for architecture in architectures
+    }
+    blobs = {arch: {name: file.blob for name, file in found.items()} for arch, found in files.items()}
+    return Target(upgrader.engine, version, blobs), files
+
+
+def architectures_of(machines: Sequence[Machine]) -> list[str]:
+    """Return the CPU architectures of the machines to upgrade. The names are self-reported, and are used in paths."""
+    names = {architecture_of(each.arch) for each in machines if KIND in each.accepts}
+    return sorted(name for name in names if re.fullmatch(r"[a-z0-9_]{1,16}", name))
+
+
+def describe_release(machines: Sequence[Machine], version: str, files: Files) -> Iterator[str]:
+    """Yield the lines of a plan about a release, and about its effect on these machines."""
+    known = [each for each in machines if minor_of(each.kubernetes) is not None]
+    if machines:
+        yield f"Installed now: {', '.join(sorted({each.kubernetes for each in known}, key=sort_key)[:5])}"
+    for architecture, found in files.items():
+        for name, file in found.items():
+            advice = f"NOT VERIFIED: put the release's {file.checksums} in the same directory"
+            check = "checksum verified" if file.is_verified else advice
+            yield f"{architecture}: {name}, {format_size(file.blob.size)}, {check}"
+    for each in known:
+        if sort_key(each.kubernetes) > sort_key(version):
+            yield f"The worker {each.name} goes back from {each.kubernetes}."
+    if any(each.is_master and minor_of(each.kubernetes) != minor_of(version) for each in known):
+        drain = "Each node is drained first. " * (len(machines) > 1)
+        yield f"{drain}To undo a new minor version, `kairos rollout undo` restores a backup, which loses later changes."
+
+
+def upload_release(api: ApiClient, files: Files) -> PeerId:
+    """Store the files in the local agent, and return its peer ID. Raises KairosError."""
+    every = [file for found in files.values() for file in found.values()]
+    size = format_size(sum(file.blob.size for file in every))
+    click.echo(f"Storing {size} on this machine, from which the others download it", err=True)
+    return [BackupClient(api).upload(file.path, file.blob) for file in every][-1]
