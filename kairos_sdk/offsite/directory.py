@@ -31,7 +31,8 @@ class Directory:
         with disk_errors(f"write to {self._root}"):
             file = self._path(name)
             make_directory(file.parent)
-            self._delete_drafts(file.parent)
+            if source.size:  # several writers may write the same empty mark at once
+                self._delete_drafts(file.parent)
             # Two machines may write to one NAS, so each draft has its own name.
             draft = file.with_name(_DRAFT + os.urandom(8).hex())
             try:

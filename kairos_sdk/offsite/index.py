@@ -3,6 +3,9 @@
     cluster-UID/                          everything that one cluster writes
     cluster-UID/indexes/KIND/NUMBER.json  the indexes of one plugin, such as `datastore` or `volumes`
 
+In this module, a `cluster_uid` is the name of a copy, as `claim_copy` and `list_clusters` return it. For a rebuilt
+cluster, that is its UID with a suffix: see `kairos_sdk.offsite.ownership`.
+
 A writer calls `read_index`, uploads what is missing, and calls `write_index`. Only then may it delete files. Each index
 is a new file, so an interrupted run leaves the previous one valid, and nothing needs the right to delete.
 
@@ -52,6 +55,7 @@ _SALT_PURPOSE = "offsite salt"
 _FORMAT = 1
 _CLUSTER = "cluster-"
 _UID = re.compile(r"[A-Za-z0-9_-]{1,100}")
+_NETWORK = re.compile(r"_[0-9a-f]{16}$")
 _NAME = re.compile(r"[0-9]{12}\.json")
 _KEY = re.compile(r"([0-9a-f]{32}):([0-9a-f]{64})")
 # The authenticated text is cut out instead of parsed, so that no JSON parser sees a forged file.
@@ -102,6 +106,7 @@ class Index:
     """The files that one plugin has copied for one cluster."""
 
     cluster_uid: str
+    """The name of the copy."""
     kind: str
     time: float
     """The Unix time of writing. Show its age before a restore: the provider can withhold newer indexes."""
@@ -113,6 +118,11 @@ class Index:
     """Orders the indexes. `write_index` sets it."""
     salt: bytes = b""
     """The salt of its key. `write_index` sets it."""
+
+    @property
+    def kubernetes_uid(self) -> str:
+        """The UID that Kubernetes reports. The copies of a cluster and of its rebuilds have the same one."""
+        return _NETWORK.sub("", self.cluster_uid)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +153,7 @@ def cluster_directory(cluster_uid: str) -> str:
 
 
 async def list_clusters(store: Store) -> list[str]:
-    """Return the UIDs of the clusters that have a directory. Only `read_index` shows whether one is genuine."""
+    """Return the names of the copies that have a directory. Only `read_index` shows whether one is genuine."""
     uids = (each.removeprefix(_CLUSTER) for each in await store.directories() if each.startswith(_CLUSTER))
     return list(filter(_UID.fullmatch, uids))
 

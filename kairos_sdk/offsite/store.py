@@ -28,7 +28,7 @@ from kairos_sdk.host.proxy import proxy_variables
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.text import clean
 
-__all__ = ["Store", "StoredFile", "is_valid_name"]
+__all__ = ["DamagedFileError", "Store", "StoredFile", "is_valid_name"]
 
 STALL_TIMEOUT = 600.0
 """Seconds without progress after which a request fails. A slow disk needs minutes to flush a large file."""
@@ -38,6 +38,10 @@ MAX_NAME = 700
 
 MAX_ERROR = 600
 """Characters of an error. It may quote the service."""
+
+
+class DamagedFileError(OperationError):
+    """A file is missing or has another hash. Unlike after an outage, another attempt will not help."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +96,7 @@ class Store:
         """Download a file. `target` and its directories are created, but only a file with the right hash is kept."""
         fault, _ = await self._request("get", name, {"path": str(target), **asdict(expected)})
         if fault:
-            raise OperationError(f"{name} in {self.destination} is {fault}")
+            raise DamagedFileError(f"{name} in {self.destination} is {fault}")
 
     async def verify(self, name: str, expected: StoredFile) -> bool:
         """Download a file without saving it. Return False if it is missing or damaged."""

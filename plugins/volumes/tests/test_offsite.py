@@ -183,6 +183,19 @@ async def test_a_new_cluster_with_the_same_file_leaves_the_copy_of_the_lost_one_
     assert {file for file in world.nas.rglob("*") if "cluster-one" in file.parts} == before
 
 
+async def test_a_rebuilt_cluster_neither_expires_nor_forgets_the_backups_of_the_old_one(world, monkeypatch):
+    await world.back_up(b"old")
+    await world.copy()
+    before = await world.store.files("cluster-one")
+    monkeypatch.setattr(world.site.master, "network_secret", lambda purpose: b"of another token")
+    await world.replace_often()
+    assert list(world.nas.glob("cluster-one_*/volumes/*"))
+    world.forget(older_than=-1)
+    await world.copy()
+    assert not list(world.nas.glob("cluster-one_*/volumes/*"))
+    assert await world.store.files("cluster-one") == before
+
+
 async def test_a_deleted_claim_and_an_offline_holder_delete_nothing(world):
     world.assign("other")
     digests = {await world.back_up(b"db"), await world.back_up(b"other", name="other")}

@@ -89,7 +89,7 @@ def is_superseded(entry: Entry, newest: Entry, unix_now: float) -> bool:
 
 
 class Copy:
-    """The copy of the cluster with this UID, as its writer sees it. All methods raise KairosError."""
+    """A copy as its writer sees it. `cluster_uid` is the result of `claim_copy`. All methods raise KairosError."""
 
     def __init__(self, store: Store, settings: OffsiteSettings, cluster_uid: str) -> None:
         self._store = store

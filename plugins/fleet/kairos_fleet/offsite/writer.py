@@ -19,6 +19,8 @@ from kairos_fleet.offsite.cluster_file import fingerprint_of_files, is_sealed_by
 from kairos_fleet.offsite.copy import Copy
 from kairos_fleet.offsite.report import MAX_TEXT, TOPIC, Report
 from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.index import IndexKey
+from kairos_sdk.offsite.ownership import claim_copy, require_copy
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
 from kairos_sdk.offsite_settings import OffsiteSettings
@@ -140,7 +142,10 @@ class Writer:
         self._note(position=front_position(self._queue(), self._me))
         fetch = partial(self._backups.fetch, record.blob, (*record.holders, record.master))
         async with Store(Destination.from_settings(settings), limit_mbit=settings.limit_mbit, clock=self._now) as store:
-            copy = Copy(store, settings, record.snapshot.cluster_uid)
+            if self._report.backup:
+                await require_copy(store)
+            name = await claim_copy(store, record.snapshot.cluster_uid, record.scope, IndexKey.from_settings(settings))
+            copy = Copy(store, settings, name)
             if self._report.checked and self._is_check_due():  # first, because `add` hides the damage that it repairs
                 self._note(damaged=await copy.check(secrets.choice), checked=int(self._now()))
             outcome = await copy.add(record, fetch, self._now())

@@ -16,7 +16,16 @@ from pathlib import Path, PurePosixPath
 from kairos_core import KairosError, PeerId
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError
-from kairos_sdk.offsite.index import Index, IndexKey, IndexSearch, delete_old_indexes, read_index, write_index
+from kairos_sdk.offsite.index import (
+    Index,
+    IndexKey,
+    IndexSearch,
+    delete_old_indexes,
+    list_clusters,
+    read_index,
+    write_index,
+)
+from kairos_sdk.offsite.ownership import claim_copy, network_of
 from kairos_sdk.offsite.store import Store, StoredFile
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_volumes import orders
@@ -78,11 +87,15 @@ async def copy_volumes(parts: SharedParts, settings: OffsiteSettings, store: Sto
     listing = await ask_master(parts, is_fresh=True, with_uid=True)
     if not isinstance(uid := listing.get("cluster_uid"), str):
         raise OperationError("the master runs an older Kairos, which does not say which cluster it has. Upgrade it")
-    search = await read_index(store, uid, KIND, key)
+    if all(each["mode"] == "no" for each in listing["volumes"]) and not await list_clusters(store):
+        return Outcome()
+    name = await claim_copy(store, uid, network_of(parts.host), key)
+    search = await read_index(store, name, KIND, key)
     if not (listing["volumes"] or search.index):
         return Outcome()
     async with open_spool(parts) as spool:
-        run = _Run(parts, store, spool, uid, search)
+        run = _Run(parts, store, spool, name, search)
+        run.outcome.cluster_uid = uid
         await run.survey(check=check)
         await run.forget(keep_all=settings.keep_all)
         await run.add_newest(listing["volumes"])
@@ -93,12 +106,12 @@ async def copy_volumes(parts: SharedParts, settings: OffsiteSettings, store: Sto
 class _Run:
     """`_files` and `_backups` become the next index. `_stored` has the sizes of the files that are in the store."""
 
-    def __init__(self, parts: SharedParts, store: Store, spool: Spool, uid: str, search: IndexSearch) -> None:
-        self.outcome = Outcome(cluster_uid=uid)
+    def __init__(self, parts: SharedParts, store: Store, spool: Spool, name: str, search: IndexSearch) -> None:
+        self.outcome = Outcome()
         self._parts = parts
         self._store = store
         self._spool = spool
-        self._uid = uid
+        self._name = name
         self._search = search
         self._before = Contents.of(search.index)
         self._backups = list(self._before.backups)
@@ -114,7 +127,7 @@ class _Run:
 
     async def survey(self, *, check: bool) -> None:
         """Find out which files the store has."""
-        self._stored = await self._store.files(volumes_directory(self._uid))
+        self._stored = await self._store.files(volumes_directory(self._name))
         if self._search.refused:
             self._protected |= self._stored.keys() - self._files.keys()
         # The operator may have put a damaged file back.
@@ -141,7 +154,7 @@ class _Run:
         if self._search.refused:
             return
         host = self._parts.host
-        given = orders.expirations(host, self._uid)
+        given = orders.expirations(host, self.outcome.cluster_uid)
         new = {key: before for key, before in given.items() if f"{key} {before}" not in self._obeyed}
         self._obeyed.update(f"{key} {before}" for key, before in new.items())
         if keep_all or not new:
@@ -223,7 +236,7 @@ class _Run:
         self._unfinished_files.update(files)
         missing = [(name, blob) for name, blob in blobs.items() if not self._has(name, blob.size)]
         await self._spool.pass_on(missing, sources, self._put)
-        name = f"{repository_in(self._uid, record)}/{record_of(record)}"
+        name = f"{repository_in(self._name, record)}/{record_of(record)}"
         if name not in self._files or not self._has(name, self._files[name].size):
             files[name] = await self._store.write(name, json.dumps(record.to_json()).encode())
             self._note(name, files[name])
@@ -235,7 +248,7 @@ class _Run:
 
     def _blobs_of(self, record: Record, listed: bytes) -> dict[str, Blob]:
         """Return the files of a backup and its list, by their names in the store. Raises ProtocolError."""
-        repository = repository_in(self._uid, record)
+        repository = repository_in(self._name, record)
         blobs = placed(parse_files(listed)) | {list_of(record): record.files}
         return {f"{repository}/{path}": blob for path, blob in blobs.items()}
 
@@ -272,7 +285,7 @@ class _Run:
         content = contents.to_json()
         if self._search.refused or content != self._before.to_json() or (index and index.files != self._files):
             now = network_time(self._parts)
-            draft = Index(cluster_uid=self._uid, kind=KIND, time=now, files=self._files, content=content)
+            draft = Index(cluster_uid=self._name, kind=KIND, time=now, files=self._files, content=content)
             index = await write_index(self._store, draft, key, index)
         if index is None:
             return
@@ -294,7 +307,7 @@ class _Run:
         """Take the files that no remaining backup needs out of the index."""
         records: dict[str, Record] = {}
         for each in self._backups:
-            records[f"{repository_in(self._uid, each.record)}/{record_of(each.record)}"] = each.record
+            records[f"{repository_in(self._name, each.record)}/{record_of(each.record)}"] = each.record
         dropped = (name for name in self._files if name.endswith(".json") and name not in records)
         for repository in {name.rpartition("/kairos/")[0] for name in dropped}:
             remaining = [record for name, record in records.items() if name.startswith(f"{repository}/")]
@@ -306,7 +319,7 @@ class _Run:
         """Return the files of some backups in the copy, or None if a list of files cannot be read."""
         needed: set[str] = set()
         for record in records:
-            repository = repository_in(self._uid, record)
+            repository = repository_in(self._name, record)
             name = f"{repository}/{list_of(record)}"
             try:
                 listed = await self._store.read(name, record.files.size) or b""
