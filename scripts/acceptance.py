@@ -12,12 +12,13 @@ import click
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_testing.kubernetes import selection
 from kairos_testing.kubernetes.images import image_names
+from kairos_testing.kubernetes.k0s_release import download_k0s
 from kairos_testing.kubernetes.k3s_release import download_k3s
 from kairos_testing.lab import LabError
 
 ROOT = Path(__file__).parents[1]
 KUBE_VIP = "KAIROS_TEST_KUBE_VIP"
-DOWNLOADS = {"k3s": download_k3s}
+DOWNLOADS = {"k3s": download_k3s, "k0s": download_k0s}
 
 
 @click.command(context_settings={"ignore_unknown_options": True})

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from kairos_testing.kubernetes.distribution import Distribution, fetch_kubernetes, fetch_older_kubernetes
+from kairos_testing.kubernetes.k0s_release import K0sRelease
 from kairos_testing.kubernetes.k3s_release import K3sRelease
 from kairos_testing.lab import LabError
 
@@ -13,7 +14,7 @@ ENGINE = "KAIROS_TEST_ENGINE"
 RELEASE = "KAIROS_TEST_RELEASE"
 OLDER_RELEASE = "KAIROS_TEST_OLDER_RELEASE"
 
-AnyDistribution = Distribution | K3sRelease
+AnyDistribution = Distribution | K3sRelease | K0sRelease
 
 
 def selected_distribution() -> AnyDistribution:
@@ -40,4 +41,6 @@ def _engine() -> str:
 def _read(directory: Path) -> AnyDistribution:
     if _engine() == K3sRelease.engine:
         return K3sRelease.read(directory)
+    if _engine() == K0sRelease.engine:
+        return K0sRelease.read(directory)
     raise LabError(f"{ENGINE} is {_engine()!r}. Set it to k3s, k0s or kubeadm")
