@@ -5,20 +5,24 @@ from __future__ import annotations
 import secrets
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.operator_key import VARIABLE, key_files, read_keys
 from kairos_core.crypto.identity import Identity
-from kairos_core.errors import ControlError
+from kairos_core.errors import ControlError, ProtocolError
 from kairos_core.ledger.entry import unpack
 from kairos_core.model import PeerId
 from kairos_core.trust.secret_versions import SecretVersionSigner, has_inherited_secret
-from kairos_core.trust.signed_orders import GENERATION, VALUE, Order, OrderBook, sign_order
+from kairos_core.trust.signed_orders import GENERATION, VALUE, Order, OrderBook, decode_order, sign_order
 
-__all__ = ["Signer"]
+if TYPE_CHECKING:
+    from kairos_sdk.blobs.store import Blob
+
+__all__ = ["Order", "Signer"]
 
 AT_ONCE = 3
 """Orders per request: this many orders of the maximum size fit into a request body."""
@@ -118,9 +122,47 @@ class Signer:
         book = read_book(client)
         return book.signed_values(prefix) if book is not None else {}
 
-    def set_value(self, key: str, value: Any) -> None:
-        """Sign a value with the operator key and send it to the agent. None deletes the value. Raises ControlError."""
-        self.send(self.sign(VALUE, key, {} if value is None else {"value": value}))
+    def set_value(self, key: str, value: Any, *, files: Sequence[Blob] = ()) -> None:
+        """Sign a value with the operator key and send it to the agent. None deletes the value. Raises ControlError.
+
+        The value returns in a rebuild, with its `files`. For the key `NAME/…`, they must be in a `BlobStore` at
+        `JobHost.files_directory / NAME`, which the peer service NAME serves. A mapping within the value may also name
+        files itself, as `"files": [[SHA-256 as bytes, size], …]`.
+        """
+        body = {} if value is None else {"value": value}
+        if body and files:
+            body["files"] = [[bytes.fromhex(each.digest), each.size] for each in files]
+        self.send(self.sign(VALUE, key, body))
+
+    @staticmethod
+    def verify_export(export: Mapping[str, Any], keys: Sequence[Identity]) -> tuple[list[Order], list[Order]]:
+        """Split a result of `JobHost.export_orders` into the orders that one of these keys has signed, and the others.
+
+        Raises ControlError if it is malformed.
+        """
+        try:
+            books = [OrderBook(key.peer_id, bytes.fromhex(export.get("network", ""))) for key in keys]
+            orders = [decode_order(b64decode(each)) for each in export.get("orders", ())]
+        except (ValueError, TypeError, ProtocolError):
+            raise ControlError("the signed orders in the backup are damaged. Use another backup") from None
+        for book in books:
+            for order in orders:
+                with suppress(ProtocolError):
+                    book.take(order.raw)
+        valid = {order.raw: order for book in books for order in book}
+        return list(valid.values()), [each for each in orders if each.raw not in valid]
+
+    def adopt(self, orders: Iterable[Order]) -> None:
+        """Sign verified orders of another network for this one. Raises ControlError.
+
+        Each keeps its serial, so it replaces only what is older than itself, however often it is adopted.
+        """
+        newer = []
+        for order in orders:
+            held = self.book.get(order.kind, order.subject)
+            if held.serial < order.serial if held else order.body:
+                newer.append(sign_order(order, self.key, self.network))
+        self.send(*newer)
 
     def amend_value(self, key: str, old: Any, new: Any, *, priority: int) -> bool:
         """Replace a signed value only if the value is still `old`. Return True on success. Raises ControlError.

@@ -335,6 +335,14 @@ class JobHost(ABC):
         """Like `values`, but return the values signed with the operator key, which no member can change."""
         return {}
 
+    def named_files(self) -> Mapping[str, Sequence[tuple[str, int]]]:
+        """Return the SHA-256 and the size of each file that a signed value names, by the value's key."""
+        return {}
+
+    def export_orders(self) -> Mapping[str, Any]:
+        """Return the signed orders in JSON types, for a backup. `Signer.verify_export` reads them."""
+        return {}
+
     @abstractmethod
     def changes(self) -> AsyncIterator[None]:
         """Yield immediately, then whenever the job's data may have changed. Several changes may cause one yield."""

@@ -36,7 +36,7 @@ from kairos_core.runtime.plugin_hosts import publish_topic, read_topic
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 from kairos_core.runtime.sessions import Sessions
 from kairos_core.settings import SecretStr
-from kairos_core.trust.signed_orders import OrderBook
+from kairos_core.trust.signed_orders import VALUE, OrderBook
 
 logger = logging.getLogger(__name__)
 
@@ -276,6 +276,13 @@ class NodeJobHost(JobHost):
 
     def signed_values(self, prefix: str) -> Mapping[str, Any]:
         return self._book.signed_values(prefix) if self._book is not None else {}
+
+    def named_files(self) -> Mapping[str, Sequence[tuple[str, int]]]:
+        orders = self._book.of(VALUE) if self._book is not None else {}
+        return {key: files for key, order in orders.items() if (files := order.files)}
+
+    def export_orders(self) -> Mapping[str, Any]:
+        return self._book.export() if self._book is not None else {}
 
     async def changes(self) -> AsyncIterator[None]:
         async for _ in self._driver.changes():

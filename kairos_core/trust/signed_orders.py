@@ -13,6 +13,7 @@ accepted from the network, and any order of the current key replaces an inherite
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -56,10 +57,26 @@ class Order:
     body: Mapping[str, Any] = field(default_factory=dict, repr=False)
     raw: bytes = field(default=b"", repr=False)
 
+    @property
+    def files(self) -> list[tuple[str, int]]:
+        """The SHA-256, in hexadecimal, and the size of each file that this order names. See `Signer.set_value`."""
+        return list(dict.fromkeys(_files_in(self.body)))
+
     def is_over(self, unix_now: float) -> bool:
         """Return True if the order's expiry time (`until`) has passed. A revocation never expires."""
         until = self.body.get("until")
         return self.kind != REVOKE and isinstance(until, int) and until <= unix_now
+
+
+def _files_in(fields: Mapping[str, Any]) -> Iterator[tuple[str, int]]:
+    for name, value in fields.items():
+        if isinstance(value, Mapping):
+            yield from _files_in(value)
+        elif name == "files" and isinstance(value, list):
+            for each in value:
+                match each:
+                    case [bytes(digest), int(size)] if len(digest) == 32:
+                        yield digest.hex(), size
 
 
 def sign_order(order: Order, key: Identity, network: bytes) -> Order:
@@ -127,6 +144,11 @@ class OrderBook:
         """Return the key-value pairs set by signed orders whose keys start with `prefix`. The prefix is removed."""
         found = (order for key, order in self.of(VALUE).items() if key.startswith(prefix) and "value" in order.body)
         return {order.subject.removeprefix(prefix): order.body["value"] for order in found}
+
+    def export(self) -> dict[str, Any]:
+        """Return the orders in JSON types, without those about the network's secret."""
+        orders = [b64encode(each.raw).decode() for each in self if each.kind not in SECRET_VERSION_KINDS]
+        return {"network": self.network.hex(), "orders": orders}
 
     def is_inherited(self, order: Order) -> bool:
         """Return True if this stored order was signed with a former operator key."""
