@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
     from kairos_core.interfaces.action import DashboardAction
     from kairos_core.interfaces.job import Job
+    from kairos_core.interfaces.loss import LossHandler
     from kairos_core.interfaces.peer_service import PeerService
     from kairos_core.settings import Settings
 
@@ -136,3 +137,8 @@ def register_commands(register: Register[click.Command]) -> None:
 @hookspec
 def register_actions(register: Register[Sequence[DashboardAction]]) -> None:
     """Register commands that the dashboard of `kairos bridge` may run. The factory returns `DashboardAction`s."""
+
+
+@hookspec
+def register_loss_handler(register: Register[LossHandler]) -> None:
+    """Register what commands do for a plugin's data before they give up a machine, and after a loss or a rebuild."""

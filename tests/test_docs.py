@@ -346,7 +346,7 @@ def test_the_list_of_public_modules_is_current() -> None:
 
 def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> None:
     checks = rows(DOCS / "reference" / "plugins.md")
-    for kind in set(Kind) - {Kind.COMMANDS, Kind.ROUTES, Kind.ACTIONS}:  # these have no conformance check
+    for kind in set(Kind) - {Kind.COMMANDS, Kind.ROUTES, Kind.ACTIONS, Kind.LOSS_HANDLER}:  # no conformance check
         module, _, function = checks[kind.value][0].strip("`").rpartition(".")
         assert callable(getattr(import_module(module), function))
 

@@ -28,6 +28,7 @@ BUILT_IN = {
     Kind.ROUTES: "dashboard",
     Kind.COMMANDS: "vpn",
     Kind.ACTIONS: "dashboard",
+    Kind.LOSS_HANDLER: "volumes",
 }
 
 

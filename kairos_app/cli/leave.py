@@ -8,11 +8,12 @@ from pathlib import Path
 import click
 
 from kairos_app.api.client import ApiClient, HungAgentError
+from kairos_app.cli.loss_handlers import plan_loss, save_before_loss, warn_of_losses
 from kairos_app.cli.options import api_option, json_option, state_option
 from kairos_app.cli.output import print_result, printable, text_beside_json
-from kairos_app.cli.plugin_commands import run_before_loss, warn_of_losses
 from kairos_app.cli.progress import Progress, no_wait_option, timeout_option
 from kairos_core.errors import ControlError
+from kairos_core.interfaces.loss import Loss
 
 
 @click.command()
@@ -34,9 +35,9 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool, no_wait: 
             with suppress(ControlError):  # an agent that cannot report its status may still be able to leave
                 warn_of_losses(api, client.get("status")["me"]["peer"])
         else:
-            peer = client.get("status")["me"]["peer"]
-            run_before_loss(api, peer, dry_run=True, wait=timeout)
-            run_before_loss(api, peer, dry_run=False, wait=timeout)
+            loss = Loss(api=api, peer=client.get("status")["me"]["peer"], will_save=True, timeout=timeout)
+            plan_loss(loss)
+            save_before_loss(loss)
     answer = client.post({"force": force}, "leave")
     if no_wait:
         text = "This machine is leaving the network. To follow it: kairos status --watch"

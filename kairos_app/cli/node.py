@@ -14,13 +14,15 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.key_holders import key_holder_reason
 from kairos_app.cli.leave import wait_until_left
+from kairos_app.cli.loss_handlers import plan_loss, recover, save_before_loss
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, print_result, printable, text_beside_json
-from kairos_app.cli.plugin_commands import plugin_command_names, run_after_loss, run_before_loss
+from kairos_app.cli.plugin_commands import plugin_command_names
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
 from kairos_core.errors import ControlError, KairosError
+from kairos_core.interfaces.loss import Loss, Recovery
 from kairos_core.trust.signed_orders import ROLE
 
 Removal = Mapping[str, Any]
@@ -71,16 +73,16 @@ def remove(  # noqa: PLR0913 - one parameter for each option
         raise ControlError(removal["refusal"])
     if removal["state"] == "present":
         signer = None if removal["is_me"] else Signer.find(client, "remove a machine")
-        will_save = removal["alive"] and not force
+        loss = Loss(api=api, peer=removal["peer"], will_save=removal["alive"] and not force, timeout=wait)
         with text_beside_json(as_json):
             click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal)))))
-            run_before_loss(api, removal["peer"], dry_run=True, wait=wait if will_save else 0)
+            plan_loss(loss)
         warn_of_activities(client, [removal["peer"]])
         if not dry_run:
             confirm(f"Remove {_label(removal)}?", yes=yes)
-            if will_save:
+            if loss.will_save:
                 with text_beside_json(as_json):
-                    run_before_loss(api, removal["peer"], dry_run=False, wait=wait)
+                    save_before_loss(loss)
             _request(client, signer, removal)
             removal = {**removal, "state": "removing"}
     elif dry_run:
@@ -102,7 +104,7 @@ def remove(  # noqa: PLR0913 - one parameter for each option
 def _recover(api: str | None, *, yes: bool, as_json: bool) -> None:
     if yes or not as_json:  # a program that reads the JSON cannot answer questions
         with text_beside_json(as_json):
-            run_after_loss(api, yes=yes)
+            recover(Recovery(api=api, yes=yes))
 
 
 def _plan(removal: Removal) -> Iterator[str]:
@@ -220,7 +222,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
         signer = Signer.find(client, "replace a machine")
         with text_beside_json(as_json):
             click.echo("\n".join(map(printable, _replacement_plan(client, plan))))
-            run_before_loss(api, plan["peer"], dry_run=True, wait=0)
+            plan_loss(Loss(api=api, peer=plan["peer"]))
         warn_of_activities(client, [plan["peer"], plan["successor"]])
         if not dry_run:
             confirm(f"Replace {_label(plan)}?", yes=yes)

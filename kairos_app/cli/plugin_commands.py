@@ -4,13 +4,11 @@ A plugin declares a command in the entry point group `kairos.commands`, as `"NAM
 The optional SECTION is a key of `command_table.SECTIONS`; `[SECTION, linux]` marks a command that needs Linux, and
 `[SECTION, everyday]` one that `kairos --help` lists. The module implements `register_commands`, and is imported only
 when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos
-doctor` check other machines. Each `before-loss.NAME` runs before a command gives up a machine, and each
-`after-loss.NAME` afterwards. `init.from` returns the cluster's file for `kairos init --from`.
+doctor` check other machines. `init.from` returns the cluster's file for `kairos init --from`.
 """
 
 from __future__ import annotations
 
-import inspect
 import re
 from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder
@@ -21,7 +19,8 @@ from typing import TYPE_CHECKING
 import click
 
 from kairos_app.cli.command_table import ALIASES, COMMANDS, FOR_NODES, SECTIONS
-from kairos_core.errors import KairosError, PluginError
+from kairos_core.deprecation import keep_old_names
+from kairos_core.errors import PluginError
 
 if TYPE_CHECKING:
     from kairos_core.registry.providers import Provider
@@ -71,45 +70,38 @@ def find_plugin_command(name: str) -> Provider | None:
     return _load((*declaring, *_undeclared())).get(name)
 
 
-def run_before_loss(api: str | None, peer: str, *, dry_run: bool, wait: float) -> None:
-    """Let plugins save what is on a machine, or with `dry_run` print their part of the plan. Raises KairosError."""
-    for name in plugin_command_names("before-loss"):
-        if offer := find_plugin_command(f"before-loss.{name}"):
-            click.get_current_context().invoke(offer.create(), api=api, peer=peer, dry_run=dry_run, wait=wait)
+@cache
+def loss_handler_offers() -> dict[str, Provider]:
+    """Return the providers of the hook `register_loss_handler`, by name."""
+    from kairos_core.registry.registry import load_plugins
+
+    plugins = _installed().select(group="kairos.plugins")
+    points = [point for point in plugins if _may_implement(point, b"register_loss_handler")]
+    return load_plugins(found=points).offers("loss_handler")
 
 
-def warn_of_losses(api: str | None, peer: str) -> None:
-    """Let plugins say what is lost with a machine that is given up at once. Their errors must not prevent that."""
-    from kairos_app.cli.output import printable
+def fetch_cluster_file(  # noqa: PLR0913 - the options of the command
+    destination: str, *, name: str, endpoint: str, region: str, ca: str, same_network: bool = True
+) -> str:
+    """Return the text of the cluster's file from the copy outside the cluster. Raises KairosError.
 
-    for name in plugin_command_names("before-loss"):
-        try:
-            if offer := find_plugin_command(f"before-loss.{name}"):
-                click.get_current_context().invoke(offer.create(), api=api, peer=peer, dry_run=True, wait=0)
-        except KairosError as error:
-            click.echo(printable(f"Warning: the plugin {name} cannot say what is lost: {error}"), err=True)
+    Without `same_network`, the file gets a new token, for a rebuild.
+    """
+    if (offer := find_plugin_command("init.from")) is None:
+        raise PluginError("--from needs the plugin fleet. Run: kairos plugins install --official fleet")
+    options = {"name": name, "endpoint": endpoint, "region": region, "ca": ca, "same_network": same_network}
+    return str(click.get_current_context().invoke(offer.create(), destination=destination, **options))
 
 
 def run_after_loss(api: str | None, *, yes: bool, destination: Destination | None = None) -> None:
     """Let plugins deal with what was on a machine that the current command has removed or replaced.
 
-    `destination` is a copy outside the cluster, with its credentials. Commands with such a parameter restore from it.
+    `destination` is a copy outside the cluster, with its credentials.
     """
-    for name in plugin_command_names("after-loss"):
-        if offer := find_plugin_command(f"after-loss.{name}"):
-            command = offer.create()
-            arguments: dict[str, object] = {"api": api, "yes": yes}
-            if destination is not None and "destination" in inspect.signature(command.callback).parameters:
-                arguments["destination"] = destination
-            click.get_current_context().invoke(command, **arguments)
+    from kairos_app.cli.loss_handlers import recover
+    from kairos_core.interfaces.loss import Recovery
 
-
-def fetch_cluster_file(destination: str, *, name: str, endpoint: str, region: str, ca: str) -> str:
-    """Return the text of the cluster's file from the copy outside the cluster. Raises KairosError."""
-    if (offer := find_plugin_command("init.from")) is None:
-        raise PluginError("--from needs the plugin fleet. Run: kairos plugins install --official fleet")
-    options = {"name": name, "endpoint": endpoint, "region": region, "ca": ca}
-    return str(click.get_current_context().invoke(offer.create(), destination=destination, **options))
+    recover(Recovery(api=api, yes=yes, destination=destination))
 
 
 def undeclared_commands() -> dict[str, Provider]:
@@ -144,7 +136,7 @@ def _load(points: tuple[EntryPoint, ...]) -> dict[str, Provider]:
 
 def forget_commands() -> None:
     """Clear the cached lists of plugin commands. Tests call this after they install a plugin."""
-    for cached in (_installed, _undeclared, _load):
+    for cached in (_installed, _undeclared, _load, loss_handler_offers):
         cached.cache_clear()
 
 
@@ -153,6 +145,10 @@ def may_offer_commands(point: EntryPoint) -> bool:
 
     Reading the file takes microseconds; importing every plugin would add a quarter of a second to `kairos --help`.
     """
+    return _may_implement(point, b"register_commands")
+
+
+def _may_implement(point: EntryPoint, hook: bytes) -> bool:
     try:
         spec: ModuleSpec | None = None
         for part in point.module.split("."):  # importlib.util.find_spec would import the parent packages
@@ -164,4 +160,7 @@ def may_offer_commands(point: EntryPoint) -> bool:
         source = Path(str(spec.origin)).read_bytes()
     except Exception:  # loading the plugin will report the error
         return True
-    return b"register_commands" in source or b"import *" in source
+    return hook in source or b"import *" in source
+
+
+keep_old_names(__name__)

@@ -1,19 +1,44 @@
-"""`kairos create-config --renew`: adds the current network secret to a cloud-config, so it works after a rotation."""
+"""Replaces the token in a cloud-config: after a rotation of the secret, or for a rebuild."""
 
 from __future__ import annotations
 
+import secrets
 from dataclasses import replace
 from pathlib import Path
 
+import yaml
+
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.signing import Signer
-from kairos_core.agent.assembly import network_block
+from kairos_core.agent.assembly import network_block, operator_of
 from kairos_core.config import parse_config
 from kairos_core.crypto.keyring import Keyring
-from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, format_token, parse_token
+from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, compact, format_token, new_token, parse_token
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
 from kairos_core.registry.registry import load_plugins
+
+__all__ = ["config_for_rebuild"]
+
+
+def config_for_rebuild(text: str, rebuilds: str) -> str:
+    """Return a cloud-config for a new network, with the same settings, comments and operator key. Raises KairosError.
+
+    `rebuilds` names the old cluster; see `ConfigSummary.rebuilds`.
+    """
+    p2p = network_block(parse_config([("the cluster's file", text)], load_plugins().sections()))
+    written = compact(p2p.network_token.get_secret_value())
+    old = parse_token(written)
+    terms = old.kairos or Terms()
+    version = VERSION_WITH_SECRETS if terms.approve else 1
+    terms = replace(terms, version=version, operator=operator_of(p2p), secrets=(), rebuilds=rebuilds)
+    new = format_token(replace(new_token(secrets.choice, old.otp.crypto.interval), kairos=terms))
+    if written in text:
+        return text.replace(written, new)
+    for scalar in yaml.scan(text):  # the token spans several lines
+        if isinstance(scalar, yaml.ScalarToken) and compact(scalar.value) == written:
+            return text.replace(text[scalar.start_mark.index : scalar.end_mark.index].rstrip(), new)
+    raise ConfigError("cannot find the token in the cluster's file. Add --same-network, and replace the token by hand")
 
 
 def renewed_config(file: Path, client: ApiClient) -> str:

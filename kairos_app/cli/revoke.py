@@ -11,9 +11,9 @@ import click
 
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.key_holders import key_holder_reason
+from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
-from kairos_app.cli.plugin_commands import warn_of_losses
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.rotate import CONFIRMATION_TIME, RotationPlan, find_row, plan_rotation, rotate
 from kairos_app.cli.signing import Signer

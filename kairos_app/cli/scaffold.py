@@ -56,7 +56,7 @@ PATTERNS = {
     "peer_service": Pattern("service", PeerService, "peer_services.check_peer_service", template="peer_service"),
 }
 
-_WITHOUT_CLASS = {"commands": "command", "routes": "routes", "actions": "actions"}
+_WITHOUT_CLASS = {"commands": "command", "routes": "routes", "actions": "actions", "loss_handler": "loss_handler"}
 """The template for each kind of plugin that has no abstract class."""
 
 

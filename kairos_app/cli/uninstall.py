@@ -14,7 +14,7 @@ import click
 from kairos_app.api.agent_address import DEFAULT_ENDPOINTS
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.engine import configuration, configured_engine
-from kairos_app.cli.plugin_commands import warn_of_losses
+from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.progress import confirm, yes_option
 from kairos_app.cli.start import DEFAULT_RUN
 from kairos_app.install import trial_service

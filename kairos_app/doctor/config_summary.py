@@ -35,6 +35,7 @@ class ConfigSummary:
     warnings: tuple[str, ...]
     settings: Mapping[str, Any] = field(repr=False)  # the validated sections of the plugins, by path
     operator: PeerId | None = None  # the public operator key
+    rebuilds: str = ""  # names the cluster whose outside copy this file was made from
 
 
 def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
@@ -62,4 +63,5 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         warnings=config.warnings,
         settings=config.settings,
         operator=operator_of(p2p),
+        rebuilds=terms.rebuilds,
     )

@@ -37,7 +37,7 @@ from kairos_core.registry.builtin_names import (
     wants_approved_routes,
     wants_firewall,
 )
-from kairos_core.registry.providers import Kind, Provider
+from kairos_core.registry.providers import FOR_COMMANDS, Kind, Provider
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.registry.selection import selected_names
 from kairos_core.settings import SecretStr
@@ -194,7 +194,7 @@ def _discoveries(
 
 def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tuple[str, ...]]:
     p2p = network_block(config)
-    kinds: list[Kind] = [each for each in Kind if each not in (Kind.ENGINE, Kind.COMMANDS)]
+    kinds: list[Kind] = [each for each in Kind if each not in (Kind.ENGINE, *FOR_COMMANDS)]
     if kind == "node":
         return {each: selected_names(each, config, p2p, plugins) for each in (*kinds, Kind.ENGINE)}
     # A bridge joins the network, but runs no Kubernetes.

@@ -89,6 +89,8 @@ class Terms:
     approve: bool = False
     subnet: str = field(default="", kw_only=True)
     """The VPN's address pool, for a bridge that has only the token. Nodes and the checksum ignore it."""
+    rebuilds: str = field(default="", kw_only=True)
+    """Names the cluster that this network was made to rebuild, for `kairos restore`. They ignore it too."""
 
     @property
     def expected(self) -> int | None:
@@ -223,6 +225,7 @@ def _terms(part: _Part) -> Terms:
         secrets=part.secrets("secrets") if part.has("secrets") else (),
         approve=part.has("approve"),
         subnet=part.text("subnet", most=18) if part.has("subnet") else "",
+        rebuilds=part.text("rebuilds", most=64) if part.has("rebuilds") else "",
     )
 
 

@@ -16,7 +16,7 @@ import pluggy
 
 from kairos_core import hookspecs
 from kairos_core.errors import PluginError
-from kairos_core.registry.providers import Kind, Misuse, Provider, Registrar, can_join, sentence
+from kairos_core.registry.providers import FOR_COMMANDS, Kind, Misuse, Provider, Registrar, can_join, sentence
 
 GROUP = "kairos.plugins"
 DISABLED = "named in p2p.plugins.disabled"
@@ -83,7 +83,7 @@ class Loader:
         """Record a provider, and offer it unless it is disabled."""
         name = plain(offer.name)
         if name in self._disabled_providers:
-            if offer.kind is Kind.COMMANDS:
+            if offer.kind in FOR_COMMANDS:
                 record = replace(record, reason="a command, so p2p.plugins.disabled does not apply")
             elif offer.essential:
                 record = replace(record, reason=ESSENTIAL)

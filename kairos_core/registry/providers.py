@@ -15,6 +15,7 @@ from kairos_core.errors import ConfigError, KairosError, PluginError
 from kairos_core.hookspecs import Feature, Traits
 from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
 from kairos_core.interfaces.job import Job
+from kairos_core.interfaces.loss import LossHandler
 from kairos_core.interfaces.peer_service import PeerService
 from kairos_core.settings import Settings, joined, settings_fields
 
@@ -46,6 +47,7 @@ class Kind(StrEnum):
     ROUTES = "routes"
     COMMANDS = "commands"
     ACTIONS = "actions"
+    LOSS_HANDLER = "loss_handler"
 
     @property
     def hook(self) -> str:
@@ -65,6 +67,9 @@ class Kind(StrEnum):
         return "p2p.plugins." + keys.get(self.value, self.value)
 
 
+FOR_COMMANDS = (Kind.COMMANDS, Kind.LOSS_HANDLER)
+"""The kinds that run in commands, which do not read the configuration."""
+
 _TYPES: Mapping[Kind, type] = {
     Kind.DISCOVERY: Discovery,
     Kind.TRANSPORT: Transport,
@@ -76,6 +81,7 @@ _TYPES: Mapping[Kind, type] = {
     Kind.ROUTES: Sequence,
     Kind.COMMANDS: click.Command,
     Kind.ACTIONS: Sequence,
+    Kind.LOSS_HANDLER: LossHandler,
 }
 
 _FEATURES: Mapping[Kind, tuple[Feature, ...]] = {

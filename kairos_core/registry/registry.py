@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from kairos_core.errors import PluginError
 from kairos_core.registry.loader import ESSENTIAL, GROUP, Loader, Record, origin, plain
-from kairos_core.registry.providers import Kind, Model, Provider, joined_model
+from kairos_core.registry.providers import FOR_COMMANDS, Kind, Model, Provider, joined_model
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -124,7 +124,7 @@ class PluginRegistry:
         named = named or [each for each in self.records if plain(name) == plain(each.name)]
         if not named:
             return _not_installed(name, self.records)
-        of_agent = [each for each in named if each.kind != Kind.COMMANDS]
+        of_agent = [each for each in named if each.kind not in FOR_COMMANDS]
         if not of_agent:
             return (
                 f"p2p.plugins.disabled names {name!r}, which is a command or has only commands. Commands do not read "

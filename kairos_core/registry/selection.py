@@ -5,7 +5,7 @@ from __future__ import annotations
 from kairos_core.config import P2P, Config
 from kairos_core.hookspecs import Feature
 from kairos_core.registry.builtin_names import DEFAULT_OFFERS, RESERVED, feature_of, switches
-from kairos_core.registry.providers import Kind, Provider
+from kairos_core.registry.providers import FOR_COMMANDS, Kind, Provider
 from kairos_core.registry.registry import PluginRegistry
 
 _NETWORK_ORDER: tuple[Feature, ...] = ("overlay", "elastic-ip")
@@ -24,7 +24,7 @@ def selected_names(kind: Kind, config: Config, p2p: P2P, plugins: PluginRegistry
     if kind is Kind.JOB:
         essential = (offer for offer in plugins.offers(kind).values() if offer.essential)
         return tuple(dict.fromkeys(offer.name for offer in (*plugins.select(kind, p2p.plugins.jobs), *essential)))
-    if kind in (Kind.PEER_SERVICE, Kind.ROUTES, Kind.COMMANDS, Kind.ACTIONS):
+    if kind in (Kind.PEER_SERVICE, Kind.ROUTES, Kind.ACTIONS, *FOR_COMMANDS):
         return tuple(plugins.offers(kind))
     named = {
         Kind.TRANSPORT: p2p.plugins.transport,

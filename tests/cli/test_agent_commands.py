@@ -321,6 +321,8 @@ def losses(monkeypatch: pytest.MonkeyPatch) -> None:
         "before-loss.volumes": SimpleNamespace(create=lambda: name_loss),
     }
     monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
+    monkeypatch.setattr(plugin_commands, "undeclared_commands", lambda: offers)
+    monkeypatch.setattr(plugin_commands, "loss_handler_offers", dict)
 
 
 @pytest.mark.usefixtures("losses")

@@ -34,6 +34,8 @@ def removal(monkeypatch):
     monkeypatch.setattr(local_volumes, "local_volumes", volumes)
     offers = {"after-loss.volumes": SimpleNamespace(create=lambda: recover)}
     monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
+    monkeypatch.setattr(plugin_commands, "undeclared_commands", lambda: offers)
+    monkeypatch.setattr(plugin_commands, "loss_handler_offers", dict)
     return removal
 
 
@@ -86,6 +88,8 @@ def calls(removal, monkeypatch):
 
     offers = {"before-loss.volumes": SimpleNamespace(create=lambda: save)}
     monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
+    monkeypatch.setattr(plugin_commands, "undeclared_commands", lambda: offers)
+    monkeypatch.setattr(plugin_commands, "loss_handler_offers", dict)
     monkeypatch.setattr(node, "_request", lambda *_: calls.append("remove"))
     return calls
 
@@ -128,6 +132,8 @@ def test_only_a_plugin_with_the_parameter_gets_the_copy_outside_the_cluster(monk
     offers = {f"after-loss.{each.name}": SimpleNamespace(create=lambda each=each: each) for each in (older, newer)}
     monkeypatch.setattr(plugin_commands, "plugin_command_names", lambda group: ["older", "newer"])
     monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
+    monkeypatch.setattr(plugin_commands, "undeclared_commands", lambda: offers)
+    monkeypatch.setattr(plugin_commands, "loss_handler_offers", dict)
     with click.Context(older):
         plugin_commands.run_after_loss(None, yes=True, destination="/mnt/nas")
     assert calls == ["older", "/mnt/nas"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import re
 import shlex
 import sys
@@ -13,6 +14,7 @@ from typing import Any
 
 import click
 
+from kairos_app.api.clusters import remember_cluster
 from kairos_app.cli.output import print_or_save
 from kairos_app.cli.plugin_commands import fetch_cluster_file
 from kairos_app.cli.progress import ask, yes_option
@@ -63,7 +65,8 @@ sh -c "$script" install.sh "$from" &&
 @click.option(
     "--output", type=click.Path(path_type=Path, dir_okay=False), help="With --cloud-init: write to this new file."
 )
-@click.option("--from", "source", metavar="DESTINATION", help="Fetch a lost cluster's file from its outside copy.")
+@click.option("--from", "source", metavar="DESTINATION", help="Rebuild a cluster: use the file in its outside copy.")
+@click.option("--same-network", is_flag=True, help="With --from: keep the token, to reach a cluster that still runs.")
 @click.option("--endpoint", default="", metavar="URL", help="With --from: the URL of the S3 service.")
 @click.option("--ca", default="", metavar="FILE", help="With --from: the certificate of that service's private CA.")
 @click.option("--region", default="", help="With --from: the region of the bucket.")
@@ -85,11 +88,15 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     service = {name: chosen.pop(name, "") for name in ("endpoint", "region", "ca")}
     if source is None and any(service.values()):
         raise click.UsageError("--endpoint, --region and --ca need --from.")
+    same_network = chosen.pop("same_network", False)
     choices = Choices(**chosen)
+    if same_network and (source is None or choices.nodes is not None):
+        raise click.UsageError("--same-network needs --from, and cannot be combined with --nodes.")
     if source is not None:
         if cloud_init:
             raise click.UsageError("run the command first with --from, and then with --cloud-init.")
-        _fetch(path, choices, source, service)
+        _require_free(path, may_ask=sys.stdin.isatty() and not (yes or same_network))
+        _fetch(path, choices, source, service, same_network=same_network)
         return
     config = ConfigFile.read(path)
     if join and not (config and config.summary.quorum):  # without a quorum in the token, minimum_nodes sets the quorum
@@ -124,22 +131,54 @@ def _suggest_deploy(path: Path) -> None:
     click.echo(runnable(f"Next: kairos deploy{option} USER@HOST..."), err=True)
 
 
-def _fetch(path: Path, choices: Choices, source: str, service: dict[str, str]) -> None:
-    """Save the file of a lost cluster. Raises KairosError."""
-    if path.exists():
-        raise ConfigError(f"{path} exists, and was not changed. Name a new file with --config.")
-    config = ConfigFile.parse(path, fetch_cluster_file(source, name=choices.name or "", **service))
+def _require_free(path: Path, *, may_ask: bool) -> None:
+    """Raise ConfigError if the file exists, unless the user lets it be set aside."""
+    if path.exists() and not (may_ask and ask(f"{path} exists. Is its cluster lost, so that it can be set aside?")):
+        raise ConfigError(
+            f"{path} exists, and was not changed. If its cluster is lost, move the file away. To keep both clusters, "
+            "as for a drill, add --cluster NAME. Or name a new file with --config."
+        )
+
+
+def _set_aside(path: Path) -> None:
+    names = (path.with_name(f"{path.name}.old-{number}") for number in itertools.count(1))
+    target = next(each for each in names if not each.exists())
+    try:
+        path.rename(target)
+    except OSError as error:
+        raise ConfigError(f"cannot rename {path}: {error.strerror}. Name a new file with --config.") from None
+    click.echo(f"The former file is now {target}.", err=True)
+
+
+def _fetch(path: Path, choices: Choices, source: str, service: dict[str, str], *, same_network: bool) -> None:
+    """Save the file from an outside copy. Raises KairosError."""
+    text = fetch_cluster_file(source, name=choices.name or "", same_network=same_network, **service)
+    config = ConfigFile.parse(path, text)
     if choices.nodes is not None:
         config = config.for_nodes(choices.nodes)
     choices.check_against(config)
+    if path.exists():
+        _set_aside(path)
     config.save()
     click.echo(f"Wrote {path}. Keep it secret: it contains the network token.", err=True)
+    # Without this option, the next command could reach another cluster of this user.
+    cluster = remember_cluster(path, config.summary.network_id)
+    selection = [] if cluster.is_default else ["--cluster", cluster.name]
+    if same_network:
+        config.mark_deployed()
+        click.echo(runnable(f"Next: {shlex.join(['kairos', 'get-kubeconfig', '--merge', *selection])}"), err=True)
+        return
+    click.echo("The token is new, so the new cluster never meets the old one.", err=True)
+    click.echo("If you have lost only this computer, delete the file, and add --same-network.", err=True)
+    if getattr(config.summary.settings.get("kubevip"), "eip", None):
+        click.echo("Warning: the file has the old cluster's elastic IP. Keep a drill off that LAN.", err=True)
     if choices.nodes is None and (needed := config.summary.nodes_to_start) > 1:
         advice = "For fewer, delete the file, and run this command again with --nodes N."
         click.echo(f"The new cluster needs at least {needed} machines. {advice}", err=True)
     _suggest_deploy(path)
     options = [f"--{name}={value}" for name, value in service.items() if value]
-    click.echo(runnable(f"Then: kairos restore {shlex.join([source, *options])}"), err=True)
+    click.echo(runnable(f"Then: kairos restore {shlex.join([source, *options, *selection])}"), err=True)
+    click.echo("For a rehearsal, add --drill to that command.", err=True)
 
 
 def user_data(config: ConfigFile, release_url: str | None, *, join: bool = False) -> str:

@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import Job, PeerService, Register, hookimpl
+from kairos_core.interfaces.loss import LossHandler
 from kairos_fleet.job import FleetJob, FleetService
 from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
@@ -43,7 +44,6 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 def register_commands(register: Register[click.Command]) -> None:
     register("apply", lambda: import_module("kairos_fleet.cli.apply").apply)
     register("backup", lambda: import_module("kairos_fleet.cli.backup").group)
-    register("before-loss.fleet", lambda: import_module("kairos_fleet.cli.before_loss").warn_of_last_backup)
     register("init.from", lambda: import_module("kairos_fleet.cli.offsite_restore").cluster_file)
     register("upgrade", lambda: import_module("kairos_fleet.cli.upgrade").group)
     register("rollout", lambda: import_module("kairos_fleet.cli.rollout").group)
@@ -60,3 +60,8 @@ def register_commands(register: Register[click.Command]) -> None:
 @hookimpl
 def register_actions(register: Register[Sequence[Any]]) -> None:
     register(NAME, lambda: import_module("kairos_fleet.dashboard_actions").ACTIONS)
+
+
+@hookimpl
+def register_loss_handler(register: Register[LossHandler]) -> None:
+    register(NAME, lambda: import_module("kairos_fleet.cli.before_loss").FleetLossHandler())

@@ -86,6 +86,7 @@ class Fleet:
             "blob": self.blobs.serve,
             "ping": partial(answer_ping, host),
             "settings-key": self._serve_settings_key,
+            "rebuild-task": lambda _, request: self.run_rebuild_task(request),
             "master-settings": self.definitions.serve_master_settings,
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             "usage": lambda *_: self.usage.of(host.me.peer),
@@ -165,6 +166,13 @@ class Fleet:
         if task.cancelled():
             raise FleetError("the agent has stopped the operation. Try again")
         return {"done": True, "result": task.result()}
+
+    async def run_rebuild_task(self, request: Message) -> Message:
+        """Start or continue a signed task of a rebuild, and answer like `poll`. Raises KairosError."""
+        from kairos_fleet.offsite.rebuild_tasks import carry_out, verify_task  # noqa: PLC0415 - rarely needed
+
+        task = verify_task(self.host, request)
+        return await self.poll(f"rebuild {task}", partial(carry_out, self.host, self.blobs, task))
 
     def _served_uid(self) -> str | None:
         """Return the cluster's UID, "" if it is unknown, and None while a restore may be bringing another one."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from base64 import b64decode
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
@@ -31,7 +32,10 @@ async def _list(call: Call) -> Response:
     backups = (await fleet_of(call.control)).backups
     listed = [_document(each) for each in await backups.listing()]
     offsite = read_state(backups).to_json()
-    return json_response({"scope": backups.holdings.scope, "backups": listed, "offsite": offsite})
+    paths = [os.path.abspath(each) for each in backups.host.config_paths]  # noqa: ASYNC240 - reads no file
+    return json_response(
+        {"scope": backups.holdings.scope, "backups": listed, "offsite": offsite, "config_paths": paths}
+    )
 
 
 async def _create(call: Call) -> Response:
@@ -99,6 +103,20 @@ async def _fetch_blob(call: Call) -> Response:
         return ""
 
     return json_response(await fleet.poll(f"blob {blob.digest}", fetch))
+
+
+async def _rebuild_task(call: Call) -> Response:
+    from kairos_fleet.messages import ask  # noqa: PLC0415 - keeps the agent's start fast
+
+    fleet = await fleet_of(call.control)
+    body = _body(call, peer=str, text=str, signature=str)
+    try:
+        peer = PeerId.parse(body["peer"])
+    except ValueError:
+        raise Refusal(400, "bad_body", "peer is not a valid peer ID") from None
+    if peer == fleet.host.me.peer:
+        return json_response(await fleet.run_rebuild_task(body))
+    return json_response(await ask(fleet.host, peer, {**body, "request": "rebuild-task"}))
 
 
 async def _inventory(call: Call) -> Response:
@@ -293,4 +311,5 @@ ROLLOUT_ROUTES = (
 RESTORE_ROUTES = (
     Route("GET", "/api/v1/fleet/masters", _masters, "The masters, and the progress of a restore", Document),
     Route("GET", "/api/v1/fleet/candidates", _candidates, "The machines that a master has seen", Document),
+    Route("POST", "/api/v1/fleet/rebuild-tasks", _rebuild_task, "Send a signed task of a rebuild", Document, Document),
 )

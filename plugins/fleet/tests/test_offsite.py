@@ -6,12 +6,12 @@ import time
 from dataclasses import replace
 
 import pytest
-from kairos_fleet.cli import offsite_restore
 from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite import writer
 from kairos_fleet.offsite.cluster_file import open_cluster_file, seal_cluster_file
 from kairos_fleet.offsite.copy import Copy
 from kairos_fleet.offsite.report import TOPIC, Report, State, read_state
+from kairos_fleet.recovery import outside
 
 from kairos_core import Identity, SecretStr
 from kairos_sdk.offsite.destination import Destination
@@ -28,7 +28,7 @@ OUTSIDER = Identity(b"s" * 32)
 @pytest.fixture
 def nas(tmp_path, network, monkeypatch):
     monkeypatch.setattr(writer, "FIRST_RETRY", 0.01)
-    monkeypatch.setattr(offsite_restore, "read_operator_keys", lambda: [network.operator])
+    monkeypatch.setattr(outside, "read_operator_keys", lambda: [network.operator])
     (tmp_path / "nas").mkdir()
     return tmp_path / "nas"
 
@@ -59,8 +59,8 @@ async def download(nas, wanted=None):
 
 
 async def download_from(place, wanted, path):
-    found = await asyncio.to_thread(offsite_restore.find_backup, place, wanted, "")
-    await asyncio.to_thread(offsite_restore.download_backup, place, found, path)
+    found = await asyncio.to_thread(outside.find_backup, place, wanted, "")
+    await asyncio.to_thread(outside.download_backup, place, found, path)
     return found.entry.id
 
 

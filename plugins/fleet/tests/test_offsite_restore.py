@@ -5,14 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from kairos_fleet.cli import offsite_restore
 from kairos_fleet.cli import restore as commands
 from kairos_fleet.client.backups import BackupClient, BackupFile
 from kairos_fleet.offsite.copy import KIND, Entry
+from kairos_fleet.recovery import outside, sources
 from kairos_fleet.restore_requests import Progress
 
 from kairos_app.cli.signing import Signer
-from kairos_core import Snapshot
+from kairos_core import KairosError, Snapshot
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.offsite.index import Index
 from kairos_sdk.offsite.store import StoredFile
@@ -32,11 +32,13 @@ def world(monkeypatch, tmp_path):
     """A new cluster of one master, whose agent accepts only dry runs, and a copy of the lost cluster."""
     world = SimpleNamespace(uid="empty", is_ready=True, indexes=[index_of("lost", "aaaaaaaa")], after_loss=[])
 
+    world.scope = "scope"
+
     def get(*route):
         if route == ("rollouts",):
             return {"cluster": "kairos", "machines": [], "rollouts": [], "definition": {"uid": world.uid}}
         if route in (("backups",), ("fleet", "candidates")):
-            return {"scope": "scope", "peers": []}
+            return {"scope": world.scope, "peers": []}
         if route == ("ledger", "roles"):
             return {}
         progress = asdict(Progress(is_ready=world.is_ready, generation=1))
@@ -46,19 +48,16 @@ def world(monkeypatch, tmp_path):
     def post(body, *_):
         assert body["dry_run"]
 
-    async def indexes(*_):
-        return world.indexes
-
     def restore(*options):
         result = CliRunner().invoke(commands.restore, [str(tmp_path), *options], input="n\n")
         return result.output + str(result.exception or "")
 
     file = BackupFile(blob=Blob("1" * 64, 1), key="key", time=1, snapshot=SNAPSHOT)
     monkeypatch.setattr(commands, "ApiClient", lambda _: SimpleNamespace(get=get, post=post))
-    monkeypatch.setattr(commands, "download_backup", lambda place, found, path: path.touch())
-    monkeypatch.setattr(commands, "run_after_loss", lambda api, yes, destination: world.after_loss.append(destination))
-    monkeypatch.setattr(offsite_restore, "read_operator_keys", lambda: ["key"])
-    monkeypatch.setattr(offsite_restore, "_indexes", indexes)
+    monkeypatch.setattr(sources, "download_backup", lambda place, found, path: path.touch())
+    monkeypatch.setattr(sources, "recover", world.after_loss.append)
+    monkeypatch.setattr(sources, "read_copies", lambda place: outside.Copies(place, world.indexes))
+    monkeypatch.setattr(sources, "find_own_file", lambda _: None)
     monkeypatch.setattr(Signer, "find", lambda *_: None)
     monkeypatch.setattr(BackupClient, "inspect", lambda *_: file)
     monkeypatch.setattr(BackupClient, "listing", lambda _: [])
@@ -69,7 +68,7 @@ def world(monkeypatch, tmp_path):
 @pytest.mark.parametrize("uid", ["empty", "lost"])
 def test_a_dry_run_announces_the_volumes_and_restores_none(world, uid):
     world.uid = uid
-    assert "The volumes of lost machines are restored next" in world.restore("--dry-run", "--yes")
+    assert "The volumes of lost machines are restored next" in world.restore("--dry-run", "--yes", "--force")
     assert not world.after_loss
 
 
@@ -108,3 +107,30 @@ def test_a_lost_cluster_with_another_file_is_named_if_the_copy_also_has_the_runn
 def test_a_mistyped_directory_is_reported_as_missing(tmp_path, options):
     result = CliRunner().invoke(commands.restore, [str(tmp_path / "nsa"), *options])
     assert "nsa does not exist. Name a downloaded backup, or mount" in str(result.exception)
+
+
+def test_an_empty_cluster_with_the_token_of_the_lost_one_is_told_to_get_a_new_one(world):
+    assert "Get a new token with `kairos init --from" in world.restore("--yes")
+
+
+def test_a_cluster_that_was_not_made_from_the_copy_is_replaced_only_by_force(world):
+    world.scope = "unrelated"
+    assert "add --force" in world.restore("--yes")
+
+
+SECOND = "2" * 16
+REBUILT = [index_of("shop", "aaaaaaaa", "first"), index_of(f"shop_{SECOND}", "bbbbbbbb", SECOND)]
+
+
+@pytest.mark.parametrize("rebuilds", ["first", SECOND])
+def test_a_second_rebuild_takes_the_rebuilt_clusters_copy_unless_the_old_one_has_run_on(rebuilds):
+    indexes = [*REBUILT, index_of("blog", "cccccccc", "blog")]
+    assert (
+        outside.choose_backup(indexes, None, "new", rebuilds=rebuilds, superseded=["aaaaaaaa"]).entry.id == "bbbbbbbb"
+    )
+    with pytest.raises(KairosError, match=r"(?s)several clusters.*aaaaaaaa.*bbbbbbbb"):
+        outside.choose_backup(indexes, None, "new", rebuilds=rebuilds, superseded=["an earlier backup"])
+
+
+def test_a_live_cluster_restores_its_own_copy_although_another_was_rebuilt_from_it():
+    assert outside.choose_backup(REBUILT, None, "first", superseded=["aaaaaaaa"]).entry.id == "aaaaaaaa"

@@ -152,7 +152,7 @@ def test_a_command_says_for_what_it_waits_while_a_request_blocks(api, monkeypatc
             reminded.set()
 
     monkeypatch.setattr("kairos_app.cli.progress.REMINDER", 0.01)
-    monkeypatch.setattr(commands, "_say", say)
+    monkeypatch.setattr("kairos_fleet.recovery.restore.say", say)
     monkeypatch.setattr(api, "get", slow_get)
     CliRunner().invoke(commands.restore, ["--yes"])
     assert any(line.startswith("  Still waiting for one to fetch and check the backup (") for line in said)

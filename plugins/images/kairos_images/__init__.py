@@ -7,6 +7,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from kairos_core import Job, PeerService, Register, hookimpl
+from kairos_core.interfaces.loss import LossHandler
 from kairos_images.job import ImagesJob, ImagesService
 from kairos_images.settings import NAME, ImageSettings
 
@@ -32,5 +33,8 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("image", lambda: import_module("kairos_images.cli.commands").group)
-    register("after-loss.images", lambda: import_module("kairos_images.cli.after_loss").name_missing_images)
-    register("before-loss.images", lambda: import_module("kairos_images.cli.before_loss").save_images)
+
+
+@hookimpl
+def register_loss_handler(register: Register[LossHandler]) -> None:
+    register(NAME, lambda: import_module("kairos_images.cli.loss_handler").ImagesLossHandler())

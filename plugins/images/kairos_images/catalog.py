@@ -3,7 +3,8 @@
     images/CLUSTER/NAME   {"name": "shop:1", STATE: {"time", "source", "architectures", "files"}, …}
 
 CLUSTER and NAME are hashes, because a key has at most 128 characters. One value has all states of a tag, so that a push
-changes them at once. It lists every file, so that a node never parses a manifest.
+changes them at once. It lists every file, so that a node never parses a manifest. The outside copy gets those
+files, because the field has the format of `Signer.set_value`.
 
 Each still earlier image has a value of its own, an *extra slot*, with only the state "previous". So any number of them
 fit, and nodes with Kairos 0.3.0 hold and serve them too. Slots are reused, because a deleted value leaves a record.

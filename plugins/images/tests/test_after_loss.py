@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import click
 from click.testing import CliRunner
 from kairos_images.catalog import REGISTRY
-from kairos_images.cli import after_loss
+from kairos_images.cli import after_loss, loss_handler
 from kairos_images.records import read_record
 
 from kairos_core import ControlError
@@ -46,7 +46,7 @@ def test_an_error_does_not_keep_the_volumes_from_being_restored(monkeypatch):
         raise ControlError("no master answers")
 
     monkeypatch.setattr(after_loss, "ApiClient", lambda api: SimpleNamespace(get=fail))
-    name_images = after_loss.name_missing_images
+    name_images = loss_handler.name_missing_images
     restore = click.command("restore")(lambda: name_images.callback(yes=True, api=None, destination="/mnt/nas"))
     result = CliRunner().invoke(restore)
     assert (result.exit_code, "no master answers" in result.stderr) == (0, True)

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from kairos_images.cli import before_loss
+from kairos_images.cli import before_loss, loss_handler
 
 from kairos_app.cli import progress
 
@@ -20,7 +20,7 @@ def run(monkeypatch):
 
     def run(rows, *options):
         monkeypatch.setattr(before_loss, "ApiClient", lambda api: SimpleNamespace(get=lambda _: [rows.pop(0)]))
-        result = CliRunner().invoke(before_loss.save_images, ["peer", "--wait=100", *options])
+        result = CliRunner().invoke(loss_handler.save_images, ["peer", "--wait=100", *options])
         assert not rows
         return result.stdout + str(result.exception or "")
 

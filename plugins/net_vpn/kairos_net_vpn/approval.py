@@ -36,6 +36,8 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
         if held is not None and (other := held.body.get("name", name)) != name:
             raise ConfigError(f"the public key is already used by the WireGuard guest {other!r}. Generate a new key.")
         body = {"name": name, "routes": _networks(guest["routes"])}
+        # Only a rebuild reads these.
+        body |= {field: guest[field] for field in ("address", "endpoint", "keepalive") if guest.get(field)}
         before = next((each.body for each in signer.book.of(GUEST).values() if each.body.get("name") == name), None)
         if before is None or "allow" in before:
             guest.setdefault("allow", ["default"] if before is None else GuestAccess.of(before).texts)

@@ -7,6 +7,7 @@ from importlib import import_module
 from typing import Any
 
 from kairos_core import Network, Register, VpnSettings, hookimpl
+from kairos_core.interfaces.loss import LossHandler
 from kairos_net_vpn.network import VpnNetwork
 
 
@@ -18,3 +19,8 @@ def register_network(register: Register[Network]) -> None:
 @hookimpl
 def register_actions(register: Register[Sequence[Any]]) -> None:
     register("vpn", lambda: import_module("kairos_net_vpn.dashboard_actions").ACTIONS)
+
+
+@hookimpl
+def register_loss_handler(register: Register[LossHandler]) -> None:
+    register("vpn", lambda: import_module("kairos_net_vpn.loss_handler").GuestsLossHandler())

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from kairos_core import Job, PeerService, Register, hookimpl
+from kairos_core.interfaces.loss import LossHandler
 from kairos_notify.job import NotifyJob, NotifyService
 from kairos_notify.naming import NAME
 
@@ -28,4 +29,8 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 @hookimpl
 def register_commands(register: Register[object]) -> None:
     register("notify", lambda: import_module("kairos_notify.commands").group)
-    register("before-loss.notify", lambda: import_module("kairos_notify.commands").warn_of_known_urls)
+
+
+@hookimpl
+def register_loss_handler(register: Register[LossHandler]) -> None:
+    register(NAME, lambda: import_module("kairos_notify.loss_handler").NotifyLossHandler())

@@ -16,7 +16,7 @@ from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import Progress, WholeSeconds, timeout_option
 from kairos_app.cli.signing import Signer
-from kairos_core import ConfigError, ControlError, PeerId
+from kairos_core import ConfigError, ControlError, PeerId, keep_old_names
 from kairos_notify.destinations import (
     DESTINATION_NAME,
     MAX_DESTINATIONS,
@@ -24,6 +24,7 @@ from kairos_notify.destinations import (
     Format,
     key_for,
     parse_destinations,
+    seal_key,
 )
 from kairos_notify.naming import NAME, prefix_of
 from kairos_notify.urls import checked_url, url_warnings
@@ -94,7 +95,9 @@ def add(url: str | None, *, kind: str, name: str | None, silence: int, timeout: 
     key = key_for(signer.key, cluster, url)
     draft = Destination.create(name or "", Format(kind), url, key)
     destination = replace(
-        draft.with_senders(_choose_senders(client), key),
+        draft.with_senders(choose_senders(client), key),
+        operator=str(signer.key.peer_id),
+        operator_key=seal_key(signer.key.peer_id, key),
         name=_name_for(draft, parse_destinations(values)),
         silence=silence if draft.format is Format.NTFY else 0,
     )
@@ -122,7 +125,13 @@ def _listing(client: ApiClient) -> Document:
         raise ControlError("this agent lacks the plugin notify. Upgrade it, or enable the plugin.") from None
 
 
-def _choose_senders(client: ApiClient) -> list[PeerId]:
+def add_command(destination: Destination) -> str:
+    """Return the command that adds a destination again."""
+    return f"kairos notify add URL --name {destination.name} --format {destination.format}"
+
+
+def choose_senders(client: ApiClient) -> list[PeerId]:
+    """Return the machines that should know a destination's URL. Raises ControlError."""
     senders = [PeerId.parse(each) for each in client.post({}, NAME, "senders")]
     if not senders:
         raise ControlError(
@@ -193,7 +202,8 @@ def _duration(seconds: int) -> str:
 @api_option
 def list_destinations(as_json: bool, api: str | None) -> None:
     """Show the destinations, their senders, and the open problems."""
-    listing = _listing(ApiClient(api))
+    client = ApiClient(api)
+    listing = _listing(client)
     destinations = listing["destinations"]
     if as_json:
         print_json(listing)
@@ -212,8 +222,17 @@ def list_destinations(as_json: bool, api: str | None) -> None:
     problems = {(it["code"], it["subject"], it["machine"]): it for each in destinations for it in each["problems"]}
     lines += [f"Open: {each['text']} ({each['code']})" for each in problems.values()]
     lines += [f"Muted for {_duration(end - listing['time'])}: {each}" for each, end in listing["muted"].items()]
+    lines += _lost_in_a_rebuild(client, listing["cluster"])
     if lines:
         click.echo("\n".join(["", *map(printable, lines)]))
+
+
+def _lost_in_a_rebuild(client: ApiClient, cluster: str) -> list[str]:
+    """Name the destinations that the operator key cannot read: those of Kairos 0.4.0, and of a former key."""
+    operator = client.get("orders")["operator"]
+    signed = parse_destinations(Signer.signed_values(client, f"{prefix_of(cluster)}to/"))
+    lost = [each for each in signed if each.operator != operator]
+    return [f"A rebuild cannot bring back {each.name}. Add it once more: {add_command(each)}" for each in lost]
 
 
 def _row(destination: Document, unix_now: int) -> list[str]:
@@ -290,27 +309,4 @@ def _set_muted(client: ApiClient, listing: Document, muted: Mapping[str, int]) -
     Signer.require(client, "mute messages").set_value(f"{prefix_of(listing['cluster'])}muted", dict(muted) or None)
 
 
-@click.command()
-@click.argument("peer")
-@click.option("--dry-run", is_flag=True)
-@click.option("--wait", type=float)
-@click.option("--api")
-def warn_of_known_urls(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
-    """Warn if a machine that may be stolen knows the URLs of notifications."""
-    if wait or not dry_run:
-        return
-    client = ApiClient(api)
-    try:
-        listing = client.get(NAME)
-    except NotFoundError:  # the agent lacks the plugin, or is older
-        return
-    # The listing omits a sender whose entry has expired.
-    signed = parse_destinations(Signer.signed_values(client, f"{prefix_of(listing['cluster'])}to/"))
-    names = {each.name for each in signed if peer in map(str, each.sealed_keys)}
-    names |= {each["name"] for each in listing["destinations"] if any(it["peer"] == peer for it in each["senders"])}
-    for each in signed:
-        if each.name in names:
-            click.echo(
-                f"It knows the URL of the destination {each.name}. If others can get at its disk, make a new URL, and "
-                f"afterwards run: kairos notify add URL --name {each.name} --format {each.format}"
-            )
+keep_old_names(__name__)

@@ -49,6 +49,8 @@ class Destination:
     sealed_keys: Mapping[PeerId, bytes] = field(default_factory=dict, repr=False)  # in the order of the senders
     test: str = ""  # a new value asks for a test message
     silence: int = 0  # seconds after which ntfy reports a silent cluster; 0: never
+    operator: str = ""
+    operator_key: bytes = field(default=b"", repr=False)  # the key, sealed for `operator`, who needs it in a rebuild
 
     @classmethod
     def create(cls, name: str, format: Format, url: str, key: bytes) -> Destination:
@@ -87,6 +89,8 @@ class Destination:
             "senders": [[str(peer), sealed.hex()] for peer, sealed in self.sealed_keys.items()],
             "test": self.test,
             "silence": self.silence,
+            "operator": self.operator,
+            "operator_key": self.operator_key.hex(),
         }
 
 
@@ -113,6 +117,8 @@ def parse_destinations(values: Mapping[str, Any]) -> list[Destination]:
                 sealed_keys={PeerId.parse(peer): bytes.fromhex(sealed) for peer, sealed in value["senders"]},
                 test=str(value["test"]),
                 silence=int(value["silence"]),
+                operator=str(value.get("operator", "")),
+                operator_key=bytes.fromhex(value.get("operator_key", "")),
             )
             found.append(destination)
     return found

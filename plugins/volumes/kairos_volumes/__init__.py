@@ -7,6 +7,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from kairos_core import Job, PeerService, Register, hookimpl
+from kairos_core.interfaces.loss import LossHandler
 from kairos_sdk.offsite_settings import SECTION, OffsiteSettings
 from kairos_volumes.job import VolumesJob, VolumesService
 from kairos_volumes.settings import NAME, VolumeSettings
@@ -33,5 +34,8 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("volume", lambda: import_module("kairos_volumes.cli.commands").group)
-    register("before-loss.volumes", lambda: import_module("kairos_volumes.cli.handing_over").hand_over)
-    register("after-loss.volumes", lambda: import_module("kairos_volumes.cli.after_loss").restore_stranded)
+
+
+@hookimpl
+def register_loss_handler(register: Register[LossHandler]) -> None:
+    register(NAME, lambda: import_module("kairos_volumes.cli.loss_handler").VolumesLossHandler())

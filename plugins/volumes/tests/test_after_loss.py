@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from kairos_volumes.cli import after_loss
+from kairos_volumes.cli import after_loss, loss_handler
 from kairos_volumes.places import Place
 
 
@@ -31,7 +31,7 @@ def test_a_volume_is_restored_only_if_it_is_stranded_after_its_order_is_repeated
         wait=lambda claim, is_done, doing, seconds: next(filter(is_done, states)),
     )
     monkeypatch.setattr(after_loss, "VolumeClient", lambda api: client)
-    monkeypatch.setattr(after_loss, "_offer", lambda client, volume, source, yes: offered.append(volume))
-    result = CliRunner().invoke(after_loss.restore_stranded, ["--yes"])
+    monkeypatch.setattr(after_loss, "_offer", lambda client, volume, source, **_: offered.append(volume))
+    result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
     assert (result.exit_code, len(offered)) == (0, offers)
     assert words in result.output

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from kairos_volumes.cli import handing_over
+from kairos_volumes.cli import handing_over, loss_handler
 from kairos_volumes.orders import PlannedMove
 
 from kairos_app.cli import progress
@@ -29,7 +29,7 @@ def run(monkeypatch):
         statuses = ({"network_id": "kairos", "activities": each} for each in activities)
         client = SimpleNamespace(post=lambda *_: answers.pop(0), get=lambda _: next(statuses))
         monkeypatch.setattr(handing_over, "ApiClient", lambda api: client)
-        result = CliRunner().invoke(handing_over.hand_over, ["peer", "--wait=100", *options])
+        result = CliRunner().invoke(loss_handler.hand_over, ["peer", "--wait=100", *options])
         assert not answers
         return result.output, str(result.exception or "")
 
@@ -62,7 +62,7 @@ def test_a_machine_that_is_given_up_is_not_asked(monkeypatch):
         return {"state": "unreachable", "reason": "", "only": ["shop/db"]}
 
     monkeypatch.setattr(handing_over, "ApiClient", lambda api: SimpleNamespace(post=post))
-    result = CliRunner().invoke(handing_over.hand_over, ["peer", "--wait=0", "--dry-run"])
+    result = CliRunner().invoke(loss_handler.hand_over, ["peer", "--wait=0", "--dry-run"])
     assert "LOST, because only it holds them: shop/db" in result.output
 
 

@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, TypeVar
 
 import pyrage
 
@@ -47,6 +47,7 @@ MAX_HEADER = 16384
 COMPRESSION = 1
 """The gzip level. Higher levels take several times as long on the master, and save little."""
 
+_T = TypeVar("_T")
 _BUFFER = 1 << 16
 _MEMBER = re.compile(r"snapshot/(?!\.\.?$)([\w.-]{1,91})", re.ASCII)  # a tar header holds 100 characters
 _DAMAGED = "the backup is truncated or damaged. Use another copy or another backup: kairos backup list"
@@ -105,20 +106,36 @@ def read(path: Path, keys: Sequence[str], directory: Path | None = None, *, room
     whole backup is intact, and has at most `room` bytes. Raises FleetError.
     """
     if directory is None:
-        return _read(path, keys, None)
+        return _read(path, keys, lambda tar: _extract(tar, None))
     draft = directory.with_name(f".{directory.name}.draft")
     try:
         with disk_errors(f"unpack the backup into {directory}"):
             shutil.rmtree(draft, ignore_errors=True)
             make_directory(draft)
-            manifest = _read(path, keys, draft, room)
+            manifest = _read(path, keys, lambda tar: _extract(tar, draft, room))
             commit(draft, directory)
         return manifest
     finally:
         shutil.rmtree(draft, ignore_errors=True)
 
 
-def _read(path: Path, keys: Sequence[str], directory: Path | None, room: int | None = None) -> dict[str, Any]:
+def read_file(path: Path, keys: Sequence[str], name: str, limit: int) -> bytes | None:
+    """Return one file of a backup, or None if it has none of that name. Writes nothing. Raises FleetError."""
+
+    def find(tar: tarfile.TarFile) -> bytes | None:
+        content = None
+        for count, member in enumerate(tar):
+            is_wanted = member.name == f"snapshot/{name}"
+            if count > MAX_FILES or (is_wanted and member.size > limit):
+                raise ValueError("invalid member")
+            if is_wanted:
+                content = (tar.extractfile(member) or io.BytesIO()).read()
+        return content
+
+    return _read(path, keys, find)
+
+
+def _read(path: Path, keys: Sequence[str], consume: Callable[[tarfile.TarFile], _T]) -> _T:
     try:
         identities = [
             pyrage.x25519.Identity.from_str(key)
@@ -143,12 +160,12 @@ def _read(path: Path, keys: Sequence[str], directory: Path | None, room: int | N
     with _produced(produce) as pipe:
         try:
             with gzip.open(pipe) as unpacked, tarfile.open(fileobj=unpacked, mode="r|", tarinfo=_RegularFile) as tar:
-                manifest = _extract(tar, directory, room)
+                result = consume(tar)
                 unpacked.read(1 << 20)  # gzip verifies its checksum at the end
         except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, ValueError, RecursionError):
             pipe.read(1 << 20)
             raise FleetError(_DAMAGED) from None
-    return manifest
+    return result
 
 
 def _has_huge_header(start: bytes) -> bool:

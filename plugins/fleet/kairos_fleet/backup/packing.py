@@ -28,6 +28,12 @@ async def pack(
     return Blob(result["digest"], result["size"]), result["key"]
 
 
+async def pack_files(directory: Path, time: int, recipient: PeerId, path: Path) -> Blob:
+    """Like `pack`, for files that are not a snapshot."""
+    result = await _run(path, directory, recipient=recipient.public_key.hex(), manifest={"time": time})
+    return Blob(result["digest"], result["size"])
+
+
 async def unpack(path: Path, key: str, directory: Path, *, room: int | None = None) -> Snapshot:
     """Decrypt a backup with its own key into a new or empty directory. Raises KairosError.
 

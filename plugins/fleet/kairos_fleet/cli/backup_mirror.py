@@ -36,6 +36,7 @@ from kairos_fleet.client.settings import selects
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.offsite.cluster_file import seal_cluster_file
 from kairos_fleet.offsite.report import Report
+from kairos_fleet.recovery.protection import NewCopy
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import IndexKey
@@ -45,6 +46,9 @@ from kairos_sdk.offsite_settings import SECTION, OffsiteSettings
 
 UID_WAIT = 60.0
 """Seconds in which a master that has just become ready reports the UID of its cluster."""
+
+REBUILD_WAIT = 1800.0
+"""Seconds that a rebuild waits for its first copy."""
 
 _EXAMPLES = examples(
     {
@@ -83,7 +87,21 @@ def mirror(yes: bool, timeout: float, api: str | None, **options: Any) -> None:
     node = options.pop("node")
     source_of = click.get_current_context().get_parameter_source
     given = Given(**{name: value for name, value in options.items() if source_of(name) is not ParameterSource.DEFAULT})
-    client = RolloutClient(ApiClient(api))
+    _set_up(RolloutClient(ApiClient(api)), given, config, node, Options(yes=yes, timeout=timeout))
+
+
+def continue_copy(api: ApiClient, copy: NewCopy) -> None:
+    """Set up the copy of a rebuilt cluster, unless the operator has chosen another place since. Raises KairosError."""
+    client = RolloutClient(api)
+    present = read_setup(applied_layers(client, Signer.require(api, "set up the copy outside the cluster")))
+    if present.settings.destination in ("", copy.place.url):
+        options = {} if present.settings.destination else copy.options
+        given = Given(place=copy.place, **options)
+        _set_up(client, given, copy.config, copy.node, Options(yes=True, timeout=REBUILD_WAIT))
+
+
+def _set_up(client: RolloutClient, given: Given, config: Path | None, node: str | None, options: Options) -> None:
+    yes = options.yes
     signer = Signer.require(client.api, "set up the copy outside the cluster")
     _require_current_agents(client.api, [each for each in client.machines() if each.is_master])
     text = _read_cluster_file(config, signer, client.api.get("rollouts")["cluster"])
@@ -110,7 +128,7 @@ def mirror(yes: bool, timeout: float, api: str | None, **options: Any) -> None:
     layers = stack(stack(old_layers, Layer(Selector(), unset=(SECTION,))), Layer(selector, as_values(values)))
     title = "Set up the copy outside the cluster"
     target = replace_layers(client, signer, (old_layers, layers), title, Options(yes=yes))
-    backup = _wait_for_copy(client.api, target, setup_id(settings), timeout)
+    backup = _wait_for_copy(client.api, target, setup_id(settings), options.timeout)
     click.echo(printable(f"{place} has the cluster's file and the backup {backup}. Each new backup follows."))
     if settings.volumes:
         click.echo("The volumes are copied in the background. See: kairos status --verbose")
@@ -198,7 +216,7 @@ async def _check_access(place: Destination, *, keep_all: bool) -> None:
             raise FleetError(f"{error}. To use an access key without that right, add --keep-all") from None
 
 
-def _wait_for_copy(api: ApiClient, target: Mapping[str, Any], setup: str, timeout: float) -> str:
+def _wait_for_copy(api: ApiClient, target: Mapping[str, Any], setup: str, timeout: float | None) -> str:
     """Take a backup that has the new settings, and return the ID of the backup that the copy then has."""
     progress = Progress(timeout)
     # A cluster that is restored from this backup then continues the copy.

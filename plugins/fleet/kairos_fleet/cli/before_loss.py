@@ -1,4 +1,4 @@
-"""The command `before-loss.fleet`, which says if the last backups of the cluster go with a machine."""
+"""The plugin's loss handler, which says if the last backups of the cluster go with a machine."""
 
 from __future__ import annotations
 
@@ -7,30 +7,35 @@ from collections.abc import Sequence
 import click
 
 from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.loss_handlers import before_loss_command
 from kairos_app.cli.output import printable
 from kairos_core import KairosError, PeerId
+from kairos_core.interfaces.loss import Loss, LossHandler
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.client.backups import BackupClient
 
 
-@click.command()
-@click.argument("peer")
-@click.option("--dry-run", is_flag=True)
-@click.option("--wait", type=float)
-@click.option("--api")
-def warn_of_last_backup(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
-    """Say if no other machine has a backup of the cluster."""
-    if not dry_run:
-        return
-    try:
-        backups = BackupClient(ApiClient(api)).listing()
-    except NotFoundError:  # the agent lacks the plugin
-        return
-    except KairosError as error:
-        click.echo(printable(f"The backups of the cluster that it may hold could not be checked: {error}"), err=True)
-        return
-    if warning := last_backup_warning(backups, PeerId.parse(peer)):
-        click.echo(warning)
+class FleetLossHandler(LossHandler):
+    """Warns if no other machine has a backup of the cluster. A rebuild repeats no rollout and no restore."""
+
+    def plan(self, loss: Loss) -> None:
+        try:
+            backups = BackupClient(ApiClient(loss.api)).listing()
+        except NotFoundError:  # the agent lacks the plugin
+            return
+        except KairosError as error:
+            click.echo(
+                printable(f"The backups of the cluster that it may hold could not be checked: {error}"), err=True
+            )
+            return
+        if warning := last_backup_warning(backups, PeerId.parse(loss.peer)):
+            click.echo(warning)
+
+    def leaves_out(self, key: str, cluster: str) -> bool:
+        return key.startswith(("fleet/", "rollout/"))
+
+
+warn_of_last_backup = before_loss_command(FleetLossHandler())
 
 
 def last_backup_warning(backups: Sequence[Listed], peer: PeerId) -> str:

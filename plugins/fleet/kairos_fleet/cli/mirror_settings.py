@@ -34,6 +34,8 @@ class Given:
     keep_all: bool | None = None
     volumes: bool | None = None
     limit_mbit: int | None = None
+    place: Destination | None = None
+    """A destination that has its access key already, in place of the first four fields."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +57,8 @@ def read_setup(layers: Sequence[Layer]) -> Setup:
 
 def choose_place(given: Given, old: OffsiteSettings) -> Destination:
     """Return the destination. Only a bucket that the user has named needs its access key again. Raises KairosError."""
+    if given.place is not None:
+        return given.place
     if given.destination is None:
         if not old.destination:
             raise click.UsageError("the cluster has no outside copy yet. Name a bucket or a directory for it.")

@@ -13,10 +13,10 @@ from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
-from kairos_fleet.cli.restore import undo_by_restore
 from kairos_fleet.client.rollout_waiting import RolloutCommand, rollout_timeout_option, waiting_options
 from kairos_fleet.client.rollouts import PRIORITY, Options, RolloutClient, rollout_options
 from kairos_fleet.errors import FleetError
+from kairos_fleet.recovery.restore import undo_by_restore
 from kairos_fleet.rollout.activities import KIND as ROLLOUT
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice

@@ -19,6 +19,7 @@ from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, Identity, PeerId, ProtocolError, Snapshot, unseal
 from kairos_fleet.backup import archive
 from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, request_to_sign
+from kairos_fleet.definition.network_setup import MAX_SIZE, SETUP_FILE, NetworkSetup
 from kairos_fleet.definition.record import INVALID, read_targets
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import commit, file_digest, private
@@ -164,12 +165,7 @@ class BackupClient:
 
         The file is decrypted with `key` if that is given, and otherwise with the keys on this machine.
         """
-        keys = [key] if key else [_as_ssh_key(identity) for identity in self._identities()]
-        if not keys:
-            raise MissingKeyError(
-                f"no operator key is on this machine. {_FIND_KEY}. If the network has none, run: kairos bridge"
-            )
-        manifest = archive.read(path, keys)
+        manifest = archive.read(path, [key] if key else self._own_keys())
         with disk_errors(f"read {path}"):
             blob = Blob(file_digest(path), path.stat().st_size)
         snapshot = Snapshot.from_json(manifest.get("snapshot"))
@@ -182,6 +178,23 @@ class BackupClient:
         except INVALID:
             raise FleetError(f"the file {path} has an invalid definition of its cluster. Use another backup") from None
         return BackupFile(blob=blob, key=own_key, time=time, snapshot=snapshot, targets=targets)
+
+    def read_setup(self, path: Path) -> NetworkSetup | None:
+        """Return the setup in a backup file, or None if Kairos 0.4.0 or earlier has written it."""
+        content = archive.read_file(path, self._own_keys(), SETUP_FILE, MAX_SIZE)
+        return None if content is None else NetworkSetup.decode(content)
+
+    def unpack(self, path: Path, directory: Path) -> None:
+        """Decrypt a file in the format of a backup into a new directory."""
+        archive.read(path, self._own_keys(), directory)
+
+    def _own_keys(self) -> list[str]:
+        keys = [_as_ssh_key(identity) for identity in self._identities()]
+        if not keys:
+            raise MissingKeyError(
+                f"no operator key is on this machine. {_FIND_KEY}. If the network has none, run: kairos bridge"
+            )
+        return keys
 
     def _identities(self) -> Iterator[Identity]:
         yield from read_operator_keys()

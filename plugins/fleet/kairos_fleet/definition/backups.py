@@ -3,6 +3,7 @@
 kairos-definition.json   {"definition", "master_settings", "files", "omitted"}; a restore adds the "version" to install
 kairos-file-*            the files that the settings name; see `named_files`
 kairos-settings.json     the encrypted file of applied settings
+kairos-setup.json        the signed orders and the ledger's values; see `network_setup`
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.master_settings import encode
 from kairos_fleet.definition.named_files import add_to_backup
+from kairos_fleet.definition.network_setup import SETUP_FILE, NetworkSetup
 from kairos_fleet.definition.record import KUBERNETES, Definition
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
@@ -59,6 +61,8 @@ class BackupDefinition:
             content = {"definition": definition.to_json(), "master_settings": encode(table), "omitted": self.omitted}
             text = json.dumps({**content, "files": [*map(asdict, files)]}, indent=2)
             await asyncio.to_thread(write_file, directory / DEFINITION, text.encode())
+            setup = await asyncio.to_thread(NetworkSetup.of(self._definitions.host).encode)
+            await asyncio.to_thread(write_file, directory / SETUP_FILE, setup)
             if (settings := definition.settings) and store.has(blob := Blob(settings["sha256"], settings["size"])):
                 await asyncio.to_thread(shutil.copyfile, store.path(blob), directory / SETTINGS_FILE)
         return _targets(definition)

@@ -57,6 +57,10 @@ class Definitions:
         self._read_from: object = None
         self.observer = Observer(host, directory, rollouts, self.current)
 
+    @property
+    def host(self) -> JobHost:
+        return self._host
+
     async def run(self) -> None:
         """Follow the definition until cancelled."""
         async with asyncio.TaskGroup() as tasks:

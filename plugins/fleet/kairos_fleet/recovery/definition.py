@@ -6,7 +6,7 @@ The command signs an order for each that differs. Such an order names the restor
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -53,6 +53,8 @@ class Rollback:
         self._session = session
         self._client = RolloutClient(session.client)
         self._place = place
+        self.adapt_settings: Callable[[Sequence[Layer]], list[Layer]] | None = None
+        """Changes the backup's settings for another network."""
         self._needs_version = needs_version or place is not None
         if place is not None and session.signer is None:
             raise ControlError("--from needs an operator key. Without one, install the version on the new master")
@@ -120,7 +122,8 @@ class Rollback:
                 lines.append(f"- {general_warning('each worker')}")
         if self._settings not in (None, self.current.settings):
             lines.append("- The settings from `kairos apply` return to those in the backup.")
-            lines += self._plan_for_outside_copy(self._settings or {})
+            if self.adapt_settings is None:
+                lines += self._plan_for_outside_copy(self._settings or {})
         is_known = {KUBERNETES: self._release is not None, SETTINGS: self._settings is not None}
         for kind, title in self._ended.items():
             if is_known.get(kind):
@@ -216,7 +219,11 @@ class Rollback:
         signer = self._session.signer
         assert signer is not None
         layers, is_readable = open_layers(signer, target, [each for each in machines if each.is_alive])
-        if target == self.current.settings and is_readable and not self._is_unfinished(SETTINGS):
+        if self.adapt_settings:
+            layers = self.adapt_settings(layers)
+            if not (layers or self.current.settings or self._is_unfinished(SETTINGS)):
+                return
+        elif target == self.current.settings and is_readable and not self._is_unfinished(SETTINGS):
             return
         file = SettingsFile(signer, with_successors(layers, self._client.successors), machines)
         title = "Return to the settings of the backup"

@@ -1,4 +1,4 @@
-"""The command `before-loss.images`, which names the images that only one machine holds, and waits for their copies."""
+"""Names the images that only one machine holds, and waits for their copies."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ import click
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
-from kairos_core import ControlError
+from kairos_core import ControlError, keep_old_names
+from kairos_core.interfaces.loss import Loss
 from kairos_images.catalog import CURRENT, INCOMPLETE
 
 MAX_NAMED = 10
@@ -19,26 +20,16 @@ MAX_NAMED = 10
 _Row = Mapping[str, Any]
 
 
-@click.command()
-@click.argument("peer")
-@click.option("--dry-run", is_flag=True)
-@click.option("--wait", type=float)
-@click.option("--api")
-def save_images(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
-    """Name the images that only one machine holds, and wait for their copies."""
-    client = ApiClient(api)
+def describe_loss(loss: Loss) -> None:
+    """Name the images that only this machine holds."""
     try:
-        rows = _held_only_by(client, peer)
+        rows = _held_only_by(ApiClient(loss.api), loss.peer)
     except NotFoundError:  # the agent lacks the plugin
         return
     except ControlError as error:
-        if dry_run:
-            click.echo(printable(f"The pushed images that it may hold could not be checked: {error}"), err=True)
+        click.echo(printable(f"The pushed images that it may hold could not be checked: {error}"), err=True)
         return
-    copying = [row for row in rows if row["copying"] and (wait or not dry_run)]
-    if not dry_run:
-        _wait_for_copies(client, peer, {row["reference"] for row in copying}, Progress(wait))
-        return
+    copying = [row for row in rows if row["copying"] and loss.will_save]
     if lost := [row for row in rows if row not in copying]:
         click.echo(f"These pushed images will be LOST, because only it holds them: {_names(lost)}")
         click.echo("Nodes cannot pull them until you push them again: kairos image push NAME:TAG")
@@ -51,8 +42,15 @@ def _held_only_by(client: ApiClient, peer: str) -> list[_Row]:
     return [row for row in client.get("images") if row["state"] != INCOMPLETE and row.get("held_by") == [peer]]
 
 
-def _wait_for_copies(client: ApiClient, peer: str, references: set[str], progress: Progress) -> None:
-    """Wait until another machine holds each of these images. Raises ControlError."""
+def wait_for_copies(loss: Loss) -> None:
+    """Wait until another machine holds each image that is being copied from this one. Raises ControlError."""
+    client = ApiClient(loss.api)
+    peer = loss.peer
+    try:
+        references = {row["reference"] for row in _held_only_by(client, peer) if row["copying"]}
+    except ControlError:  # the plan has said so
+        return
+    progress = Progress(loss.timeout)
     while references and (rows := [row for row in _held_only_by(client, peer) if row["reference"] in references]):
         if failed := [row for row in rows if not row["copying"]]:
             cause = next(iter(failed[0]["problems"]), "No other machine is online")
@@ -72,3 +70,6 @@ def _names(rows: Iterable[_Row]) -> str:
     names = [row["name"] if row["state"] == CURRENT else f"{row['name']}@{row['digest'][:19]}" for row in rows]
     more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
     return printable(", ".join(names[:MAX_NAMED]) + more)
+
+
+keep_old_names(__name__)

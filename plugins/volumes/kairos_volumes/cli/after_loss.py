@@ -11,13 +11,13 @@ from dataclasses import replace
 import click
 
 from kairos_app.api.client import NotFoundError
-from kairos_app.cli.options import api_option
-from kairos_app.cli.progress import Progress, ask, yes_option
-from kairos_core import ControlError, KairosError
-from kairos_sdk.offsite.destination import Destination
-from kairos_volumes.catalog.backups import Document
+from kairos_app.cli.progress import Progress, ask
+from kairos_core import ControlError, KairosError, keep_old_names
+from kairos_core.interfaces.loss import Recovery
+from kairos_volumes import orders
+from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.cli.choices import Doubt
-from kairos_volumes.cli.client import JOIN_TIME, VolumeClient, say
+from kairos_volumes.cli.client import JOIN_TIME, Application, VolumeClient, say
 from kairos_volumes.cli.directing import carry_out, wait_for_pods, wait_until_scheduled
 from kairos_volumes.cli.outside_copy import OutsideCopy
 from kairos_volumes.cli.plans import Plan
@@ -32,23 +32,54 @@ REPEAT_TIME = 300
 """Seconds to wait until a master has repeated an order. It waits 120 for a Node, and as long for a silent machine."""
 
 
-@click.command()
-@yes_option()
-@api_option
-def restore_stranded(yes: bool, api: str | None, destination: Destination | None = None) -> None:
-    """Offer to restore the volumes of lost machines."""
-    client = VolumeClient(api)
-    if destination is None:
-        _restore_all(client, _volumes(client), Source(client), yes=yes)
+def restore_lost_volumes(recovery: Recovery) -> None:
+    """Offer to restore the volumes of lost machines. Raises KairosError."""
+    client = VolumeClient(recovery.api)
+    if recovery.destination is None:
+        _restore_all(client, _volumes(client), recovery, None)
     elif (volumes := _wait_for_volumes(client)) is not None:
-        copy = OutsideCopy(destination)
-        source = OutsideSource(client, copy, asks_holders=True)
-        for claim in sorted(copy.claims - {each["claim"] for each in volumes}):
-            say(f"The cluster has no claim {claim}. For its backup: {_command(claim, source)} --into NEW_CLAIM")
-        _restore_all(client, volumes, source, yes=yes)
+        copy = OutsideCopy(recovery.destination)
+        chosen = OutsideSource(client, copy, name=recovery.copy, before=recovery.time)
+        for claim in sorted(copy.claims_of(recovery.copy) - {each["claim"] for each in volumes}):
+            say(f"The cluster has no claim {claim}. For its backup: {_command(claim, chosen)} --into NEW_CLAIM")
+        if recovery.time is not None and recovery.rebuild is None:
+            _name_later_volumes(volumes, chosen)
+        _restore_all(client, volumes, recovery, copy)
 
 
-def _restore_all(client: VolumeClient, volumes: Sequence[Document], source: Source, *, yes: bool) -> None:
+def _name_later_volumes(volumes: Sequence[Document], source: Source) -> None:
+    """Say how the volumes that are still in use can follow the objects back in time."""
+    for volume in volumes:
+        if volume["is_online"] and (backup := _last_backup(volume, source)):
+            command = f"{_command(volume['claim'], source)} {backup.record.id} --replace-existing"
+            say(f"The volume {volume['claim']} keeps its present data. To take it back too: {command}")
+
+
+def _last_backup(volume: Document, source: Source) -> Backup | None:
+    backups = [each for each in source.backups(volume["claim"]) if each.record.uid == volume["uid"]]
+    return max(backups, key=lambda each: (each.record.is_good, each.record.time), default=None)
+
+
+def _source_for(client: VolumeClient, volume: Document, recovery: Recovery, copy: OutsideCopy | None) -> Source:
+    if copy is None:
+        return Source(client)
+    if recovery.rebuild and Place.from_json(volume.get("place")).arrival and not _is_outdated(volume, recovery):
+        return OutsideSource(client, copy, asks_holders=True)  # the rebuild has restored it, and it has been used since
+    return OutsideSource(client, copy, asks_holders=not recovery.rebuild, name=recovery.copy, before=recovery.time)
+
+
+def _is_outdated(volume: Document, recovery: Recovery) -> bool:
+    """Return True if a volume has its data from a drill or a rebuild with another backup."""
+    arrival = Place.from_json(volume.get("place")).arrival
+    if arrival is None or recovery.rebuild is None or recovery.destination is None or volume["mode"] == "no":
+        return False
+    return arrival.time < recovery.rebuild.started
+
+
+def _restore_all(
+    client: VolumeClient, volumes: Sequence[Document], recovery: Recovery, copy: OutsideCopy | None
+) -> None:
+    yes = recovery.yes
     handled: set[str] = set()
     plans = []
     failed = []
@@ -56,18 +87,22 @@ def _restore_all(client: VolumeClient, volumes: Sequence[Document], source: Sour
         claim = listed["claim"]
         if (listed.get("group") or claim) in handled:
             continue
+        source = _source_for(client, listed, recovery, copy)
+        replaces = _is_outdated(listed, recovery)
         try:
-            volume = _after_repeated_order(client, listed) if listed["is_stranded"] else listed
-            if volume is None or not _announce(volume, source, yes=yes):
+            volume = _after_repeated_order(client, listed) if listed["is_stranded"] or replaces else listed
+            if volume is None or not (replaces or _announce(volume, source, yes=yes)):
                 continue
             handled.add(volume.get("group") or claim)
-            if plan := _offer(client, volume, source, yes=yes):
+            if plan := _offer(client, volume, source, yes=yes, replaces=replaces):
                 plans.append(plan)
         except KairosError as error:
             _say_error(error)
             failed.append(claim)
     # One application may need another, so none is waited for until all have their data.
     unready = [plan.claims for plan in plans if not _becomes_ready(client, plan)]
+    if failed and recovery.time is not None:  # without an ID, the command below would restore the newest backup
+        raise ControlError(f"not restored: {', '.join(failed)}")
     if failed:
         raise ControlError(f"not restored: {', '.join(failed)}. To try again: {_command(failed[0], source)}")
     if unready:
@@ -76,6 +111,12 @@ def _restore_all(client: VolumeClient, volumes: Sequence[Document], source: Sour
 
 def _command(claim: str, source: Source) -> str:
     return shlex.join(["kairos", "volume", "restore", claim, *source.options])
+
+
+def _command_for(plan: Plan, source: Source) -> list[str]:
+    first = plan.items[0]
+    name = [first.backup.record.id] if first.backup and source.before is not None else []
+    return ["kairos", "volume", "restore", first.claim, *name, *source.options]
 
 
 def _wait_for_volumes(client: VolumeClient) -> Sequence[Document] | None:
@@ -148,7 +189,7 @@ def _announce(volume: Document, source: Source, *, yes: bool) -> bool:
     return not yes
 
 
-def _offer(client: VolumeClient, volume: Document, source: Source, *, yes: bool) -> Plan | None:
+def _offer(client: VolumeClient, volume: Document, source: Source, *, yes: bool, replaces: bool) -> Plan | None:
     """Restore a volume with its group if the operator agrees, and return the plan. Raises KairosError."""
     claim = volume["claim"]
     client.wait_for_nodes(claim, None)
@@ -159,20 +200,30 @@ def _offer(client: VolumeClient, volume: Document, source: Source, *, yes: bool)
             raise ControlError(reason)
         say("No online machine has a backup of it.")
         return None
+    names = _backups_to_name(application, source) if replaces else []
     try:
-        plan = replace(choose_plan(application, source, (), None, yes=yes), options=source.options)
+        plan = replace(choose_plan(application, source, names, None, yes=yes), options=source.options)
     except Doubt as doubt:
         raise ControlError(doubt.advice(["kairos", "volume", "restore", claim], source.options)) from None
+    if replaces:
+        plan = plan.decided(orders.REPLACE)
     explain(plan)
     warn_of_offline_holders(client, plan)
     warn_of_other_work(client, application, plan.target)
-    if not (yes or ask(f"Restore {plan.claims}?", default=volume["is_stranded"])):
-        say(f"To restore it later: {_command(claim, source)}")
+    if not (yes or ask(f"Restore {plan.claims}?", default=volume["is_stranded"] or replaces)):
+        say(f"To restore it later: {shlex.join(_command_for(plan, source))}")
         return None
     with ExitStack() as stack:
         carry_out(client, source.serve(plan, stack), WAIT, yes=yes)
     wait_until_scheduled(client, plan)
     return plan
+
+
+def _backups_to_name(application: Application, source: Source) -> list[str]:
+    """Return a backup of each claim. Without a name, a plan keeps the files of a claim that is on its node already."""
+    last = filter(None, (_last_backup(each, source) for each in application.volumes))
+    # Of claims that are frozen together, the last name decides. All of them have the oldest of these backups.
+    return [each.record.id for each in sorted(last, key=lambda each: -each.record.time)]
 
 
 def _becomes_ready(client: VolumeClient, plan: Plan) -> bool:
@@ -187,3 +238,6 @@ def _becomes_ready(client: VolumeClient, plan: Plan) -> bool:
 def _say_error(error: KairosError) -> None:
     for line in str(error).splitlines():
         say(line)
+
+
+keep_old_names(__name__)

@@ -1,4 +1,4 @@
-"""The command `before-loss.volumes`, which saves the backups that a machine holds before it is removed."""
+"""Saves the backups that a machine holds before it is removed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
-from kairos_core import ControlError
+from kairos_core import ControlError, keep_old_names
+from kairos_core.interfaces.loss import Loss
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Document
 from kairos_volumes.cli.client import say, transfers_of
@@ -28,36 +29,39 @@ MAX_NAMED = 10
 """Claims that one sentence names."""
 
 
-@click.command()
-@click.argument("peer")
-@click.option("--dry-run", is_flag=True)
-@click.option("--wait", type=float)
-@click.option("--api")
-def hand_over(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
-    """Copy the backups that a machine holds to other machines."""
-    client = ApiClient(api)
-    if not dry_run:
-        _require_no_transfer(client, peer)
-    try:
-        if dry_run and not wait:  # nothing will be copied
-            plan = client.post({"peer": peer, "is_trial": True, "is_given_up": True}, "volume-handover")
-        else:
-            plan = _ask(client, peer, Progress(PLAN_TIME), is_trial=True)
-    except NotFoundError:  # the agent lacks the plugin, or is older
+def describe_loss(loss: Loss) -> None:
+    """Say which of the backups that a machine holds are copied, and which are lost."""
+    if (plan := _plan(ApiClient(loss.api), loss)) is None:
         return
+    for line in _describe(plan):
+        say(line)
+    if reason := plan.get("reason"):
+        click.echo(printable(f"The backups of volumes that it may hold could not be checked: {reason}"), err=True)
+
+
+def copy_backups(loss: Loss) -> None:
+    """Copy the backups that a machine holds to other machines. Raises ControlError."""
+    client = ApiClient(loss.api)
+    _require_no_transfer(client, loss.peer)
+    if (plan := _plan(client, loss)) is None:
+        return
+    if plan["state"] == "working":
+        raise _refusal(loss.peer, "the backups that it holds could not be counted in time")
+    if plan["state"] == "unreachable" and plan["only"]:
+        raise _cannot_copy(loss.peer, plan)
+    if any(each["copying"] for each in plan.get("claims", ())):
+        _copy(client, loss.peer, plan["claims"], Progress(loss.timeout))
+
+
+def _plan(client: ApiClient, loss: Loss) -> Document | None:
+    try:
+        if loss.will_save:
+            return _ask(client, loss.peer, Progress(PLAN_TIME), is_trial=True)
+        return dict(client.post({"peer": loss.peer, "is_trial": True, "is_given_up": True}, "volume-handover"))
+    except NotFoundError:  # the agent lacks the plugin, or is older
+        return None
     except ControlError as error:
-        plan = {"state": "unreachable", "reason": str(error), "only": []}
-    if dry_run:
-        for line in _describe(plan):
-            say(line)
-        if reason := plan.get("reason"):
-            click.echo(printable(f"The backups of volumes that it may hold could not be checked: {reason}"), err=True)
-    elif plan["state"] == "working":
-        raise _refusal(peer, "the backups that it holds could not be counted in time")
-    elif plan["state"] == "unreachable" and plan["only"]:
-        raise _cannot_copy(peer, plan)
-    elif any(each["copying"] for each in plan.get("claims", ())):
-        _copy(client, peer, plan["claims"], Progress(wait))
+        return {"state": "unreachable", "reason": str(error), "only": []}
 
 
 def _require_no_transfer(client: ApiClient, peer: str) -> None:
@@ -172,3 +176,6 @@ def _names(claims: Iterable[str]) -> str:
     names = list(claims)
     more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
     return ", ".join(names[:MAX_NAMED]) + more
+
+
+keep_old_names(__name__)

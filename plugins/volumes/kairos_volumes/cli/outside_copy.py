@@ -70,9 +70,17 @@ class OutsideCopy:
         """The claims that have a backup."""
         return {record.claim for record in self._indexes}
 
-    def records(self, claim: str) -> list[Record]:
-        """Return the backups of a claim."""
-        return [record for record in self._indexes if record.claim == claim]
+    def claims_of(self, name: str) -> set[str]:
+        """Return the claims that have a backup in the copy with this name. "" stands for all copies."""
+        return {record.claim for record, index in self._indexes.items() if name in ("", index.cluster_uid)}
+
+    def records(self, claim: str, name: str = "") -> list[Record]:
+        """Return the backups of a claim: those in the copy with this name, or else all.
+
+        A rebuilt cluster may be lost before it has copied a volume. The copy of its predecessor still has that.
+        """
+        records = [record for record in self._indexes if record.claim == claim]
+        return [each for each in records if self._indexes[each].cluster_uid == name] or records
 
     def explain_absence(self, claim: str) -> str:
         """Say why there is no backup of a claim."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +19,9 @@ from kairos_volumes.record import Record
 
 class Source:
     """The backups on the holders. All methods raise KairosError."""
+
+    before: float | None = None
+    """The Unix time after which backups are hidden."""
 
     def __init__(self, client: VolumeClient) -> None:
         self._client = client
@@ -84,12 +88,25 @@ class ExportSource(Source):
 
 
 class OutsideSource(Source):
-    """The backups in the copy outside the cluster. With `asks_holders`, also those that machines still have."""
+    """The backups in the copy outside the cluster. With `asks_holders`, also those that machines still have.
 
-    def __init__(self, client: VolumeClient, copy: OutsideCopy, *, asks_holders: bool = False) -> None:
+    `name` is the copy to prefer, if the destination has several.
+    """
+
+    def __init__(
+        self,
+        client: VolumeClient,
+        copy: OutsideCopy,
+        *,
+        asks_holders: bool = False,
+        name: str = "",
+        before: float | None = None,
+    ) -> None:
         super().__init__(client)
         self._copy = copy
         self._asks_holders = asks_holders
+        self._name = name
+        self.before = before
 
     @property
     def options(self) -> list[str]:
@@ -98,9 +115,17 @@ class OutsideSource(Source):
     def backups(self, claim: str) -> list[Backup]:
         held = super().backups(claim) if self._asks_holders else []
         records = {each.record for each in held}
-        return [*held, *(Backup(record, {}) for record in self._copy.records(claim) if record not in records)]
+        copied = [Backup(record, {}) for record in self._copy.records(claim, self._name) if record not in records]
+        return [each for each in (*held, *copied) if self.before is None or each.record.time <= self.before]
 
     def explain_absence(self, claim: str) -> str:
+        if self.before is not None and (later := self._copy.records(claim, self._name)):
+            first = min(later, key=lambda each: each.time)
+            command = shlex.join(["kairos", "volume", "restore", claim, first.id, *self.options])
+            return (
+                f"the copy has no backup of {claim} from before {format_time(int(self.before))}. "
+                f"To restore its earliest, from {format_time(first.time)}: {command}"
+            )
         return self._copy.explain_absence(claim)
 
     def serve(self, plan: Plan, stack: ExitStack) -> Plan:

@@ -1,0 +1,68 @@
+"""The interface with which a plugin protects its data when a machine, or the whole cluster, is lost."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+__all__ = ["Loss", "LossHandler", "Rebuild", "Recovery"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Loss:
+    """A machine that a command is about to give up. Pass `api` to `ApiClient`."""
+
+    api: str | None
+    peer: str
+    will_save: bool = False
+    """False if no call of `save` follows. The machine may then be offline, or stolen."""
+    timeout: float = 0
+    """The seconds that `save` may take."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rebuild:
+    """The restore of a cluster in another network, where no machine has the identity or the files of an old one."""
+
+    is_drill: bool = False
+    """True if the old cluster may still run. Nothing may then be written or sent to the outside."""
+    started: float = 0
+    """The Unix time of the command that has chosen this backup. A repeated command keeps it."""
+    values: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """The old network's signed values, including those that were left out."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Recovery:
+    """The end of a command that has given up a machine, or has restored the cluster. With `yes`, ask nothing."""
+
+    api: str | None
+    yes: bool = False
+    destination: Any = None
+    """The `kairos_sdk.offsite.destination.Destination` that the cluster was restored from, or None."""
+    copy: str = ""
+    """The name of the cluster's copy at that destination, for `read_index`."""
+    time: float | None = None
+    """The Unix time of the backup if the operator has chosen an earlier one. Restore no data from after it."""
+    rebuild: Rebuild | None = None
+
+
+class LossHandler:
+    """Runs within the operator's command, and may print and ask. Each method is optional, and may raise KairosError."""
+
+    def plan(self, loss: Loss) -> None:
+        """Print what will be saved from a machine, and what will be lost. Change nothing."""
+
+    def save(self, loss: Loss) -> None:
+        """Save what is on a machine, after the operator has agreed. An error stops the removal."""
+
+    def recover(self, recovery: Recovery) -> None:
+        """Bring back what was lost. The operator may repeat the command, so skip what is done."""
+
+    def leaves_out(self, key: str, cluster: str) -> bool:
+        """Return True for a signed value that a rebuild must not sign again, such as an order for work in progress.
+
+        `cluster` is the `p2p.network_id` of the rebuilt cluster.
+        """
+        return False

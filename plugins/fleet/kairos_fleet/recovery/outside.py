@@ -1,0 +1,291 @@
+"""Reads the copies at a destination, and chooses a backup or a cluster's file among them.
+
+Whoever can write to the copy can also encrypt a file for the operator key. So only files in a valid index count.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+import click
+
+from kairos_app.cli.operator_key import read_operator_keys
+from kairos_app.cli.output import printable
+from kairos_app.doctor.config_summary import summarize_config
+from kairos_core import Identity
+from kairos_fleet.errors import FleetError
+from kairos_fleet.offsite import setup_files
+from kairos_fleet.offsite.cluster_file import open_cluster_file
+from kairos_fleet.offsite.copy import KIND, Entry, entries_of
+from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.index import Index, cluster_directory, list_clusters, read_index
+from kairos_sdk.offsite.store import Store
+from kairos_sdk.text import format_age, format_size
+
+MAX_CLUSTERS = 200
+"""Directories of clusters that are searched. Anybody who can write to the copy can create them."""
+
+MAX_FOLDERS = 50
+"""Directories below a destination that are searched for a copy, at one request each."""
+
+SHOWN = 20
+"""Backups that an error lists."""
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """A backup, and the valid index that names it."""
+
+    index: Index
+    entry: Entry
+
+    def __str__(self) -> str:
+        when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self.entry.time))
+        size = format_size(self.index.files[self.entry.file].size)
+        age = format_age(time.time() - self.entry.time)
+        rebuilt = "" if self.index.cluster_uid == self.uid else f", rebuilt as {self.entry.scope[:8]}"
+        return printable(f"{self.entry.id} ({when}, {age}, {size}, cluster {self.uid[:8]}{rebuilt})")
+
+    @property
+    def uid(self) -> str:
+        """The UID of its cluster, which a rebuild keeps."""
+        return self.index.kubernetes_uid
+
+    @property
+    def earlier_time(self) -> int | None:
+        """The time of the backup, or None if it is the newest of its copy."""
+        return None if self.entry == newest_of(self.index).entry else self.entry.time
+
+
+@dataclass(frozen=True, slots=True)
+class Copies:
+    """The copies at `place`: the index of each one's backups, and by their names, the indexes of `setup_files`."""
+
+    place: Destination
+    indexes: Sequence[Index]
+    setups: Mapping[str, Index] = field(default_factory=dict)
+
+    @property
+    def superseded(self) -> set[str]:
+        """The IDs of the backups that were the newest of their copies when their cluster was rebuilt."""
+        return {backup for each in self.setups.values() for backup in each.content["supersedes"]}
+
+
+def absolute(destination: str) -> str:
+    """Return a bucket as it is, and a directory of this machine with its full path."""
+    return destination if "://" in destination else str(Path(destination).absolute())
+
+
+def operator_keys() -> list[Identity]:
+    """Return the operator keys on this machine. Raises KairosError if there is none."""
+    if not (keys := read_operator_keys()):
+        raise FleetError("no operator key is on this machine. Type its recovery phrase into: kairos operator recover")
+    return keys
+
+
+def read_copies(place: Destination) -> Copies:
+    """Read the copies at a destination, or one level below it. A copy's own directory selects only that copy.
+
+    Raises KairosError if there is none.
+    """
+    return asyncio.run(_read_copies(place, operator_keys()))
+
+
+def newest_of(index: Index) -> Found:
+    """Return the newest backup of a copy."""
+    return Found(index, entries_of(index)[0])
+
+
+def find_backup(place: Destination, wanted: str | None, scope: str, running: str = "") -> Found:
+    """Read the indexes of a copy, and choose a backup. See `choose_backup`. Raises KairosError."""
+    copies = read_copies(place)
+    return choose_backup(copies.indexes, wanted, scope, running, superseded=copies.superseded)
+
+
+def download_backup(place: Destination, found: Found, path: Path) -> None:
+    """Save a backup of the copy as `path`. Raises KairosError."""
+
+    async def download() -> None:
+        async with Store(place) as store:
+            await store.get(found.entry.file, path, found.index.files[found.entry.file])
+
+    _say(f"Downloading the backup {found} from {place}.")
+    try:
+        asyncio.run(download())
+    except FleetError as error:
+        others = [each for each in _backups([found.index]) if each.entry != found.entry]
+        advice = f". To restore another backup, add --backup with its ID:{_listing(others)}" if others else ""
+        raise FleetError(f"{str(error).rstrip('.')}{advice}") from None
+
+
+def choose_backup(  # noqa: PLR0913 - the first four are released
+    indexes: Sequence[Index],
+    wanted: str | None,
+    scope: str,
+    running: str = "",
+    *,
+    rebuilds: str = "",
+    superseded: Collection[str] = (),
+) -> Found:
+    """Return the backup whose ID starts with `wanted`, or else the newest of the only cluster that fits.
+
+    `scope` and `running` are the scope and the UID of the cluster that runs now. `rebuilds` is the scope of the cluster
+    that its file was made from. Raises FleetError.
+    """
+    if wanted is not None:
+        backups = _backups(indexes)
+        matches = [each for each in backups if wanted and each.entry.id.startswith(wanted[:8])]
+        if len(matches) != 1:
+            listing = _listing(backups, (scope, running))
+            raise FleetError(f"{wanted!a} is not the ID of one backup in the copy. It has:{listing}")
+        return matches[0]
+    newest = [newest_of(index) for index in indexes]
+    own = [each for each in newest if each.entry.scope == scope]
+    own_uids = {each.uid for each in own}
+    foreign = [each for each in newest if each.uid not in own_uids]
+    foreign = [each for each in foreign if each.entry.id not in superseded] or foreign
+    fitting = own + [each for each in foreign if each.uid in uids_of(indexes, rebuilds)] or foreign
+    if len(fitting) > 1:  # such as a new, empty cluster, or an old one that has run on after its rebuild
+        listing = _listing(fitting, (scope, running))
+        raise FleetError(f"the copy has backups of several clusters. Add --backup with one ID:{listing}")
+    if others := [each for each in foreign if each is not fitting[0]]:
+        _say("The copy also has clusters with another file. To restore one of them, add --force, and --backup with:")
+        click.echo(_listing(others).lstrip("\n"), err=True)
+    return fitting[0]
+
+
+def uids_of(indexes: Sequence[Index], scope: str) -> set[str]:
+    """Return the UIDs of the clusters that have had this scope."""
+    return {each.uid for each in _backups(indexes) if each.entry.scope == scope}
+
+
+def choose_cluster_file(copies: Copies, name: str, *, same_network: bool) -> tuple[str, Found]:
+    """Return the text of a cluster's file, and the newest backup of that cluster. Raises KairosError."""
+    place = copies.place
+    current = [each for each in copies.indexes if newest_of(each).entry.id not in copies.superseded] or copies.indexes
+    files = asyncio.run(_read_cluster_files(place, current, name))
+    if not files:
+        problem = f"{place} has no file of a cluster" + (f" with the name {name!a}" if name else "")
+        raise FleetError(f"{problem}. Create a new file with kairos init. Then add --force to kairos restore")
+    if len(names := sorted({each for each, _ in files})) > 1:
+        raise FleetError(printable(f"{place} has several clusters: {', '.join(names)}. Choose one with --name"))
+    if same_network and len(files) > 1:
+        lines = (f"\n  {place}/{cluster_directory(each.cluster_uid)}: {newest_of(each)}" for each, _ in files.values())
+        raise FleetError(f"{place} has the files of several networks. Give --from one of these:{''.join(lines)}")
+    index, text = max(files.values(), key=lambda each: each[0].time)
+    _say(f"The newest backup of this cluster in {place} is {newest_of(index)}.")
+    if others := [newest_of(each) for each in current if each is not index]:  # this may be an empty successor
+        _say("The copy also has other clusters. To restore one of them, give kairos restore --backup with its ID:")
+        click.echo(_listing(others).lstrip("\n"), err=True)
+    return text, newest_of(index)
+
+
+async def _read_cluster_files(
+    place: Destination, indexes: Sequence[Index], name: str
+) -> dict[tuple[str, str], tuple[Index, str]]:
+    """Return the newest file with its index, by the name and the network of its cluster."""
+    files = {}
+    async with Store(place) as store:
+        for index in sorted(indexes, key=lambda each: each.time):
+            if not (named := index.content.get("cluster_file")):
+                continue
+            data = await store.read(named["file"], index.files[named["file"]].size)
+            try:
+                text = open_cluster_file(data or b"", bytes.fromhex(named["signature"]), operator_keys())
+            except FleetError as error:
+                _say(f"Warning: {named['file']} is left out: {error}.")
+                continue
+            summary = summarize_config([(named["file"], text)])
+            if name in ("", summary.network_id):
+                files[summary.network_id, summary.network] = index, text
+    return files
+
+
+async def _read_copies(place: Destination, keys: Sequence[Identity]) -> Copies:
+    async with Store(place) as store:
+        if names := await list_clusters(store):
+            return await _read_named(store, names, keys)
+        place, only = await _look_around(store)
+    async with Store(place) as store:
+        names = [each for each in await list_clusters(store) if only in ("", cluster_directory(each))]
+        return await _read_named(store, names, keys)
+
+
+async def _look_around(store: Store) -> tuple[Destination, str]:
+    """Return the destination that the user has probably meant, and the directory of one copy if they have named it."""
+    place = store.destination
+    folders = await store.directories()
+    parent, last = os.path.split(place.url)
+    if "indexes" in folders and (place.prefix or not place.is_bucket):
+        return replace(place, url=parent), last
+    found = []
+    for folder in folders[:MAX_FOLDERS]:
+        try:
+            if any(each.startswith("cluster-") for each in await store.directories(folder)):
+                found.append(f"{place.url.rstrip('/')}/{folder}")
+        except FleetError:  # such as lost+found
+            continue
+    if len(found) > 1:
+        raise FleetError(printable(f"{place} has copies in several places. Name one of them: {', '.join(found)}"))
+    if found:
+        _say(f"The copy is in {found[0]}.")
+    return replace(place, url=found[0]) if found else place, ""
+
+
+async def _read_named(store: Store, names: Sequence[str], keys: Sequence[Identity]) -> Copies:
+    indexes = await _indexes(store, names, keys)
+    setups = {}
+    for each in indexes:
+        if setup := (await read_index(store, each.cluster_uid, setup_files.KIND, keys)).index:
+            setups[each.cluster_uid] = setup
+    return Copies(store.destination, indexes, setups)
+
+
+async def _indexes(store: Store, uids: Sequence[str], keys: Sequence[Identity]) -> list[Index]:
+    """Return the newest valid index of each cluster that has a backup. Raises FleetError if there is none."""
+    if len(uids) > MAX_CLUSTERS:
+        raise FleetError(f"{store.destination} has {len(uids)} directories of clusters. Move the unknown ones away")
+    indexes = []
+    is_refused = False
+    for uid in uids:
+        search = await read_index(store, uid, KIND, keys)
+        is_refused = is_refused or bool(search.refused)
+        if search.index and search.refused:
+            _say(f"Warning: {search.refused[0]} is damaged, forged or for another key, so an older index is used.")
+        if limit := search.explain_limit():
+            _say(f"Warning: {limit}.")
+        if search.index and entries_of(search.index):
+            indexes.append(search.index)
+    if indexes:
+        return indexes
+    if is_refused:
+        raise FleetError(
+            f"no index in {store.destination} is valid for the operator key on this machine. The copy is damaged or "
+            "forged, or it needs another key, such as an earlier one. See: kairos operator recover --help"
+        )
+    raise FleetError(
+        f"{store.destination} has no copy of a cluster. Give the same destination as to kairos backup mirror, and "
+        "mount it if it is a disk. For a directory of p2p.backup.mirror, name one of its files: kairos restore FILE"
+    )
+
+
+def _backups(indexes: Sequence[Index]) -> list[Found]:
+    return [Found(index, entry) for index in indexes for entry in entries_of(index)]
+
+
+def _listing(backups: Sequence[Found], running: tuple[str, str] | None = None) -> str:
+    """Return a line for each backup. `running` is the scope and the UID of the cluster to mark."""
+    lines = []
+    for each in backups[:SHOWN]:
+        mark = ": the cluster that runs now" if (each.entry.scope, each.uid) == running else ""
+        lines.append(f"\n  {each}{mark}")
+    return "".join(lines)
+
+
+def _say(line: str) -> None:
+    click.echo(printable(line), err=True)

@@ -1,0 +1,251 @@
+"""Rebuilds a cluster in a new network. A repeated command continues from the signed `RebuildState`.
+
+1. The new master checks the backup.
+2. The old network's setup returns, so that the first pods find their images.
+3. The objects return, and the cluster grows to its former number of masters.
+4. The plugins bring back volumes, guests and notifications.
+5. The cluster starts its own outside copy.
+"""
+
+from __future__ import annotations
+
+import tempfile
+import time
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.loss_handlers import recover
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError, KairosError, load_yaml
+from kairos_core.interfaces.loss import Rebuild, Recovery
+from kairos_fleet.apply.layers import Layer, Selector, is_below, merge, stack
+from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.rollouts import Options
+from kairos_fleet.errors import FleetError
+from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
+from kairos_fleet.recovery.choices import Machine
+from kairos_fleet.recovery.old_setup import OldSetup
+from kairos_fleet.recovery.outside import Copies, Found, download_backup, newest_of
+from kairos_fleet.recovery.protection import NewCopy, SetUpCopy, find_own_file, find_writer, grow_again, mirror_command
+from kairos_fleet.recovery.restore import Choice, restore_cluster
+from kairos_fleet.recovery.session import START, Session, Source
+from kairos_fleet.recovery.steps import FETCH_KUBECONFIG, print_lines, say
+from kairos_sdk.offsite_settings import SECTION
+
+_KEPT_OPTIONS = ("destination", "keep_all", "volumes", "limit_mbit")
+
+_NOT_IN_A_DRILL = ("p2p.backup.mirror", "kubevip")
+"""Applied settings with which a drill would use the directory or the elastic IP of the live cluster."""
+
+_OLDER_BACKUP = (
+    "pushed images, notifications, DNS names, HTTPS and WireGuard guests, because a backup of Kairos 0.4.0 or earlier "
+    "lacks them. Set up yours again"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """What the operator has asked `kairos restore` for."""
+
+    api: str | None
+    client: ApiClient
+    choice: Choice
+    options: Options
+    is_drill: bool
+    set_up_copy: SetUpCopy
+
+
+def read_state(client: ApiClient) -> RebuildState | None:
+    """Return the state of this cluster's last rebuild, if it has had one. Raises KairosError."""
+    return RebuildState.from_json(Signer.signed_values(client, PREFIX).get(client.get("status")["network_id"]))
+
+
+class Rebuilder:
+    """A rebuild from the backup in the file `path`, which may have come from `outside`. Raises KairosError."""
+
+    def __init__(self, request: Request, path: Path, outside: tuple[Copies, Found] | None = None) -> None:
+        client = request.client
+        self._request = request
+        self._client = client
+        self._path = path
+        self._outside = outside
+        self._signer = Signer.require(client, "rebuild the cluster")
+        self._cluster = client.get("status")["network_id"]
+        self._state = read_state(client)
+        setup = BackupClient(client).read_setup(path)
+        self._setup = OldSetup(self._signer, setup, self._cluster) if setup else None
+        self._masters = setup.masters if setup else 0
+        self._former_copy: dict[str, Any] = {}
+        self._losses: list[str] = []
+        self._errors: list[str] = []
+
+    def run(self) -> None:
+        """Show the plan, and carry it out."""
+        choice = replace(self._request.choice, backup=str(self._path), new_network=self)
+        restore_cluster(self._client, choice, self._request.options)
+        self._finish()
+
+    def resume(self) -> None:
+        """Do what remains after the objects have returned. This also turns a drill into the real cluster."""
+        assert self._state is not None
+        if self._state.is_drill and not self._request.is_drill:
+            self._save(replace(self._state, is_drill=False, is_complete=False, supersedes=self._newest_backups()))
+        self._bring_back_setup(Session(self._client, "rebuild the cluster", say).cluster.masters[0])
+        self._finish()
+
+    def plan(self) -> list[str]:
+        """Return the lines that the plan of the restore gets."""
+        lines = ["- This is a new network, so the old cluster and its copy stay as they are."]
+        if self._setup:
+            lines.append("- What you have set up returns, such as HTTPS, DNS names and WireGuard guests.")
+        if self._masters > 1:
+            lines.append(f"- The cluster then grows to {self._masters} masters, if it has enough machines.")
+        if self._request.is_drill:
+            lines.append("- This drill writes no copy, and sends no notifications. Its pods may contact the outside.")
+        else:
+            copy = f" and writes its own copy to {self._outside[0].place}" if self._outside else ""
+            lines.append(f"- The cluster sends notifications again{copy}. For a rehearsal, add --drill.")
+        return lines
+
+    def adapt_settings(self, layers: Sequence[Layer]) -> list[Layer]:
+        """Return the backup's applied settings without those of the old copy, and of single old machines."""
+        offsite = {key[-1]: text for key, text in merge(layers).items() if is_below(key, [SECTION])}
+        self._former_copy = {name: load_yaml(offsite[name].yaml) for name in _KEPT_OPTIONS if name in offsite}
+        layers = stack(layers, Layer(Selector(), unset=(SECTION,)))
+        if names := sorted({".".join(key) for each in layers if each.selector.peers for key in each.values}):
+            self._losses.append(f"settings for single machines: {', '.join(names)}. Run: kairos apply FILE --node NODE")
+        layers = [each for each in layers if not each.selector.peers]
+        shared = sorted(".".join(key) for key in merge(layers) if is_below(key, _NOT_IN_A_DRILL))
+        if shared and self._request.is_drill:
+            self._losses.append(f"settings that would disturb the live cluster: {', '.join(shared)}")
+            return stack(layers, Layer(Selector(), unset=_NOT_IN_A_DRILL))
+        return layers
+
+    def prepare(self, session: Session, source: Source, master: Machine) -> None:
+        """Bring back the setup and record the rebuild, when the new master has accepted the backup."""
+        assert source.snapshot is not None
+        self._bring_back_setup(master)
+        if self._setup:
+            self._setup.write_values()
+        backup = source.blob.digest[:8]
+        earlier = self._state
+        state = RebuildState(
+            backup=backup,
+            uid=source.snapshot.cluster_uid,
+            generation=session.cluster.generation,
+            started=earlier.started if earlier and earlier.backup == backup else int(time.time()),
+            # An older backup does not say, but the empty cluster has formed from the same settings.
+            masters=self._masters or (earlier.masters if earlier else len(session.cluster.master_peers)),
+            is_drill=self._request.is_drill,
+            time=self._outside[1].earlier_time if self._outside else None,
+            supersedes=self._newest_backups(),
+            former_copy=self._former_copy,
+        )
+        self._save(state)
+
+    def _newest_backups(self) -> list[str]:
+        if self._outside is None:
+            return []
+        copies, found = self._outside
+        own = self._client.get("backups")["scope"]
+        newest = map(newest_of, copies.indexes)
+        return [each.entry.id for each in newest if each.uid == found.uid and each.entry.scope != own]
+
+    def _bring_back_setup(self, master: Machine) -> None:
+        if self._setup is None:
+            self._losses.append(_OLDER_BACKUP)
+            return
+        place = None
+        index = None
+        if self._outside:
+            copies, found = self._outside
+            place = copies.place
+            index = copies.setups.get(found.index.cluster_uid)
+            if found.earlier_time is not None:
+                self._keep_revocations(self._setup, copies, newest_of(found.index))
+        try:
+            self._setup.deliver_files(place, index, master.peer)
+        except KairosError as error:  # the objects and the volumes matter more
+            self._errors.append(f"not all files of images or other plugins are restored: {error}")
+        self._setup.sign()
+        self._losses += self._setup.describe_losses()
+
+    def _keep_revocations(self, setup: OldSetup, copies: Copies, newest: Found) -> None:
+        say("Reading the newest backup too, for the guests and colleagues that were removed since.")
+        with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
+            path = Path(directory, "backup.age")
+            try:
+                download_backup(copies.place, newest, path)
+                if later := BackupClient(self._client).read_setup(path):
+                    setup.keep_revocations_of(later)
+            except FleetError:
+                self._losses.append("later removals of guests and colleagues, because the newest backup cannot be read")
+
+    def _finish(self) -> None:
+        state = self._state
+        assert state is not None
+        has_masters = self._grow(state.masters)
+        try:
+            recover(self._recovery(state))
+        except KairosError as error:  # what has returned needs its copy all the same
+            self._errors.append(str(error))
+        has_copy = state.is_drill or self._start_copy(state)
+        print_lines([f"Not restored: {each}" for each in self._losses])
+        if state.is_drill:  # a merge would replace the context of the live cluster
+            click.echo("For kubectl, save the output of `kairos get-kubeconfig` in a file of its own.")
+        else:
+            click.echo(f"{FETCH_KUBECONFIG} --replace")
+        if self._errors:
+            raise ControlError("\n".join([*self._errors, "To continue the rebuild, run this command again"]))
+        self._save(replace(state, is_complete=has_masters and has_copy))
+        if state.is_drill:
+            click.echo("The drill is complete. To make this the real cluster, run the command again without --drill.")
+
+    def _recovery(self, state: RebuildState) -> Recovery:
+        values = self._setup.values if self._setup else {}
+        rebuild = Rebuild(is_drill=state.is_drill, started=state.started, values=values)
+        recovery = Recovery(api=self._request.api, yes=self._request.options.yes, time=state.time, rebuild=rebuild)
+        if self._outside is None:
+            return recovery
+        copies, found = self._outside
+        return replace(recovery, destination=copies.place, copy=found.index.cluster_uid)
+
+    def _grow(self, masters: int) -> bool:
+        """Return False if a repeated command should try again."""
+        advice = f"kairos cluster grow --masters {masters | 1}"
+        try:
+            count = grow_again(self._client, masters, self._request.options.timeout or START)
+        except KairosError as error:
+            self._losses.append(f"{masters} masters: {str(error).rstrip('.')}. Run: {advice}")
+            return False
+        if count < masters:
+            self._losses.append(f"{masters} masters. The cluster has {count}. With enough machines, run: {advice}")
+        return True
+
+    def _start_copy(self, state: RebuildState) -> bool:
+        """Return False if a repeated command should try again."""
+        options = dict(state.former_copy)
+        former = options.pop("destination", "")
+        if self._outside is None:
+            if former:
+                self._losses.append(f"the outside copy. Run: kairos backup mirror {former}")
+            return True
+        copies, found = self._outside
+        file = find_own_file(self._client)
+        try:
+            place, node = find_writer(self._signer, copies.place, found, former)
+            copy = NewCopy(place=place, node=node, config=file.path if file else None, options=options)
+            self._request.set_up_copy(self._client, copy)
+        except KairosError as error:  # such as an access key that may only read
+            self._losses.append(f"the outside copy: {str(error).rstrip('.')}. Run: {mirror_command(copies.place)}")
+            return False
+        return True
+
+    def _save(self, state: RebuildState) -> None:
+        self._signer.set_value(PREFIX + self._cluster, asdict(state))
+        self._state = state

@@ -1,0 +1,143 @@
+"""Decides what `kairos restore` does with a backup: a restore within its network, a rebuild, or the rest of one."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import click
+
+from kairos_app.cli.loss_handlers import recover
+from kairos_app.cli.progress import confirm
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError
+from kairos_core.interfaces.loss import Recovery
+from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.rollouts import RolloutClient
+from kairos_fleet.offsite.rebuild_state import RebuildState
+from kairos_fleet.recovery.outside import Copies, Found, choose_backup, download_backup, read_copies, uids_of
+from kairos_fleet.recovery.protection import find_own_file
+from kairos_fleet.recovery.rebuild import Rebuilder, Request, read_state
+from kairos_fleet.recovery.restore import VOLUMES_FOLLOW, restore_cluster
+from kairos_fleet.recovery.session import Session
+from kairos_fleet.recovery.steps import say
+from kairos_sdk.offsite.destination import Destination
+
+_NO_DRILL = (
+    "nothing was changed, because a drill needs a network of its own, and this command has reached a real cluster. "
+    "Create one with `kairos init --from DESTINATION --cluster drill`, and add `--cluster drill` to each command"
+)
+
+_SAME_NETWORK = (
+    "nothing was changed, because this cluster has the token of the lost one, so an old machine that returns would "
+    "join it. Get a new token with `kairos init --from DESTINATION`, and deploy again. To restore anyway, add --force"
+)
+
+
+def restore_backup(request: Request) -> None:
+    """Restore a backup that the machines hold, or a downloaded file. Raises KairosError."""
+    backup = request.choice.backup or ""
+    if os.path.isfile(backup) and _is_from_another_network(request, Path(backup)):
+        Rebuilder(request, Path(backup)).run()
+        return
+    restore_cluster(request.client, request.choice, request.options)
+    recover(Recovery(api=request.api, yes=request.options.yes))
+
+
+def restore_outside_copy(request: Request, place: Destination, wanted: str | None) -> None:
+    """Restore the backup with the ID `wanted`, or the newest, from a copy outside the cluster. Raises KairosError."""
+    client = request.client
+    copies = read_copies(place)
+    session = Session(client, "restore the cluster", say)
+    scope = client.get("backups")["scope"]
+    running = str(RolloutClient(client).definition.get("uid", "")) if session.cluster.ready_masters else ""
+    file = find_own_file(client)
+    rebuilds = file.rebuilds if file else ""
+    state = read_state(client) if session.signer else None
+    has_objects = state is not None and state.uid == running and session.cluster.generation > state.generation
+    ends_drill = state is not None and state.is_drill and not request.is_drill
+    if wanted is None and state and has_objects and not (state.is_complete or ends_drill):
+        wanted = state.backup
+    found = choose_backup(copies.indexes, wanted, scope, running, rebuilds=rebuilds, superseded=copies.superseded)
+    is_own = found.entry.scope == scope
+    is_real = not state.is_drill if state else found.uid == running
+    if request.is_drill and (is_own or is_real or session.signer is None):
+        raise ControlError(_NO_DRILL)
+    # A network that was made for this rebuild has only an empty cluster to lose.
+    force = request.choice.force or found.uid in uids_of(copies.indexes, rebuilds)
+    request = replace(request, choice=replace(request.choice, label=found.entry.id, copy=copies.place.url, force=force))
+
+    if state and has_objects and found.entry.id == state.backup and (ends_drill or not state.is_complete):
+        _resume(request, copies, found, state)
+    elif wanted is None and found.uid == running and not ends_drill:
+        _keep_objects(request, copies, found, None if is_own or state is None else state.time)
+    elif is_own or session.signer is None:
+        _restore_in_place(request, copies, found, is_replacement=is_own and running not in ("", found.uid))
+    else:
+        with _downloaded(copies, found) as path:
+            Rebuilder(request, path, (copies, found)).run()
+
+
+def _resume(request: Request, copies: Copies, found: Found, state: RebuildState) -> None:
+    say(f"The cluster was rebuilt from the backup {found}, so its objects stay as they are.")
+    say(VOLUMES_FOLLOW.format(copies.place))
+    ends_drill = state.is_drill and not request.is_drill
+    if ends_drill:
+        say("This ends the drill, and keeps its changes. The cluster sends notifications, and writes its own copy.")
+    if request.options.dry_run:
+        return
+    if ends_drill:
+        confirm("Is this the real cluster now?", yes=request.options.yes, advice="To continue the drill, add --drill.")
+    with _downloaded(copies, found) as path:
+        Rebuilder(request, path, (copies, found)).resume()
+
+
+def _keep_objects(request: Request, copies: Copies, found: Found, time: int | None) -> None:
+    """Restore only volumes. A repeated command must not undo what has happened since the first one."""
+    say(f"The cluster in {copies.place} is running already, so its objects stay as they are.")
+    say(f"To take them back to the newest backup, add: --backup {found.entry.id}")
+    if not request.is_drill:
+        say("If kubectl does not reach it: kairos get-kubeconfig --merge --replace")
+    say(VOLUMES_FOLLOW.format(copies.place))
+    if not request.options.dry_run:
+        _recover(request, copies, found, time)
+
+
+def _restore_in_place(request: Request, copies: Copies, found: Found, *, is_replacement: bool) -> None:
+    if is_replacement and not request.choice.force:
+        raise ControlError(_SAME_NETWORK)
+    with _downloaded(copies, found) as path:
+        restore_cluster(request.client, replace(request.choice, backup=str(path)), request.options)
+    if is_replacement:  # the network's ledger may have been lost with its machines
+        click.echo("Images, notifications, DNS names, HTTPS and WireGuard guests return only in a new network.")
+    _recover(request, copies, found, found.earlier_time)
+
+
+def _recover(request: Request, copies: Copies, found: Found, time: int | None) -> None:
+    copy = found.index.cluster_uid
+    recover(Recovery(api=request.api, yes=request.options.yes, destination=copies.place, copy=copy, time=time))
+
+
+def _is_from_another_network(request: Request, path: Path) -> bool:
+    if (signer := Signer.find(request.client, "restore the cluster")) is None:
+        return False
+    backups = BackupClient(request.client)
+    if setup := backups.read_setup(path):
+        return setup.signed.get("network") != signer.network.hex()
+    # A backup of Kairos 0.4.0 or earlier does not name its network.
+    return RolloutClient(request.client).definition.get("uid", "") not in (
+        "",
+        backups.inspect(path).snapshot.cluster_uid,
+    )
+
+
+@contextmanager
+def _downloaded(copies: Copies, found: Found) -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
+        path = Path(directory, "backup.age")
+        download_backup(copies.place, found, path)
+        yield path

@@ -1,0 +1,80 @@
+"""The plan, the handover and the messages that a restore shares with a change of the masters."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import click
+
+from kairos_app.cli.activities import warn_of_activities
+from kairos_app.cli.progress import confirm
+from kairos_core import PeerId
+from kairos_fleet.client.rollouts import Options
+from kairos_fleet.recovery.choices import Machine, restarted_pods
+from kairos_fleet.recovery.colleagues import Colleagues
+from kairos_fleet.recovery.definition import Rollback
+from kairos_fleet.recovery.session import Session, Source
+from kairos_sdk.text import clean
+
+PROBE = "0"
+"""The origin in a dry run."""
+
+FETCH_KUBECONFIG = "Fetch your kubeconfig again: kairos get-kubeconfig --merge"
+
+
+def hand_over(
+    session: Session,
+    source: Source,
+    target: Machine,
+    rollback: Rollback,
+    prepare: Callable[[Session, Source, Machine], None] | None = None,
+) -> Rollback:
+    """Make `target` the only master, with a backup. `prepare` is the last step before that. Raises KairosError."""
+    say(f"Preparing the backup on {target.name}.")
+    origin = rollback.stage(target, source)
+    rollback.order(origin, PeerId.parse(target.peer))
+    if prepare:
+        prepare(session, source, target)
+    session.order(restore=target.peer, origin=origin)
+    say(f"{target.name} takes over. It continues if you stop this command.")
+    return rollback
+
+
+def side_effects(session: Session, target: Machine) -> list[str]:
+    """Return the lines of a plan about the new master's pods, the other masters, and colleagues' kubeconfigs."""
+    others = [each.name for each in session.cluster.masters if each.name != target.name]
+    forced = session.forced_masters(target.peer)
+    return [
+        *restarted_pods(session.cluster, target),
+        *(f"- {name} keeps its old data on disk, and rejoins as a worker when it is online." for name in others),
+        *(f"- The role that was set for {name} goes back to auto." for name in forced.values()),
+        *Colleagues(session).plan(target),
+    ]
+
+
+def finish(session: Session, result: str, timeout: float) -> None:
+    """Wait for the masters, and print the result. Raises KairosError."""
+    session.wait_for_masters(timeout)
+    names = ", ".join(each.name for each in session.cluster.masters)
+    click.echo(f"{result} on {clean(names, 500)}.")
+
+
+def confirm_plan(session: Session, lines: list[str], question: str, options: Options) -> None:
+    """Print a plan, and return if the user accepts it. A dry run exits here. Raises ControlError."""
+    for line in lines:
+        say(line)
+    warn_of_activities(session.client)  # all machines lose the API server for a while
+    if options.dry_run:
+        click.get_current_context().exit()
+    confirm(question, yes=options.yes)
+
+
+def print_lines(lines: list[str]) -> None:
+    """Print results, which may contain a peer's text."""
+    for line in lines:
+        click.echo(clean(line, 1000))
+
+
+def say(line: str) -> None:
+    """Print a line of a plan, or of the progress."""
+    click.echo(clean(line, 1000), err=True)

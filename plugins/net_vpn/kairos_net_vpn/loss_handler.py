@@ -1,0 +1,43 @@
+"""Lets a node of a rebuilt cluster admit the WireGuard guests whose approvals have returned."""
+
+from __future__ import annotations
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.output import printable
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError, GuestAccess
+from kairos_core.interfaces.loss import LossHandler, Recovery
+from kairos_net_vpn.approval import GUEST
+
+
+class GuestsLossHandler(LossHandler):
+    """A guest keeps its key and its rules. It needs a new profile, because the nodes' keys and addresses are new."""
+
+    def recover(self, recovery: Recovery) -> None:
+        if recovery.rebuild is None:
+            return
+        client = ApiClient(recovery.api)
+        approvals = Signer.require(client, "add the guests").book.of(GUEST)
+        for key, approval in approvals.items():
+            if not (name := approval.body.get("name")):  # it was removed
+                continue
+            access = GuestAccess.of(approval.body)
+            guest = {**approval.body, "key": key, "allow": access.texts}
+            if recovery.rebuild.is_drill:
+                guest.pop("endpoint", None)  # the nodes would send to it
+            try:
+                client.post({"peer_add": guest, "via": _first_node(client)}, "networks", "vpn")
+            except ControlError as error:
+                click.echo(printable(f"Not restored: the WireGuard guest {name}: {error} See: kairos vpn peer add -h"))
+                continue
+            click.echo(f"The WireGuard guest {name} is back, and needs a new profile: kairos vpn peer show {name}")
+            if any(text[0].isdecimal() for text in access.texts):
+                click.echo(f"Check its rules, because the nodes have new addresses: {' '.join(access.texts)}")
+
+
+def _first_node(client: ApiClient) -> str:
+    """Return the name of an online node. A repeated command chooses the same one."""
+    machines = client.get("status")["machines"]
+    return min((str(each["name"]) for each in machines if each["kind"] == "node" and each["alive"]), default="")

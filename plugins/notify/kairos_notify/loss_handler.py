@@ -1,0 +1,70 @@
+"""Warns of the URLs that a lost machine knows, and gives the destinations new senders after a rebuild."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import replace
+
+import click
+
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.loss_handlers import before_loss_command
+from kairos_app.cli.signing import Signer
+from kairos_core.interfaces.loss import Loss, LossHandler, Recovery
+from kairos_notify.commands import add_command, choose_senders
+from kairos_notify.destinations import Destination, parse_destinations
+from kairos_notify.naming import NAME, prefix_of
+
+
+class NotifyLossHandler(LossHandler):
+    """A destination is sealed for its senders, so a rebuild cannot sign it again as it is."""
+
+    def plan(self, loss: Loss) -> None:
+        if loss.will_save:  # the machine is online, and deletes its keys
+            return
+        client = ApiClient(loss.api)
+        try:
+            listing = client.get(NAME)
+        except NotFoundError:  # the agent lacks the plugin, or is older
+            return
+        peer = loss.peer
+        # The listing omits a sender whose entry has expired.
+        signed = parse_destinations(Signer.signed_values(client, f"{prefix_of(listing['cluster'])}to/"))
+        names = {each.name for each in signed if peer in map(str, each.sealed_keys)}
+        names |= {each["name"] for each in listing["destinations"] if any(it["peer"] == peer for it in each["senders"])}
+        for each in signed:
+            if each.name in names:
+                click.echo(
+                    f"It knows the URL of the destination {each.name}. If others can get at its disk, make a new URL, "
+                    f"and afterwards run: {add_command(each)}"
+                )
+
+    def leaves_out(self, key: str, cluster: str) -> bool:
+        return key.startswith(f"{NAME}/") and key != f"{prefix_of(cluster)}muted"
+
+    def recover(self, recovery: Recovery) -> None:
+        if (rebuild := recovery.rebuild) is None:
+            return
+        client = ApiClient(recovery.api)
+        signer = Signer.require(client, "turn on the notifications")
+        prefix = f"{prefix_of(client.get('status')['network_id'])}to/"
+        present = {each.id for each in parse_destinations(signer.book.signed_values(prefix))}
+        lost = {key.removeprefix(prefix): value for key, value in rebuild.values.items() if key.startswith(prefix)}
+        for each in parse_destinations(lost):
+            if each.id in present or signer.book.get("value", prefix + each.name):  # added or removed since
+                continue
+            key = each.open_key(signer.key, each.operator_key)
+            if key is None:
+                click.echo(f"Not restored: the notifications to {each.name}. Run: {add_command(each)}")
+            elif rebuild.is_drill:
+                click.echo(f"The notifications to {each.name} stay off during the drill.")
+            else:
+                signer.set_value(prefix + each.name, _with_new_senders(client, each, key).to_value())
+                click.echo(f"The notifications to {each.name} are on again. A test message follows.")
+
+
+def _with_new_senders(client: ApiClient, destination: Destination, key: bytes) -> Destination:
+    return replace(destination.with_senders(choose_senders(client), key), test=secrets.token_hex(4))
+
+
+warn_of_known_urls = before_loss_command(NotifyLossHandler())
