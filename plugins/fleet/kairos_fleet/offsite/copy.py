@@ -58,6 +58,8 @@ class Outcome:
     """The files of the previous index that the store lacks."""
     is_first: bool = False
     """True if there was no valid index."""
+    serials: Collection[int] = ()
+    """Those of the backups that the copy keeps. Empty if a later backup has superseded this one."""
 
 
 def entries_of(index: Index | None) -> list[Entry]:
@@ -132,7 +134,8 @@ class Copy:
 
         leftovers = () if search.refused else _between(present, [each.file for each in kept])
         expired = {*files, *leftovers} - {*named, *lost}
-        return Outcome(newest=entry, expired=expired, lost=lost, is_first=previous is None)
+        serials = [each.serial for each in kept]
+        return Outcome(newest=entry, expired=expired, lost=lost, is_first=previous is None, serials=serials)
 
     async def delete(self, expired: Collection[str]) -> None:
         """Delete expired files, and old indexes, unless the settings forbid it."""

@@ -16,8 +16,9 @@ from kairos_core import KairosError, PeerId
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
 from kairos_fleet.offsite.cluster_file import fingerprint_of_files, is_sealed_by
-from kairos_fleet.offsite.copy import Copy
+from kairos_fleet.offsite.copy import Copy, Outcome
 from kairos_fleet.offsite.report import MAX_TEXT, TOPIC, Report
+from kairos_fleet.offsite.setup_files import SetupFiles
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import IndexKey
 from kairos_sdk.offsite.ownership import claim_copy, require_copy
@@ -146,21 +147,33 @@ class Writer:
                 await require_copy(store)
             name = await claim_copy(store, record.snapshot.cluster_uid, record.scope, IndexKey.from_settings(settings))
             copy = Copy(store, settings, name)
-            if self._report.checked and self._is_check_due():  # first, because `add` hides the damage that it repairs
+            files = SetupFiles(self._host, store, settings, name)
+            is_check = bool(self._report.checked) and self._is_check_due()
+            if is_check:  # first, because `add` hides the damage that it repairs
                 self._note(damaged=await copy.check(secrets.choice), checked=int(self._now()))
             outcome = await copy.add(record, fetch, self._now())
             if outcome.lost:
                 self._note(damaged=f"{outcome.lost[0]} is missing", checked=int(self._now()))
             elif outcome.is_first and self._report.backup:
                 self._note(damaged="its index was missing or not valid", checked=int(self._now()))
+            try:
+                if outcome.serials:
+                    await files.add(record, outcome.serials, verifies=is_check)
+            except KairosError:
+                await self._delete(copy, outcome, files)  # a full bucket may then have room
+                raise
             checked = self._report.checked or int(self._now())
             self._note(backup=outcome.newest.id, time=outcome.newest.time, checked=checked, error="")
-            try:
-                await copy.delete(outcome.expired)
-                self._note(undeleted="")
-            except KairosError as error:  # the copy is complete all the same
-                self._note(undeleted=clean(str(error), MAX_TEXT))
+            await self._delete(copy, outcome, files)
         self._copied = record
+
+    async def _delete(self, copy: Copy, outcome: Outcome, files: SetupFiles) -> None:
+        try:
+            await copy.delete(outcome.expired)
+            await files.delete_expired()
+            self._note(undeleted="")
+        except KairosError as error:  # the copy is complete all the same
+            self._note(undeleted=clean(str(error), MAX_TEXT))
 
     def _time_to_check(self) -> float:
         """Return the seconds until the next check. After a clock has gone back, that is still at most a day."""

@@ -1,0 +1,207 @@
+"""Rebuilds and drills from the outside copy, with real agents and commands in virtual time."""
+
+import asyncio
+import copy
+import json
+import shutil
+import sys
+
+import pytest
+
+from kairos_testing.agents import CONFIG, Agent
+from kairos_testing.fleets import KEY_FILE
+from kairos_testing.images import oci_archive
+from kairos_testing.virtual import run
+from kairos_testing.volumes import fake_kubectl
+from kairos_testing.webhook import Webhook
+from tests.offsite.mirrored import ACCESS_KEY, FETCH, Mirrored
+
+NAS = "/var/lib/nas"
+
+PLUGIN = """
+import json, sys
+from kairos_core import ApiClient
+from kairos_app.cli.signing import Signer
+for key, value in json.loads(sys.argv[1]).items():
+    Signer.require(ApiClient(None), "set a value").set_value(key, value)
+print(json.dumps(Signer.signed_values(ApiClient(None), "greeter/")))
+"""
+"""A third party's command, which knows nothing of rebuilds."""
+
+
+async def greeter(cluster, **values):
+    changes = json.dumps({f"greeter/{key}": value for key, value in values.items()})
+    done = await cluster.laptop.machine.run(sys.executable, "-c", PLUGIN, changes, env=cluster.environment)
+    return json.loads(done.stdout)
+
+
+async def push(cluster, name):
+    cluster.laptop.machine.path("/run/image.tar").write_bytes(oci_archive(name, [{"/app": name.encode()}]))
+    await cluster.kairos("image", "push", "--from=file", "--no-update", "/run/image.tar")
+
+
+async def held_images(cluster):
+    return [each["name"] for each in json.loads(await cluster.kairos("image", "list", "--json")) if each["holders"]]
+
+
+def data(cluster):
+    return cluster.nodes[0].machine.path("/var/lib/rancher/data/db/file")
+
+
+async def write_and_copy(cluster, text):
+    """Return the backup of the objects that follows a change of the volume."""
+    data(cluster).write_text(text)
+    await cluster.until_written("volumes", cluster.kairos("volume", "backup", "db"))
+    await cluster.until_written("datastore", cluster.back_up())
+    await asyncio.sleep(20)
+    return (await cluster.outside())["backup"]
+
+
+async def successor(old, name, count=1, disk=None):
+    """Return an empty cluster from the copy, on the same LAN. Its laptop mounts `disk`."""
+    new = copy.copy(old)
+    new.environment = dict(old.environment)
+    new.laptop = Agent(await old.lab.add(f"{name}-laptop"))
+    laptop = new.laptop.machine
+    laptop.path(KEY_FILE).write_text(old.laptop.machine.path(KEY_FILE).read_text())
+    if disk:
+        shutil.copytree(disk, laptop.path(NAS))
+    new.laptop.configure((await laptop.run(sys.executable, "-c", FETCH, *old.place, env=new.environment)).stdout)
+    await new.start_bridge()
+    new.nodes = []
+    for number in range(count):
+        node = Agent(await old.lab.add(f"{name}-{number + 1}"))
+        node.configure(laptop.path(CONFIG).read_text())
+        await node.start()
+        new.nodes.append(node)
+        await new.wait_until_ready()
+    await asyncio.sleep(10)
+    return new
+
+
+async def burn(cluster):
+    for each in (*cluster.nodes, cluster.laptop):
+        await each.machine.power_off()
+
+
+async def restore(cluster, *options, code=0):
+    return await cluster.kairos("restore", *cluster.place, "--yes", *options, code=code)
+
+
+async def shop(lab):
+    cluster = await Mirrored.form(lab, 1)
+    [node] = cluster.nodes
+    cluster.hook = await Webhook.start(cluster.provider)
+    await cluster.kairos("notify", "add", cluster.hook.url, "--name", "pager", "--format", "json")
+    await cluster.kairos("ledger", "set", "values", "colour", "blue")
+    await push(cluster, "shop:1")
+    await greeter(cluster, text="hello", other="there")
+    await cluster.mirror(*cluster.place, "--limit-mbit=50")
+    await cluster.until_written("volumes", cluster.add_volume("db", node, node))
+    await cluster.until_written("datastore", cluster.back_up())
+    await asyncio.sleep(20)
+    return cluster
+
+
+async def drill_and_two_fires(lab):
+    live = await shop(lab)
+    assert "a drill needs a network of its own" in await restore(live, "--drill", code=1)
+    fetched = await live.laptop.machine.run(
+        sys.executable, "-c", FETCH, *live.place, "--same-network", env=live.environment
+    )
+    assert fetched.stdout.strip() == live.laptop.machine.path(CONFIG).read_text().strip()
+
+    sent = len(live.hook.messages())
+    drill = await successor(live, "drill")
+    assert "Not restored" not in await restore(drill, "--drill")
+    assert (data(drill).read_text(), await held_images(drill)) == ("db", ["shop:1"])
+    await drill.back_up()
+    await asyncio.sleep(30)
+    spares = {str(each.machine.ipv4) for each in (drill.laptop, *drill.nodes)}
+    assert not [each for each in live.s3.changes() if each.source in spares]
+    assert len(live.hook.messages()) == sent
+    assert "drill" not in await fake_kubectl(live.nodes[0].machine, "get", "nodes")
+
+    await burn(live)
+    drill.s3.remove_key(ACCESS_KEY)
+    drill.use_key("SECONDKEY", "another-secret")
+    await greeter(drill, other=None)
+    start = len(drill.s3.changes())
+    assert "uploads use at most 50 Mbit/s" in await restore(drill)
+    await write_and_copy(drill, "new work")
+    assert len(drill.hook.messages()) > sent
+    assert not {each.name for each in live.s3.changes()[:start]} & {each.name for each in drill.s3.changes(start)}
+
+    await burn(drill)
+    third = await successor(drill, "third")
+    assert "The notifications to pager are on again" in await restore(third)
+    assert (data(third).read_text(), await held_images(third)) == ("new work", ["shop:1"])
+    assert await greeter(third) == {"text": "hello"}
+    assert "blue" in await third.kairos("ledger", "get", "values")
+    assert "its objects stay as they are" in await restore(third)
+
+
+def test_a_drill_disturbs_nothing_becomes_the_real_cluster_and_is_rebuilt_in_turn():
+    run(drill_and_two_fires)
+
+
+async def go_back_in_time(lab):
+    old = await shop(lab)
+    clean = await write_and_copy(old, "good")
+    await old.kairos("image", "remove", "shop:1")
+    await write_and_copy(old, "ENCRYPTED")
+    await burn(old)
+    new = await successor(old, "new")
+    await restore(new, "--drill")
+    assert (data(new).read_text(), await held_images(new)) == ("ENCRYPTED", [])
+    await restore(new, "--backup", clean)
+    assert (data(new).read_text(), await held_images(new)) == ("good", ["shop:1"])
+
+
+@pytest.mark.thorough
+def test_an_earlier_backup_gets_the_volumes_and_images_of_its_time_also_after_a_drill_with_the_newest():
+    run(go_back_in_time)
+
+
+async def interrupt_a_rebuild_from_a_disk(lab):
+    old = await Mirrored.form(lab, 3)
+    await old.kairos("cluster", "grow", "--masters=3", "--yes")
+    await old.kairos("role", "spare", "node-2")
+    await push(old, "shop:1")
+    [image] = json.loads(await old.kairos("image", "list", "--json"))
+    writer = next(each for each in old.nodes if each.name not in image["holders"])
+    disk = writer.machine.path(NAS)
+    disk.mkdir()
+    old.place = (NAS,)
+    await old.mirror(NAS, "--node", writer.name)
+    await burn(old)
+
+    new = await successor(old, "new", 3, disk)
+    laptop = new.laptop.machine
+    next(laptop.path(NAS).glob("*/setup/*/*.age")).write_bytes(b"damaged")
+    command = await laptop.start("kairos", "restore", NAS, "--yes", env=new.environment, log="restore")
+
+    async def has_objects():
+        return "takes over" in (laptop.directory / "log/restore.log").read_text()
+
+    await new.until("the new master takes over", has_objects)
+    await command.stop()
+    await asyncio.sleep(60)
+    await fake_kubectl(new.nodes[0].machine, "create", "namespace", "later")
+    said = await restore(new, code=1)
+    for words in ("files cannot be read", f"no machine has mounted {NAS}", "Not restored: the spares"):
+        assert words in said, said
+
+    shutil.copytree(disk, laptop.path(NAS), dirs_exist_ok=True)
+    mounted = shutil.copytree(disk, new.nodes[2].machine.path(NAS))
+    await restore(new)
+    await asyncio.sleep(30)
+    assert await held_images(new) == ["shop:1"]
+    assert "later" in await fake_kubectl(new.nodes[0].machine, "get", "namespaces")
+    assert all([(await each.status())["me"]["role"].startswith("master") for each in new.nodes])
+    assert len(list(mounted.glob("cluster-*/datastore"))) == 2
+
+
+@pytest.mark.thorough
+def test_a_repeated_command_completes_the_images_the_masters_and_the_copy_on_a_disk():
+    run(interrupt_a_rebuild_from_a_disk)
