@@ -36,5 +36,5 @@ class Backend(Protocol):
     def directories(self, directory: str) -> Iterator[str]:
         """Yield the last part of the name of each directory directly below a directory."""
 
-    def delete(self, name: str) -> None:
-        """Delete a file, if it exists."""
+    def delete(self, name: str) -> bool:
+        """Delete a file, if it exists. Return True if it is only hidden, because the bucket keeps versions."""

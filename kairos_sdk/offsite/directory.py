@@ -70,13 +70,14 @@ class Directory:
         with disk_errors(f"read {self._root}"):
             yield from (each.name for each in _entries(self._path(directory)) if each.is_dir(follow_symlinks=False))
 
-    def delete(self, name: str) -> None:
+    def delete(self, name: str) -> bool:
         with disk_errors(f"delete {name} in {self._root}"):
             self._path(name).unlink(missing_ok=True)
         # As in a bucket, no name of a deleted claim stays. The first two levels are shared with other writers.
         with suppress(OSError):
             for parent in PurePosixPath(name).parents[:-3]:
                 (self._root / parent).rmdir()
+        return False
 
     def _path(self, name: str) -> Path:
         """Return the path of a name. The mount is checked each time, because a disk can be unplugged at any time."""

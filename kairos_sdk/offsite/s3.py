@@ -5,24 +5,29 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import BinaryIO, cast
+from urllib.parse import unquote_plus
+from xml.etree import ElementTree
 
-from minio.error import MinioException
 from urllib3.exceptions import HTTPError
 
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.backend import CHUNK, Source
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.pacing import Pacer
-from kairos_sdk.offsite.s3_client import PAUSES, Client
+from kairos_sdk.offsite.s3_client import PAUSES, Client, Request
 from kairos_sdk.offsite.s3_refusals import Refusal
-from kairos_sdk.offsite.s3_transport import explain_connection, is_interruption
+from kairos_sdk.offsite.s3_transport import explain_connection
 
 PART = 24 * 1024 * 1024
-"""Bytes in one request. Two parts are in memory at once. A file of restic fits into one, which saves requests."""
+"""Bytes in one request. One part is in memory at a time. A file of restic fits into one, which saves requests."""
 
 MAX_PARTS = 1000
 """Parts of one file. AWS allows 10,000, but some services only this many."""
+
+
+_BYTES = {"Content-Type": "application/octet-stream"}
+_XML = {"Content-Type": "application/xml"}
+_NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 
 
 def part_size(size: int) -> int:
@@ -36,36 +41,45 @@ class Bucket:
     def __init__(self, destination: Destination, pacer: Pacer) -> None:
         self._destination = destination
         self._pacer = pacer
-        self._bucket = destination.bucket
         self._prefix = destination.prefix
-        try:
-            self.client = Client(destination, pacer)
-        except ValueError:
-            raise OperationError(f"the endpoint or the region of {destination} is not valid. Check both") from None
+        self.client = Client(destination, pacer)
 
     def put(self, name: str, source: Source) -> None:
         key = self._prefix + name
         with self._errors("write to", "s3:PutObject"):
-            if source.size > PART:
-                # The first part of a name is the cluster's own directory.
-                own = self._prefix + "".join(name.partition("/")[:2])
-                self.client.abort_abandoned(self._bucket, own, key)
-            self.client.put_object(
-                bucket_name=self._bucket,
-                object_name=key,
-                data=cast("BinaryIO", source),
-                length=source.size,
-                part_size=part_size(source.size),
-                num_parallel_uploads=1,
-            )
+            if source.size <= PART:
+                body = source.read(source.size)
+                self.client.send(Request("PUT", key, body=body, headers=_BYTES, sha256=source.digest()))
+                return
+            # The first part of a name is the cluster's own directory.
+            self.client.abort_abandoned(self._prefix + "".join(name.partition("/")[:2]), key)
+            started = self.client.document(Request("POST", key, {"uploads": ""}, headers=_BYTES))
+            upload_id = _text(started, "UploadId")
+            try:
+                self._put_parts(key, upload_id, source)
+            except Exception:
+                self.client.abort(key, upload_id)
+                raise
+
+    def _put_parts(self, key: str, upload_id: str, source: Source) -> None:
+        size = part_size(source.size)
+        parts = ElementTree.Element("CompleteMultipartUpload", xmlns=_NAMESPACE)
+        for number in range(1, math.ceil(source.size / size) + 1):
+            query = {"uploadId": upload_id, "partNumber": str(number)}
+            response = self.client.send(Request("PUT", key, query, source.read(size)))
+            part = ElementTree.SubElement(parts, "Part")
+            ElementTree.SubElement(part, "PartNumber").text = str(number)
+            ElementTree.SubElement(part, "ETag").text = response.headers.get("ETag")
+        self.client.document(Request("POST", key, {"uploadId": upload_id}, ElementTree.tostring(parts), _XML))
 
     def get(self, name: str) -> Iterator[bytes]:
         offset = 0
+        pauses = list(PAUSES)
         with self._errors("read from", "s3:GetObject"):
-            for pause in (*PAUSES, None):
-                response = self.client.get_object(
-                    bucket_name=self._bucket, object_name=self._prefix + name, offset=offset
-                )
+            while True:
+                start = offset
+                headers = {"Range": f"bytes={offset}-"} if offset else {}
+                response = self.client.send(Request("GET", self._prefix + name, headers=headers))
                 try:
                     if offset and response.status != 206:
                         raise OperationError(f"the download of {name} was interrupted. Try again")
@@ -73,13 +87,15 @@ class Bucket:
                         offset += len(chunk)
                         yield chunk
                     return
-                except HTTPError as error:
-                    if pause is None or not is_interruption(error):
+                except HTTPError:
+                    if offset - start >= CHUNK:  # on a poor link, a large file may break many times
+                        pauses = list(PAUSES)
+                    if not pauses:
                         raise
                 finally:
                     response.close()
                     response.release_conn()
-                self._pacer.pause(pause)
+                self._pacer.pause(pauses.pop(0))
 
     def files(self, directory: str) -> Iterator[tuple[str, int]]:
         return ((name, size) for name, size in self._list(directory, recursive=True) if not name.endswith("/"))
@@ -88,17 +104,33 @@ class Bucket:
         names = (name.removeprefix(directory) for name, _ in self._list(directory, recursive=False))
         return (name.removesuffix("/") for name in names if name.endswith("/"))
 
-    def delete(self, name: str) -> None:
+    def delete(self, name: str) -> bool:
         with suppress(FileNotFoundError), self._errors("delete from", "s3:DeleteObject"):
-            self.client.remove_object(bucket_name=self._bucket, object_name=self._prefix + name)
+            response = self.client.send(Request("DELETE", self._prefix + name))
+            return response.headers.get("x-amz-delete-marker", "").lower() == "true"
+        return False
 
     def _list(self, directory: str, *, recursive: bool) -> Iterator[tuple[str, int]]:
         prefix = self._prefix + directory
-        self.client.pages.clear()
+        query = {"list-type": "2", "prefix": prefix, "encoding-type": "url"}
+        if not recursive:
+            query["delimiter"] = "/"
+        tokens = set()
         with self._errors("list", "s3:ListBucket"):
-            for each in self.client.list_objects(bucket_name=self._bucket, prefix=prefix, recursive=recursive):
-                if each.object_name and each.object_name.startswith(prefix):
-                    yield each.object_name.removeprefix(self._prefix), each.size or 0
+            while True:
+                page = self.client.document(Request("GET", query=query))
+                for key, size in _listed(page):
+                    if key.startswith(prefix):
+                        yield key.removeprefix(self._prefix), size
+                if page.findtext("IsTruncated", "").lower() != "true":
+                    return
+                token = page.findtext("NextContinuationToken") or page.findtext("NextMarker")
+                if not token or token in tokens:
+                    raise OperationError(
+                        "the S3 service repeats a page of its listing. Update it, or tell its provider"
+                    )
+                tokens.add(token)
+                query["continuation-token"] = token
 
     @contextmanager
     def _errors(self, action: str, right: str) -> Iterator[None]:
@@ -112,9 +144,25 @@ class Bucket:
             raise OperationError(f"{failure}: {refusal.explain(self._destination, right)}") from None
         except HTTPError as error:
             raise OperationError(f"{failure}: {explain_connection(error, self._destination.endpoint)}") from None
-        except (MinioException, ValueError, SyntaxError, AttributeError, OverflowError):
-            # The library raises these for an invalid name of a bucket, and for a response that is not S3's XML.
+        except (ValueError, OverflowError):
             raise OperationError(
                 f"{failure}: the endpoint does not answer as an S3 service does. "
                 "Check its address and port, and the bucket's name"
             ) from None
+
+
+def _listed(page: ElementTree.Element) -> list[tuple[str, int]]:
+    """Return the keys and the common prefixes in a page of a listing, with their sizes. Raises ValueError."""
+    if page.find("Name") is None:
+        raise ValueError("the response is not a listing")
+    rows = [(_text(each, "Key"), int(each.findtext("Size") or 0)) for each in page.iterfind("Contents")]
+    rows += [(each.text or "", 0) for each in page.iterfind("CommonPrefixes/Prefix")]
+    if page.findtext("EncodingType") == "url":  # some services ignore that option
+        return [(unquote_plus(key), size) for key, size in rows]
+    return rows
+
+
+def _text(parent: ElementTree.Element, name: str) -> str:
+    if not (text := parent.findtext(name)):
+        raise ValueError(f"the response lacks {name}")
+    return text

@@ -1,25 +1,23 @@
-"""MinIO's S3 client, adapted to repeat requests, and to learn the region and the time from the service.
-
-The library has no options for these, so this module overrides private methods. It also holds all other uses of them.
-"""
+"""Signs and repeats the requests for one bucket, and learns the region and the time from the service."""
 
 from __future__ import annotations
 
-import re
+import hashlib
 import time
+from base64 import b64encode
+from collections.abc import Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
-from typing import Any
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from xml.etree import ElementTree
 
-from minio import Minio
-from minio.time import to_amz_date
 from urllib3 import BaseHTTPResponse
 from urllib3.exceptions import HTTPError
 
-from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3_refusals import Refusal
+from kairos_sdk.offsite.s3_signing import authorization, region_of, url_of
 from kairos_sdk.offsite.s3_transport import Transport, is_interruption
 
 PAUSES = (0.5, 1.0, 2.0, 4.0, 8.0)
@@ -34,65 +32,44 @@ MAX_SKEW = 120.0
 ABANDONED = 86400.0
 """Seconds after which an incomplete upload of another file counts as abandoned."""
 
-_REGION_IN_HOST = re.compile(r"s3\.([a-z]{2}-[a-z0-9-]+)\.[^.]+\.[^.]+")
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A request for an object, or without `key` for the bucket."""
+
+    method: str
+    key: str = ""
+    query: Mapping[str, str] = field(default_factory=dict)
+    body: bytes = field(default=b"", repr=False)
+    headers: Mapping[str, str] = field(default_factory=dict)
+    sha256: str = ""
+    """The hash of the body, if the caller has it already."""
 
 
-class Client(Minio):
+class Client:
     """A client for one bucket. It uses only the given endpoint and key, never those of the environment or of AWS."""
 
     def __init__(self, destination: Destination, pacer: Pacer) -> None:
-        scheme, _, host = destination.endpoint.partition("://")
-        super().__init__(
-            endpoint=host,
-            access_key=destination.access_key,
-            secret_key=destination.secret_key,
-            secure=scheme == "https",
-            region=destination.region or None,
-            http_client=Transport(destination, pacer),
-        )
         self.clock_offset = 0.0
         """Seconds from this machine's clock to the network's time."""
-        self.pages: set[str] = set()
-        """The queries of the current listing."""
+        self._destination = replace(destination, region=region_of(destination))
+        self._transport = Transport(destination, pacer)
         self._pacer = pacer
         self._skew = 0.0
-        named = _REGION_IN_HOST.fullmatch(host)
-        self._region = self._base_url.region or (named[1] if named else "us-east-1")
+        self._has_tls = destination.endpoint.startswith("https:")
+        self._sends_md5 = self._has_tls
 
-    def abort_abandoned(self, bucket: str, prefix: str, key: str) -> None:
-        """Free the parts that power cuts have left, if the key may. They are invisible, but count for the bill."""
-        with suppress(Refusal, HTTPError, ValueError, SyntaxError):
-            for upload in self._list_multipart_uploads(bucket, prefix=prefix).uploads:
-                started = upload.initiated_time
-                is_old = started is not None and self._now() - started.timestamp() > ABANDONED
-                if upload.object_name == key or (is_old and upload.object_name.startswith(prefix)):
-                    self._abort_multipart_upload(bucket, upload.object_name, upload.upload_id or "")
+    def close(self) -> None:
+        """Close the connections."""
+        self._transport.clear()
 
-    def _abort_multipart_upload(self, bucket_name: str, object_name: str, upload_id: str) -> None:
-        with suppress(Refusal, HTTPError):  # or this error would hide the one that has ended the upload
-            super()._abort_multipart_upload(bucket_name, object_name, upload_id)
-
-    def _get_region(self, bucket_name: str | None = None) -> str:
-        """Do not ask with GetBucketLocation, which needs another right. A refusal names the right region."""
-        return self._region
-
-    def _now(self) -> float:
-        return time.time() + self.clock_offset + self._skew
-
-    def _build_headers(self, *arguments: Any, **options: Any) -> tuple[Any, datetime]:
-        headers, _ = super()._build_headers(*arguments, **options)
-        date = datetime.fromtimestamp(self._now(), UTC)
-        headers["x-amz-date"] = to_amz_date(date)
-        return headers, date
-
-    def _url_open(self, method: str, region: str, *arguments: Any, **options: Any) -> BaseHTTPResponse:
-        self._require_new_page(options.get("query_params") or {})
-        headers = options.pop("headers", None) or {}
+    def send(self, request: Request) -> BaseHTTPResponse:
+        """Return the response. That of a download is still unread. Raises Refusal, and the errors of urllib3."""
         pauses = list(PAUSES)
-        corrections = 2  # the clock, and then the region
+        corrections = 3  # the clock, the region and the checksum
         while True:
             try:
-                return super()._url_open(method, self._region, *arguments, headers=dict(headers), **options)  # type: ignore[misc]
+                return self._send_once(request)
             except Refusal as refusal:
                 if corrections and self._correct(refusal):
                     corrections -= 1
@@ -101,23 +78,74 @@ class Client(Minio):
                 else:
                     raise
             except HTTPError as error:
-                if not (pauses and is_interruption(error)):
+                # An endpoint that has never answered is probably mistyped, and its user should not wait.
+                if not (pauses and (self._transport.has_answered or is_interruption(error))):
                     raise
                 self._pacer.pause(pauses.pop(0))
 
+    def document(self, request: Request) -> ElementTree.Element:
+        """Return the XML of the response, without namespaces. Also raises ValueError."""
+        # A slow service first sends spaces, to keep the connection open.
+        text = (self.send(request).data or b"").decode().strip()
+        if "<!DOCTYPE" in text or "\0" in text:
+            raise ValueError("the response could define entities")
+        try:
+            root = ElementTree.fromstring(text)  # noqa: S314 - it has no entities to expand
+        except ElementTree.ParseError:
+            raise ValueError("the response is not XML") from None
+        for element in root.iter():
+            element.tag = element.tag.rpartition("}")[2]
+        return root
+
+    def abort(self, key: str, upload_id: str) -> None:
+        """Free the parts of an upload, if the access key may. They are invisible, but count for the bill."""
+        with suppress(Refusal, HTTPError):
+            self.send(Request("DELETE", key, {"uploadId": upload_id}))
+
+    def abort_abandoned(self, prefix: str, key: str) -> None:
+        """Abort what power cuts have left: the earlier uploads of an object, and old ones below a prefix."""
+        with suppress(Refusal, HTTPError, ValueError):
+            for upload in self.document(Request("GET", query={"uploads": "", "prefix": prefix})).iterfind("Upload"):
+                name = upload.findtext("Key", "")
+                upload_id = upload.findtext("UploadId")
+                started = upload.findtext("Initiated")
+                is_old = started and self._now() - datetime.fromisoformat(started).timestamp() > ABANDONED
+                if upload_id and (name == key or (is_old and name.startswith(prefix))):
+                    self.abort(name, upload_id)
+
+    def _send_once(self, request: Request) -> BaseHTTPResponse:
+        url = url_of(self._destination, request.key, request.query)
+        date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self._now()))
+        headers = {"Host": url.netloc, "x-amz-date": date, **self._checksums(request)}
+        headers["Authorization"] = authorization(self._destination, request.method, url, headers)
+        headers |= request.headers  # not signed, because proxies change such headers
+        if request.method in ("PUT", "POST"):
+            headers["Content-Length"] = str(len(request.body))
+        is_download = request.method == "GET" and bool(request.key)
+        return self._transport.urlopen(
+            request.method, url.geturl(), body=request.body, headers=headers, preload_content=not is_download
+        )
+
+    def _checksums(self, request: Request) -> dict[str, str]:
+        headers = {"x-amz-content-sha256": "UNSIGNED-PAYLOAD"}
+        if not self._has_tls:
+            headers["x-amz-content-sha256"] = request.sha256 or hashlib.sha256(request.body).hexdigest()
+        if self._sends_md5 and request.method == "PUT":
+            headers["Content-MD5"] = b64encode(hashlib.md5(request.body, usedforsecurity=False).digest()).decode()
+        return headers
+
+    def _now(self) -> float:
+        return time.time() + self.clock_offset + self._skew
+
     def _correct(self, refusal: Refusal) -> bool:
-        """Adopt the service's time or region for signatures. Return True if either has changed."""
+        """Adopt the time, the region or the checksum that the service wants. Return True if any has changed."""
         if refusal.status not in (301, 307, 400, 401, 403):
             return False
-        before = (self._skew, self._region)
+        before = (self._skew, self._destination, self._sends_md5)
         if refusal.time and abs(refusal.time - self._now()) > MAX_SKEW:
             self._skew += refusal.time - self._now()
-        self._region = refusal.region or self._region
-        return (self._skew, self._region) != before
-
-    def _require_new_page(self, query: dict[str, Any]) -> None:
-        if "list-type" not in query:
-            return
-        if str(query) in self.pages:
-            raise OperationError("the S3 service repeats a page of its listing. Update it, or tell its provider")
-        self.pages.add(str(query))
+        if refusal.region:
+            self._destination = replace(self._destination, region=refusal.region)
+        if "content-md5" in refusal.message.lower():  # a bucket with Object Lock
+            self._sends_md5 = True
+        return (self._skew, self._destination, self._sends_md5) != before

@@ -15,12 +15,29 @@ from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.text import clean
 
 _FULL = re.compile(r"quota|storage ?full|insufficient ?storage|storage cap|no space left", re.IGNORECASE)
-_THROTTLED = ("SlowDown", "SlowDownRead", "SlowDownWrite", "TooManyRequests", "RequestLimitExceeded")
+_CAPPED = re.compile(r"(download|bandwidth|egress|transaction).{0,40}\b(cap|limit|quota)\b", re.IGNORECASE)
+_THROTTLED = (
+    "SlowDown",
+    "SlowDownRead",
+    "SlowDownWrite",
+    "TooManyRequests",
+    "RequestLimitExceeded",
+    "RequestRateLimitExceeded",
+)
 _TRANSIENT = ("InternalError", "RequestTimeout", "IncompleteBody", "BadDigest", "OperationAborted")
 _WRONG_REGION = ("AuthorizationHeaderMalformed", "PermanentRedirect", "InvalidRegion", "InvalidRegionName")
 _REGION = re.compile(r"[A-Za-z0-9_-]{1,63}")
 
+_CUT_UPLOAD = "The request body was too small"
+"""Backblaze B2's message for an upload that has broken on its way. Its code is only `InvalidRequest`."""
+
 _ADVICE = {
+    **dict.fromkeys(
+        ("AccountProblem", "AllAccessDisabled", "UserSuspended"),
+        "the provider has disabled the account or the bucket. Check the account, and its bills",
+    ),
+    # Only a request for the bucket itself gets here. The service has taken the bucket's name for that of a file.
+    "NoSuchKey": "the endpoint seems to be the address of a bucket. Remove the bucket's name from the endpoint",
     "InvalidAccessKeyId": "the service does not know the access key. Check the key's ID, and the endpoint",
     "SignatureDoesNotMatch": "the secret of the access key is wrong, or a reverse proxy changes the requests. "
     "Check the secret",
@@ -60,19 +77,23 @@ class Refusal(Exception):
     def is_transient(self) -> bool:
         """True if the same request may succeed a moment later."""
         is_failure = self.status in (408, 500, 502, 503, 504) or self.code in _TRANSIENT
-        return self.is_throttled or (is_failure and not self.is_full)
+        return self.is_throttled or self.message.startswith(_CUT_UPLOAD) or (is_failure and not self.is_full)
 
     def explain(self, destination: Destination, right: str) -> str:
         """Say what has happened, and what to do. `right` is the permission that the request needs."""
         quoted = ": ".join(filter(None, (self.code, self.message))) or f"HTTP status {self.status}"
         for secret in filter(None, (destination.secret_key, destination.access_key)):
             quoted = quoted.replace(secret, "***")
-        return f"{self._advice(right)} ({clean(quoted, 160)})"
+        # The service's own reason comes before the advice, which may be a guess.
+        event, period, remedy = self._advice(right).partition(". ")
+        return f"{event} ({clean(quoted, 160)}){period}{remedy}"
 
     def _advice(self, right: str) -> str:
         code = next((code for start, code in _GARAGE.items() if self.message.startswith(start)), self.code)
+        is_capped = not self.is_throttled and bool(_CAPPED.search(self.message))
         cases = (
             (code in _ADVICE, _ADVICE.get(code, "")),
+            (is_capped, "the account has reached a usage cap. Raise it at the provider, or wait until it is reset"),
             (self.is_full, "the bucket is full. Raise its quota, or free some space"),
             (self.is_throttled, "the service limits the rate of requests. Try again later, or set a speed limit"),
             (self.code in _WRONG_REGION, "the bucket is in another region. Check the region and the endpoint"),

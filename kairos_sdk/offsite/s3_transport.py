@@ -32,18 +32,31 @@ _NOT_VALID_NOW = (9, 10)
 """OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 
 
-class Transport(urllib3.PoolManager):
+class _Socket(ssl.SSLSocket):
+    """Lets urllib3 read the response of a service that has refused an upload without reading it.
+
+    urllib3 does so after a BrokenPipeError, but with TLS, a write to a closed connection raises another error.
+    """
+
+    def sendall(self, data: Any, flags: int = 0) -> None:
+        try:
+            super().sendall(data, flags)
+        except (ssl.SSLEOFError, ssl.SSLZeroReturnError) as error:
+            raise BrokenPipeError from error
+
+
+class Transport:
     """The client's connections. It follows no redirect, and repeats no request: a repeat needs a new signature."""
 
     def __init__(self, destination: Destination, pacer: Pacer) -> None:
-        super().__init__()
+        self.has_answered = False
         self._pacer = pacer
         self._connections = _connections(destination)
 
     def clear(self) -> None:
         self._connections.clear()
 
-    def urlopen(self, method: str, url: str, redirect: bool = False, **options: Any) -> urllib3.BaseHTTPResponse:  # type: ignore[override]
+    def urlopen(self, method: str, url: str, redirect: bool = False, **options: Any) -> urllib3.BaseHTTPResponse:
         """Send a request. Raises Refusal, and the errors of urllib3."""
         body = options["body"]
         response = self._connections.urlopen(
@@ -51,11 +64,12 @@ class Transport(urllib3.PoolManager):
             url,
             body=self._slices(body) if body else None,
             headers=options["headers"],
-            redirect=False,
+            redirect=redirect,
             retries=False,
             preload_content=False,
             decode_content=False,
         )
+        self.has_answered = True
         is_success = response.status in (200, 204, 206)
         if is_success and not options["preload_content"]:
             return response
@@ -109,6 +123,7 @@ def _connections(destination: Destination) -> urllib3.PoolManager:
     options: dict[str, Any] = {"timeout": TIMEOUT}
     if endpoint.scheme == "https":  # the certificate authorities take time to load
         options["ssl_context"] = _private_context(destination.ca) if destination.ca else tls_context()
+        options["ssl_context"].sslsocket_class = _Socket
     proxies = getproxies()
     proxy = proxies.get(endpoint.scheme)
     if not proxy or proxy_bypass(endpoint.netloc) or _is_in_networks(endpoint.hostname or "", proxies.get("no", "")):

@@ -118,9 +118,10 @@ class Store:
         _, data = await self._request("directories", directory, {})
         return sorted(set(filter(is_valid_name, json.loads(data))))
 
-    async def delete(self, name: str) -> None:
-        """Delete a file. A missing file is not an error."""
-        await self._request("delete", name, {})
+    async def delete(self, name: str) -> bool:
+        """Delete a file, if it exists. Return True if it is only hidden, because the bucket keeps versions."""
+        is_hidden, _ = await self._request("delete", name, {})
+        return bool(is_hidden)
 
     async def check(self, *, delete: bool = True) -> str:
         """Write, list, read and delete a test file, to find missing rights before a backup does. Return its name."""

@@ -1,4 +1,4 @@
-"""The child process of a store. A NAS may hang, and an S3 client is large, so neither belongs in the agent.
+"""The child process of a store. A NAS may hang, and an upload needs much memory, so neither belongs in the agent.
 
 A message is a line of JSON, followed by as many bytes as its key `length` says. The first one on stdin has the
 destination. Each further one is a request, and gets one answer on stdout, with `result` or `error`. An empty message
@@ -93,12 +93,11 @@ class Worker:
                 return None, json.dumps(list(self._bounded(self._backend.directories(name)))).encode()
             case _:
                 assert request["action"] == "delete"
-                self._backend.delete(name)
-                return None, b""
+                return self._backend.delete(name), b""
 
     def _open_bucket(self) -> Bucket:
         if self._bucket is None:
-            from kairos_sdk.offsite.s3 import Bucket  # noqa: PLC0415 - a directory does not need the large client
+            from kairos_sdk.offsite.s3 import Bucket  # noqa: PLC0415 - a directory does not need urllib3
 
             self._bucket = Bucket(self._destination, self._pacer)
             self._backend = self._bucket

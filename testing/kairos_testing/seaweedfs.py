@@ -20,6 +20,7 @@ from minio import Minio
 from minio.error import MinioException
 
 from kairos_sdk.offsite.destination import Destination, parse_destination
+from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.kubernetes.conda import fetch_package
 from kairos_testing.lab import LabError, Machine
 
@@ -52,14 +53,15 @@ def credentials(user: str = "writer") -> tuple[str, str]:
 
 
 class SeaweedFS:
-    """A running server."""
+    """A running server. With TLS, `ca` is the certificate of its CA, as PEM text."""
 
-    def __init__(self, endpoint: str) -> None:
+    def __init__(self, endpoint: str, ca: str = "") -> None:
         self.endpoint = endpoint
+        self.ca = ca
 
     def destination(self, prefix: str = "home", user: str = "writer", bucket: str = BUCKET) -> Destination:
         """Return a prefix in a bucket, with a user's credentials."""
-        destination = parse_destination(f"s3://{bucket}/{prefix}", endpoint=self.endpoint)
+        destination = parse_destination(f"s3://{bucket}/{prefix}", endpoint=self.endpoint, ca=self.ca)
         return destination.with_credentials(*credentials(user))
 
     @classmethod
@@ -79,13 +81,19 @@ class SeaweedFS:
 
     @classmethod
     @contextmanager
-    def on_loopback(cls, directory: Path) -> Iterator[SeaweedFS]:
+    def on_loopback(cls, directory: Path, *, tls: bool = False) -> Iterator[SeaweedFS]:
         """Run the server on free ports of this machine, with its files in `directory`. Raises LabError."""
         program = seaweedfs_program()
         _write_users(directory)
-        ports = _free_ports()
+        tls_port, *ports = _free_ports(1 + len(_LISTENERS))
         log = directory / "log"
         command = [str(program), *_arguments(".", ports, "127.0.0.1")]
+        server = cls(f"http://127.0.0.1:{ports[0]}")
+        if tls:
+            authority = new_authority("server")
+            issue(authority, "s3", "home", ["127.0.0.1"]).save(directory, "s3")
+            command += [f"-s3.port.https={tls_port}", "-s3.cert.file=s3.crt", "-s3.key.file=s3.key"]
+            server = cls(f"https://127.0.0.1:{tls_port}", authority.certificate)
         with (
             log.open("wb") as output,
             subprocess.Popen(command, cwd=directory, env={}, stdout=output, stderr=output) as process,
@@ -96,7 +104,7 @@ class SeaweedFS:
                     if process.poll() is not None or time.monotonic() > deadline:
                         raise LabError(f"SeaweedFS did not start:\n{log.read_text()[-2000:]}")
                     time.sleep(0.2)
-                yield cls(f"http://127.0.0.1:{ports[0]}")
+                yield server
             finally:
                 process.kill()
                 process.wait()
@@ -135,9 +143,9 @@ def _write_users(directory: Path) -> None:
     (directory / "users.json").write_text(json.dumps({"identities": identities}))
 
 
-def _free_ports() -> list[int]:
+def _free_ports(count: int) -> list[int]:
     with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in _LISTENERS]
+        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
 def _prepare(address: str, port: int) -> bool:

@@ -3,11 +3,12 @@
 import base64
 import hashlib
 import io
+import random
 import socket
 import ssl
 import threading
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from email.utils import formatdate
@@ -20,6 +21,7 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite import s3, s3_client, s3_transport
 from kairos_sdk.offsite.destination import parse_destination
 from kairos_sdk.offsite.pacing import Pacer
+from kairos_sdk.offsite.s3_signing import authorization, region_of, url_of
 from kairos_testing.k3s.authority import issue, new_authority
 
 MIB = 1024 * 1024
@@ -83,6 +85,9 @@ class Content(io.BytesIO):
     def size(self):
         return len(self.getvalue())
 
+    def digest(self):
+        return hashlib.sha256(self.getvalue()).hexdigest()
+
 
 class Service:
     def __init__(self, stack):
@@ -100,7 +105,7 @@ class Service:
         self.server.answers = list(answers)
         destination = parse_destination("s3://bucket/home", endpoint=f"http://{self.address}")
         bucket = s3.Bucket(replace(destination.with_credentials("KEYID", "hidden"), **changes), self.pacer)
-        self.stack.callback(bucket.client._http.clear)
+        self.stack.callback(bucket.client.close)
         return bucket
 
 
@@ -148,6 +153,11 @@ def signed_at(request):
         (refusal(400, "AuthorizationHeaderMalformed"), "in another region", False),
         (refusal(400, "Novel", "Why"), r"refuses the request \(Novel: Why\)", False),
         (refusal(503, "SlowDown"), "limits the rate of requests", True),
+        (refusal(400, "RequestRateLimitExceeded"), "limits the rate of requests", True),
+        (refusal(400, "InvalidRequest", "The request body was too small"), "the service has failed", True),
+        (refusal(403, "AccessDenied", "download bandwidth or transaction (Class B) cap exceeded"), "usage cap", False),
+        (refusal(403, "AccessDenied", "Unpaid"), r"denied \(AccessDenied: Unpaid\)\. Check", False),
+        (refusal(403, "AccountProblem"), "has disabled the account", False),
         (refusal(500, "InternalError"), "check its log and its disk", True),
         ((429, b"", {}), "limits the rate of requests", True),
         ((413, b"<html>", {}), "reverse proxy", False),
@@ -251,11 +261,12 @@ def test_a_listing_continues_after_an_empty_page_and_leaves_out_folders(service,
         (page([], " "), "repeats a page"),
         ((200, b"<html><p>Sign in</html>", {}), "does not answer as an S3 service"),
         ((200, b"<html/>", {}), "does not answer as an S3 service"),
+        ((200, b"<!DOCTYPE a [<!ENTITY b 'c'>]>" + page(["&b;"])[1], {}), "does not answer as an S3 service"),
         ((200, b"", {}), "does not answer as an S3 service"),
         ((200, b"<ListBucketResult>", {"Content-Length": 99}), "breaks"),
-        (refusal(404, "NoSuchKey"), "NoSuchKey"),
+        (refusal(404, "NoSuchKey"), "NoSuchKey.*Remove the bucket's name from the endpoint"),
     ],
-    ids=range(7),
+    ids=range(8),
 )
 def test_a_broken_listing_is_an_error_and_never_a_short_list(service, answer, message):
     with pytest.raises(OperationError, match=message):
@@ -306,6 +317,9 @@ def test_a_proxy_gets_its_login_and_is_bypassed_for_the_networks_in_no_proxy(ser
     [
         ("s3.eu-west-1.amazonaws.com", "eu-west-1", "bucket.s3.eu-west-1.amazonaws.com/a"),
         ("bucket.s3.eu-west-1.amazonaws.com", "eu-west-1", "bucket.s3.eu-west-1.amazonaws.com/a"),
+        ("s3-eu-west-1.amazonaws.com:443", "eu-west-1", "bucket.s3.eu-west-1.amazonaws.com/a"),
+        ("s3.dualstack.cn-north-1.amazonaws.com.cn", "cn-north-1", "bucket.s3.dualstack.cn-north-1.amazonaws.com.cn/a"),
+        ("s3-accelerate.amazonaws.com", "us-east-1", "bucket.s3-accelerate.amazonaws.com/a"),
         ("oss-cn-shenzhen.aliyuncs.com", "us-east-1", "bucket.oss-cn-shenzhen.aliyuncs.com/a"),
         ("s3.us-west-001.example.com", "us-west-001", "s3.us-west-001.example.com/bucket/a"),
         ("s3.my-home.example", "us-east-1", "s3.my-home.example/bucket/a"),
@@ -314,7 +328,66 @@ def test_a_proxy_gets_its_login_and_is_bypassed_for_the_networks_in_no_proxy(ser
 def test_the_endpoints_name_decides_the_region_and_the_buckets_place(endpoint, region, address):
     """This only builds URLs, and sends nothing."""
     destination = parse_destination("s3://bucket", endpoint=endpoint).with_credentials("KEYID", "hidden")
-    client = s3_client.Client(destination, Recorder())
-    assert client._get_region() == region
-    url = client._base_url.build(method="PUT", region=region, bucket_name="bucket", object_name="a")
-    assert url.netloc + url.path == address
+    url = url_of(destination, "a", {})
+    assert (region_of(destination), url.netloc + url.path) == (region, address)
+
+
+def test_on_aws_the_region_chooses_the_host_and_a_name_with_a_dot_stays_in_the_path():
+    destination = parse_destination("s3://my.bucket", endpoint="s3.amazonaws.com", region="eu-west-1")
+    assert url_of(destination, "", {}).geturl() == "https://s3.eu-west-1.amazonaws.com/my.bucket"
+
+
+def test_the_signature_is_that_of_the_example_in_the_reference_of_s3():
+    place = parse_destination("s3://examplebucket", endpoint="s3.amazonaws.com")
+    place = place.with_credentials("KEYID", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
+    headers = {
+        "Host": "examplebucket.s3.amazonaws.com",
+        "x-amz-date": "20130524T000000Z",
+        "x-amz-content-sha256": hashlib.sha256().hexdigest(),
+    }
+    signed = authorization(place, "GET", url_of(place, "", {"prefix": "J", "max-keys": "2"}), headers)
+    assert signed.endswith("Signature=34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7")
+
+
+def test_a_download_outlasts_an_outage_and_many_breaks_while_it_advances(service, monkeypatch):
+    cut = (206, bytes(s3.CHUNK), {"Content-Length": s3.CHUNK + 1})
+    download = service.bucket(*[cut] * 8, (206, b"x", {})).get("a")
+    first = next(download)
+    failures = [ConnectionRefusedError(), socket.gaierror()]
+    resolve = socket.getaddrinfo
+
+    def fail_at_first(*arguments):
+        if failures:
+            raise failures.pop()
+        return resolve(*arguments)
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail_at_first)
+    assert first + b"".join(download) == bytes(8 * s3.CHUNK) + b"x"
+    assert not failures
+
+
+def test_a_deletion_tells_whether_the_bucket_keeps_versions(service):
+    bucket = service.bucket((204, b"", {"x-amz-delete-marker": "true"}), (204, b"", {}))
+    assert [bucket.delete("a"), bucket.delete("a")] == [True, False]
+
+
+def test_a_bucket_with_object_lock_gets_its_checksum_without_tls_too(service):
+    answer = refusal(400, "InvalidRequest", "Content-MD5 HTTP header is required for Put Object requests")
+    service.bucket(answer, OK).put("a", Content(b"x"))
+    assert ["Content-MD5" in each.headers for each in service.requests] == [False, True]
+
+
+def test_keys_are_decoded_only_if_the_service_has_encoded_them_and_tokens_never(service):
+    more = "<EncodingType>url</EncodingType><NextContinuationToken>a+%2B/=</NextContinuationToken>"
+    bucket = service.bucket(page(["home/a+b%2B"], more), page(["home/c+%20"]))
+    assert list(dict(bucket.files(""))) == ["a b+", "c+%20"]
+    assert parse_qs(urlsplit(service.requests[1].target).query)["continuation-token"] == ["a+%2B/="]
+
+
+def test_a_garbled_listing_gives_a_result_or_an_explained_error(service):
+    draw = random.Random(1)
+    for _ in range(100):
+        content = bytearray(b'<?xml version="1.0" encoding="UTF-8"?>' + page(["home/a", "home/b"])[1])
+        content[draw.randrange(len(content))] = draw.choice(b"x9<>&/\0\xff")
+        with suppress(OperationError):
+            assert len(list(service.bucket((200, content, {})).files(""))) <= 2

@@ -1,4 +1,4 @@
-"""The store against a real directory and the real SeaweedFS."""
+"""The store against a real directory and the real SeaweedFS, over TLS."""
 
 import asyncio
 import hashlib
@@ -16,15 +16,16 @@ from kairos_sdk.offsite.destination import parse_destination
 from kairos_sdk.offsite.index import Index, IndexKey, list_clusters, read_index, write_index
 from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3 import PART, Bucket
+from kairos_sdk.offsite.s3_client import Request
 from kairos_sdk.offsite.store import Store, StoredFile
-from kairos_testing.seaweedfs import BUCKET, KEEPING_BUCKET, SeaweedFS
+from kairos_testing.seaweedfs import KEEPING_BUCKET, SeaweedFS
 
 pytestmark = pytest.mark.system
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with SeaweedFS.on_loopback(tmp_path_factory.mktemp("seaweedfs")) as server:
+    with SeaweedFS.on_loopback(tmp_path_factory.mktemp("seaweedfs"), tls=True) as server:
         yield server
 
 
@@ -93,6 +94,12 @@ async def test_wrong_credentials_and_a_missing_bucket_are_named(server):
             await store.check()
 
 
+async def test_the_refusal_of_a_large_upload_arrives_although_the_server_does_not_read_it(server, tmp_path):
+    async with Store(server.destination(user="reader")) as store:
+        with pytest.raises(OperationError, match="that the key has s3:PutObject"):
+            await store.put("file", sparse(tmp_path / "source", PART))
+
+
 async def test_a_key_that_cannot_delete_keeps_a_copy_even_with_a_wrong_clock(server):
     operator = Identity(b"o" * 32)
     key = IndexKey.derive(operator)
@@ -112,7 +119,7 @@ async def test_a_killed_upload_leaves_the_old_file_and_the_next_one_frees_its_pa
     client = Bucket(server.destination(), Pacer(0, lambda: None)).client
 
     def incomplete():
-        return client._list_multipart_uploads(BUCKET, prefix="killed/").uploads
+        return client.document(Request("GET", query={"uploads": "", "prefix": "killed/"})).findall("Upload")
 
     source = sparse(tmp_path / "source", PART + 1)
     async with Store(server.destination("killed"), limit_mbit=1) as store:
@@ -127,7 +134,7 @@ async def test_a_killed_upload_leaves_the_old_file_and_the_next_one_frees_its_pa
     async with Store(server.destination("killed")) as store:
         assert await store.verify("cluster-a/file", await store.put("cluster-a/file", source))
     assert not incomplete()
-    client._http.clear()
+    client.close()
 
 
 @pytest.mark.thorough

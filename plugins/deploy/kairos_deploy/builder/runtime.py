@@ -38,19 +38,6 @@ CONTENTS = {
 }
 """A pattern for the files that the archive takes from each package of conda-forge."""
 
-_LEFT_OUT = ("pycryptodome-", "argon2_cffi")
-"""Wheels of 5 MB with which `minio.crypto` encrypts the requests that administer a MinIO server. Kairos sends none."""
-
-_MINIO_CRYPTO = b'''"""Kairos has replaced this module, because its archive lacks pycryptodome and argon2-cffi."""
-
-
-def encrypt(*arguments, **options):
-    raise ImportError("MinioAdmin is not available in the archive of Kairos")
-
-
-decrypt = encrypt
-'''
-
 _SOURCES = "The directory info/recipe in each package names its sources. Debugging information was removed."
 
 
@@ -80,10 +67,8 @@ def _build(arch: str, requirements: Sequence[str], into: Path) -> None:
     tree, licenses = asyncio.run(_python(downloads))
     with tempfile.TemporaryDirectory() as work:
         for wheel in download_wheels([*requirements, "pip"], arch, Path(work)):
-            if not wheel.name.startswith(_LEFT_OUT):
-                tree |= _installed(wheel)
-                licenses |= _wheel_license(wheel)
-    tree[f"{SITE}/minio/crypto.py"] = _MINIO_CRYPTO  # `import minio` imports it
+            tree |= _installed(wheel)
+            licenses |= _wheel_license(wheel)
     texts = (f"\n{'=' * 79}\n{title}\n{'=' * 79}\n\n{text}\n" for title, text in licenses.items())
     (into / "LICENSES.txt").write_bytes("".join(texts).encode())
     (into / "runtime.tar.gz").write_bytes(pack(with_bytecode(tree), is_continued=True))

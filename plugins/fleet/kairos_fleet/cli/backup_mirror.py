@@ -211,9 +211,15 @@ async def _check_access(place: Destination, *, keep_all: bool) -> None:
         if keep_all:
             return
         try:
-            await store.delete(name)
+            keeps_versions = await store.delete(name)
         except FleetError as error:
             raise FleetError(f"{error}. To use an access key without that right, add --keep-all") from None
+    if keeps_versions:
+        click.echo(
+            "Warning: this bucket keeps the versions of deleted files, so expired backups still use space and cost "
+            "money. At your provider, add a lifecycle rule that deletes noncurrent versions.",
+            err=True,
+        )
 
 
 def _wait_for_copy(api: ApiClient, target: Mapping[str, Any], setup: str, timeout: float | None) -> str:
