@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import shlex
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 
+from kairos_core.system.files import replace, sync_to_disk
 from kairos_sdk.errors import OperationError, disk_errors
-from kairos_sdk.host.files import commit, file_digest, make_directory, private, read_or_empty
+from kairos_sdk.host.files import file_digest, read_or_empty
 from kairos_sdk.offsite.backend import CHUNK, Source
 from kairos_sdk.offsite.pacing import Pacer
 
@@ -18,36 +21,49 @@ FSTAB = Path("/etc/fstab")
 
 _DRAFT = ".draft-"
 
+_CANNOT_SYNC = (errno.EINVAL, errno.ENOTSUP, errno.ENOENT)
+"""The errors with which SMB shares refuse to sync a directory."""
+
 
 class Directory:
-    """The backend for a directory. The directory itself is never created, since its disk may be missing."""
+    """The backend for a directory. The directory itself is never created, since its disk may be missing.
+
+    The backups are encrypted, so they get ordinary modes. A user can then restore from a disk that root has written.
+    """
 
     def __init__(self, root: Path, pacer: Pacer) -> None:
         self._root = root
         self._pacer = pacer
         self._swept: set[Path] = set()
+        self._device: int | None = None
 
     def put(self, name: str, source: Source) -> None:
         with disk_errors(f"write to {self._root}"):
             file = self._path(name)
-            make_directory(file.parent)
-            if source.size:  # several writers may write the same empty mark at once
-                self._delete_drafts(file.parent)
+            _make_directory(file.parent)
+            self._delete_drafts(file.parent)
+            if not source.size:  # several writers may create the same mark at once, and would delete each other's draft
+                with suppress(FileExistsError):
+                    file.touch(exist_ok=False)
+                    _sync_directory(file.parent)
+                    return
             # Two machines may write to one NAS, so each draft has its own name.
             draft = file.with_name(_DRAFT + os.urandom(8).hex())
             try:
-                with open(draft, "xb", opener=private) as copy:
+                with open(draft, "xb") as copy:
                     while chunk := source.read(CHUNK):
                         copy.write(chunk)
                         self._pacer.sent(len(chunk))
                 if file_digest(draft) != source.digest():
                     raise OperationError(f"the copy in {file.parent} does not match its hash. Check that disk")
-                commit(draft, file)
+                sync_to_disk(draft)
+                replace(draft, file)
+                _sync_directory(file.parent)
             finally:
                 draft.unlink(missing_ok=True)
 
     def get(self, name: str) -> Iterator[bytes]:
-        with disk_errors(f"read {name} in {self._root}"):
+        with self._reading(f"{name} in {self._root}"):
             path = self._path(name)
             if path.is_file():  # opening a named pipe would block
                 with path.open("rb") as file:
@@ -56,7 +72,7 @@ class Directory:
         raise FileNotFoundError(name)
 
     def files(self, directory: str) -> Iterator[tuple[str, int]]:
-        with disk_errors(f"read {self._root}"):
+        with self._reading(str(self._root)):
             pending = [(directory, self._path(directory))]
             while pending:
                 prefix, path = pending.pop()
@@ -67,7 +83,7 @@ class Directory:
                         yield prefix + entry.name, entry.stat().st_size
 
     def directories(self, directory: str) -> Iterator[str]:
-        with disk_errors(f"read {self._root}"):
+        with self._reading(str(self._root)):
             yield from (each.name for each in _entries(self._path(directory)) if each.is_dir(follow_symlinks=False))
 
     def delete(self, name: str) -> bool:
@@ -79,9 +95,29 @@ class Directory:
                 (self._root / parent).rmdir()
         return False
 
+    @contextmanager
+    def _reading(self, what: str) -> Iterator[None]:
+        with disk_errors(f"read {what}"):
+            try:
+                yield
+            except PermissionError:  # Kairos 0.4.0 wrote files that only their owner can read
+                raise OperationError(
+                    f"cannot read {what}: Permission denied. Check that this user may open that directory. To make "
+                    f"the encrypted files readable: sudo chmod -R a+rX {shlex.quote(str(self._root))}/cluster-*"
+                ) from None
+
+    def _require_same_disk(self) -> None:
+        """Notice an unmount during a run, also without a line in fstab."""
+        device = os.stat(os.path.join(self._root, "")).st_dev  # the final slash triggers an automount
+        if self._device is None:
+            self._device = device
+        if device != self._device:
+            raise OperationError(f"{self._root} was unmounted while it was in use. Check its mount")
+
     def _path(self, name: str) -> Path:
         """Return the path of a name. The mount is checked each time, because a disk can be unplugged at any time."""
         require_mounted(self._root)
+        self._require_same_disk()
         path = self._root
         for part in filter(None, name.split("/")):
             path /= part
@@ -117,6 +153,21 @@ def _is_mounted(point: Path) -> bool:
     if not mounts:  # macOS
         return os.path.ismount(point)
     return os.path.realpath(point).replace(" ", "\\040") in (line.split()[1] for line in mounts)
+
+
+def _make_directory(path: Path) -> None:
+    if not path.is_dir():
+        _make_directory(path.parent)
+        path.mkdir(exist_ok=True)
+        _sync_directory(path.parent)
+
+
+def _sync_directory(path: Path) -> None:
+    try:
+        sync_to_disk(path)
+    except OSError as error:
+        if error.errno not in _CANNOT_SYNC:
+            raise
 
 
 def _entries(directory: Path) -> list[os.DirEntry[str]]:

@@ -1,8 +1,11 @@
 """Destinations, retention, the speed limit, and the faults of a directory."""
 
 import asyncio
+import errno
 import os
 import signal
+import stat
+import subprocess
 from types import SimpleNamespace
 
 import pytest
@@ -12,6 +15,7 @@ from kairos_sdk.offsite import directory, pacing, store
 from kairos_sdk.offsite.destination import Destination, parse_destination
 from kairos_sdk.offsite.retention import retained
 from kairos_sdk.offsite.store import Store
+from kairos_sdk.offsite.worker import Worker
 from kairos_sdk.offsite_settings import OffsiteSettings
 
 DAY = 86400
@@ -102,6 +106,47 @@ def test_a_missing_mount_or_directory_is_not_written_to(tmp_path, monkeypatch):
             list(backend.files(""))
         with pytest.raises(OperationError, match=message):
             list(backend.get("a"))
+
+
+@pytest.fixture
+def ask(tmp_path):
+    """Carry out a store's requests in this process."""
+    worker = Worker(parse_destination(str(tmp_path)), pacing.Pacer(0, lambda: None))
+    return lambda action, name: worker.answer({"action": action, "name": name}, b"x")
+
+
+def test_files_get_ordinary_modes_also_on_a_share_that_cannot_sync_a_directory(ask, tmp_path, monkeypatch):
+    def sync_only_files(descriptor):
+        if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+            raise OSError(errno.EINVAL, "Invalid argument")
+
+    monkeypatch.setattr(os, "fsync", sync_only_files)
+    ask("write", "copy/file")
+    (tmp_path / "usual").mkdir()
+    (tmp_path / "usual/file").touch()
+    for name in (".", "file"):
+        assert (tmp_path / "copy" / name).stat().st_mode == (tmp_path / "usual" / name).stat().st_mode
+
+
+def test_a_user_is_told_how_to_read_a_copy_that_only_root_can_read(ask, tmp_path, monkeypatch):
+    def deny(path):
+        raise PermissionError
+
+    monkeypatch.setattr(directory, "_entries", deny)  # no mode would stop a test that runs as root
+    with pytest.raises(OperationError, match=f"sudo chmod -R a.rX {tmp_path}/cluster-"):
+        ask("files", "cluster-a/")
+
+
+@pytest.mark.system
+def test_nothing_is_written_below_a_disk_that_is_unmounted_during_a_run(ask, tmp_path):
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", tmp_path], check=True)
+    try:
+        ask("write", "cluster-a/first")
+    finally:
+        subprocess.run(["umount", tmp_path], check=True)
+    with pytest.raises(OperationError, match="was unmounted"):
+        ask("write", "cluster-a/second")
+    assert not os.listdir(tmp_path)
 
 
 async def test_names_and_links_cannot_leave_the_directory(tmp_path):
