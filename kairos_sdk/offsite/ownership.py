@@ -17,7 +17,8 @@ from contextlib import suppress
 
 from kairos_core.interfaces.job import JobHost
 from kairos_sdk.errors import OperationError
-from kairos_sdk.offsite.index import IndexKey, cluster_directory, list_clusters, read_index
+from kairos_sdk.offsite.cluster_backups import read_cluster_backups
+from kairos_sdk.offsite.index import IndexKey, cluster_directory, list_clusters
 from kairos_sdk.offsite.store import Store
 
 __all__ = ["claim_copy", "network_of", "require_copy"]
@@ -75,11 +76,7 @@ async def _claim_first(store: Store, cluster_uid: str, network: str, key: IndexK
 
 async def _unmarked_owner(store: Store, cluster_uid: str, key: IndexKey) -> str | None:
     """Return the network of the newest backup. Kairos 0.4.0 wrote no marks."""
-    index = (await read_index(store, cluster_uid, "datastore", key)).index
-    match index.content if index else None:
-        case {"backups": [{"scope": str(network)}, *_]}:
-            return network
-    return None
+    return next((each.network for each in await read_cluster_backups(store, cluster_uid, key)), None)
 
 
 async def _owners(store: Store, name: str) -> set[str]:

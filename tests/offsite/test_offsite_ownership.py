@@ -24,7 +24,9 @@ async def store(tmp_path):
 
 
 async def add_backup(store, name, network):
-    index = Index(cluster_uid=name, kind="datastore", time=1, files={}, content={"backups": [{"scope": network}]})
+    index = Index(
+        cluster_uid=name, kind="datastore", time=1, files={}, content={"backups": [{"time": 1, "scope": network}]}
+    )
     await write_index(store, index, KEY, None)
 
 

@@ -48,7 +48,7 @@ class Provider:
         await eventually(check, TIMEOUT)
 
     async def next_run(self, cluster):
-        """An order that deletes nothing starts a run, which otherwise takes six hours."""
+        """An order that deletes nothing starts a run without a new backup."""
         before = await self.files("indexes/volumes")
         await cluster.kairos("volume", "forget", "db", "--older-than", "1000h", "--yes")
         await self.until("indexes/volumes", lambda files: files.keys() - before.keys())
@@ -99,9 +99,8 @@ async def test_the_copy_survives_a_power_cut_opens_with_restic_and_is_forgotten(
     first_packs = await provider.files("/data/")
 
     (volume / "file").write_bytes(large := os.urandom(8 * LARGE))
-    await cluster.back_up("db")
     indexes = await provider.files("indexes/volumes")
-    await cluster.kairos("volume", "forget", "db", "--older-than", "1000h", "--yes")
+    await cluster.kairos("volume", "backup", "db")
     await provider.until("/data/", large_packs)
     uploaded = large_packs(await provider.files("/data/"))
     await node.machine.power_off()
@@ -117,7 +116,10 @@ async def test_the_copy_survives_a_power_cut_opens_with_restic_and_is_forgotten(
     for name in ("second", "third"):
         (directory_of(node, "db") / name).write_text(name)
         await cluster.back_up("db")
-    for _ in range(3):
+    for _ in range(3):  # each backup of the objects keeps the volume of its time
+        backup = re.search(r"Backup (\w+)", await cluster.kairos("backup", "create"))[1]
+        await provider.until(f"-{backup}.age", bool)
+    for _ in range(4):
         await provider.next_run(cluster)
     await provider.until("/data/", lambda files: first_packs.keys().isdisjoint(files))
     assert (await restore_with_restic(cluster, provider, stranger) / "file").read_bytes() == large

@@ -10,7 +10,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite import writer
 from kairos_fleet.offsite.cluster_file import open_cluster_file, seal_cluster_file
 from kairos_fleet.offsite.copy import Copy
-from kairos_fleet.offsite.report import TOPIC, Report, State, read_state
+from kairos_fleet.offsite.report import TOPIC, VOLUMES_TOPIC, Report, State, read_state
 from kairos_fleet.recovery import outside
 
 from kairos_core import Identity, SecretStr
@@ -86,6 +86,12 @@ async def test_a_missing_directory_is_reported_until_the_copy_has_caught_up(netw
     await network.until(lambda: not codes(boss))
     assert stored(nas) == {record.id}
     assert f"outside copy: less than a minute ago in {nas}" in boss.jobs["fleet"].facts()["backup"]
+
+    nas.rename(nas.with_name("unmounted"))
+    nas.mkdir()
+    await boss.take()
+    await network.until(lambda: "Mount its disk" in read_state(boss.backups).best.error)
+    assert not list(nas.iterdir())
 
     await restart_with(store, OffsiteSettings())
     await network.until(lambda: not boss.published(TOPIC))
@@ -222,6 +228,29 @@ async def test_a_copy_is_late_after_two_missed_backups_unless_the_machine_has_ju
     late = replace(state, now=DAY + 2 * 3600)
     assert [(each.code, each.verdict) for each in late.findings()] == [("backup-offsite-late", "wrong")]
     assert not list(replace(late, is_catching_up=True).findings())
+
+
+async def test_the_copy_has_the_age_of_its_oldest_part(network):
+    boss, worker = await network.with_master("worker")
+    now = int(time.time())
+    boss.publish(TOPIC, Report(setup="one", destination="/nas", time=now).to_json())
+    worker.publish(VOLUMES_TOPIC, {"setup": "one", "complete": now + 1, "oldest": now})
+    for entry, hours, is_complete in (
+        ({}, 0, False),
+        ({"oldest": now - 3600, "lacking": 1}, 1, False),
+        ({"complete": now, "oldest": now - 3 * 3600, "lacking": 0}, 3, True),
+        ({"complete": now - 2 * 3600, "failed": []}, 2, True),  # from Kairos 0.4.0
+        ({"complete": [], "oldest": "x"}, 0, True),
+    ):
+        boss.publish(VOLUMES_TOPIC, {"setup": "one", **entry})
+        state = read_state(boss.backups).to_json()
+        assert (state["age_seconds"] // 3600, state["is_complete"]) == (hours, is_complete)
+        assert state["summary"].endswith("in /nas") == is_complete
+
+
+def test_the_report_of_a_former_writer_whose_clock_was_ahead_does_not_count():
+    reports = {"former": Report(time=60 * DAY), "writer": Report(time=DAY - 60)}
+    assert State(now=DAY, reports=reports).to_json()["age_seconds"] == 60
 
 
 async def test_after_a_day_a_master_notes_that_all_backups_are_at_one_site(network):

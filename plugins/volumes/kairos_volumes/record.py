@@ -70,6 +70,8 @@ class Record:
     """The ID that the backups of several claims share if they are from one moment."""
     read_ms: int = 0
     """When restic began its last pass, in Unix milliseconds. `time` is later, and never goes back with the clock."""
+    clock: int = 0
+    """The Unix time on the node's clock, if that has gone back, so that `time` had to be later."""
     missing: str = ""
     """What an incomplete backup lacks."""
     has_dump: bool = False
@@ -97,6 +99,11 @@ class Record:
         return self.group or self.digest[:8]
 
     @property
+    def date(self) -> int:
+        """When the backup was taken. Use `time` only to order backups: it stays ahead after a clock that was ahead."""
+        return self.clock or self.time
+
+    @property
     def is_good(self) -> bool:
         """True if the backup is complete, and is consistent or has a dump."""
         return not self.missing and (self.has_dump or not self.live)
@@ -105,7 +112,7 @@ class Record:
         """Return this record with its author's signature."""
         content = {name: getattr(self, name) for name in (*_TEXTS, "machine", "time", "size", "live", "frozen_ms")}
         content |= {"author": str(self.author), "recipient": str(self.recipient), "password": self.password.hex()}
-        optional = (*_OPTIONAL_TOKENS, *_OPTIONAL_TEXTS, "has_dump", "read_ms")
+        optional = (*_OPTIONAL_TOKENS, *_OPTIONAL_TEXTS, "has_dump", "read_ms", "clock")
         content |= {name: getattr(self, name) for name in optional if getattr(self, name)}
         text = json.dumps(content | {"files": [self.files.digest, self.files.size]}, separators=(",", ":"))
         return replace(self, text=text, signature=identity.sign(_CONTEXT + text.encode()).hex())
@@ -137,6 +144,7 @@ def _parse(value: object) -> Record:
         **{name: content[name] for name in _TEXTS},
         **optional,
         read_ms=number(content, "read_ms") if "read_ms" in content else 0,
+        clock=min(number(content, "clock"), 1 << 35) if "clock" in content else 0,
         has_dump=content.get("has_dump") is True,
         author=PeerId.parse(content["author"]),
         machine=clean(content["machine"]),

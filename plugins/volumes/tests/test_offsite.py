@@ -17,12 +17,13 @@ from kairos_volumes.holding.retention import DAY, HOUR
 from kairos_volumes.offsite import copying, writer
 from kairos_volumes.offsite.contents import KIND, Contents
 from kairos_volumes.offsite.copying import Outcome, copy_volumes
-from kairos_volumes.topics import HEALTH, OFFSITE
+from kairos_volumes.topics import HEALTH, OFFSITE, REPORTS
+from kairos_volumes.volume import Report
 
 from kairos_core import ControlError, SecretStr, TransportError
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.destination import parse_destination
-from kairos_sdk.offsite.index import IndexKey, read_index
+from kairos_sdk.offsite.index import Index, IndexKey, read_index, write_index
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite_settings import OffsiteSettings
 from plugins.volumes.tests.holders import open_site
@@ -389,6 +390,74 @@ async def test_the_claims_of_a_pod_keep_a_common_freeze_while_one_of_them_fails(
     world.store.refused = [b"large"]
     assert list((await world.copy()).failed) == ["default/log"]
     assert set(await world.copied()) == {*common, newer}
+
+
+async def test_a_small_volume_is_in_an_index_before_a_large_one_is_uploaded(world, monkeypatch):
+    monkeypatch.setattr(copying, "LONG_UPLOAD", 1000)
+    small = await world.back_up(b"small")
+    for name, size in (("album", 10), ("archive", 100_000)):
+        world.assign(name, freeze_group="pod")
+        await world.back_up(bytes(size), name=name, size=size, group="freeze")
+    put = world.store.put
+    restorable = []
+
+    async def look_and_put(name, source, **options):
+        if source.stat().st_size == 100_000:
+            restorable.extend(await world.copied())
+        return await put(name, source, **options)
+
+    monkeypatch.setattr(world.store, "put", look_and_put)
+    assert (await world.copy()).coverage == (world.site.now - 2 * HOUR, 0)
+    assert (restorable, len(await world.copied())) == ([small], 3)
+
+
+async def test_a_backup_for_a_former_operator_key_does_not_count(world):
+    await world.back_up()
+    world.site.master.operator = identity(9).peer_id
+    outcome = await world.copy()
+    assert (outcome.coverage.lacking, "former operator key" in outcome.failed["default/db"]) == (1, True)
+    await world.back_up(recipient=identity(9).peer_id)
+    outcome = await world.copy()
+    assert (outcome.coverage, outcome.failed) == ((world.site.now, 0), {})
+
+
+async def test_a_backup_of_the_objects_keeps_the_volume_of_its_time(world):
+    first = await world.back_up()
+    await world.copy()
+    content = {"backups": [{"time": world.site.now + 30, "scope": ""}]}
+    index = Index(cluster_uid="one", kind="datastore", time=1, files={}, content=content)
+    await write_index(world.store, index, KEY, None)
+    await world.replace_often()
+    assert (await world.copied())[1:] == [first]
+
+
+async def test_the_writer_copies_an_ordered_backup_at_once_and_a_scheduled_one_after_a_pause(world):
+    master = world.site.master
+    settings = OffsiteSettings(destination=str(world.nas), salt=KEY.salt.hex(), index_key=SecretStr(KEY.secret.hex()))
+
+    async def back_up(content, order):
+        await world.back_up(content)
+        world.node.publish(REPORTS, {"uid-db": Report(time=world.site.now, order=order).to_json(9)})
+        master.publish(HEALTH, {"count": world.site.now})  # a change that this machine notices
+        await asyncio.sleep(10)
+
+    with virtual_clock():
+        task = asyncio.create_task(writer.Writer(master.parts, settings).run())
+        try:
+            await back_up(b"first", "")
+            await back_up(b"ordered", "one")
+            await back_up(b"scheduled", "one")
+            assert world.packs() == {b"first", b"ordered"}
+            await asyncio.sleep(writer.SPACING)
+            assert b"scheduled" in world.packs()
+
+            shutil.rmtree(world.nas / "cluster-one")  # as below an unmounted disk
+            await back_up(b"last", "two")
+            assert "Mount its disk" in master.published(OFFSITE)[master.peer]["error"]
+            assert not list(world.nas.iterdir())
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
 
 
 def read_back(nas):

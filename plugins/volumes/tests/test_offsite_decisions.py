@@ -1,9 +1,11 @@
 """The retention of the copy outside the cluster, and its findings."""
 
 import pytest
+from kairos_volumes.catalog.backups import taken_by
 from kairos_volumes.holding.retention import DAY
-from kairos_volumes.offsite.contents import Copied, deletable, kept_backups
+from kairos_volumes.offsite.contents import Copied, deletable, is_forgotten, kept_backups
 from kairos_volumes.offsite.report import LATE, findings_of, last_run
+from kairos_volumes.record import Record
 
 from kairos_core import Severity
 from plugins.volumes.tests.records import identity, signed_record
@@ -25,6 +27,27 @@ def test_the_last_good_backup_the_one_before_a_break_and_that_of_an_earlier_clai
     newest = copied(1, missing="a file", before_break=before_break.record.id)
     backups = [newest, copied(3), expired, before_break, earlier_claim]
     assert kept_backups(backups, ()) == [each for each in backups if each != expired]
+
+
+def test_wrong_clocks_do_not_change_which_backups_existed_at_a_time():
+    clocks = [NOW - 300, NOW + 60 * DAY, NOW - 200, 1, NOW - 100]
+    records = [signed_record(time=clocks[0])]
+    for clock in clocks[1:]:
+        record = signed_record(time=max(clock, records[-1].time + 1), clock=clock)
+        records.append(Record.from_json(record.to_json()))
+    assert [each.date for each in records] == clocks
+    assert [taken_by(records, NOW - age)[0] for age in (250, 150, 0)] == records[::2]
+
+
+def test_a_backup_is_forgotten_by_its_date_after_a_clock_that_was_ahead_but_not_behind():
+    assert is_forgotten(copied(2 * DAY, time=NOW + 60 * DAY, clock=NOW - 2 * DAY), NOW - DAY, NOW)
+    assert not is_forgotten(Copied(signed_record(time=NOW - 60, clock=1), 1), NOW - DAY, NOW)
+
+
+def test_a_run_with_a_clock_that_was_ahead_does_not_hide_later_ones():
+    former, writer = (identity(number).peer_id for number in (1, 2))
+    entries = {former: {"time": NOW + DAY, "complete": NOW + DAY}, writer: {"time": NOW, "complete": NOW}}
+    assert last_run(entries, NOW) == (writer, entries[writer])
 
 
 def test_snapshots_are_deleted_before_the_files_that_they_need():

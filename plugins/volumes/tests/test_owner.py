@@ -134,6 +134,15 @@ async def test_a_backup_that_is_reported_as_late_is_due_after_a_restart(site, no
     assert report_of(node).deadline < site.now
 
 
+async def test_a_new_operator_key_gets_a_backup_as_soon_as_a_restored_volume(site, node, monkeypatch):
+    monkeypatch.setattr(owner, "DELAY_AFTER_RESTORE", 0)
+    last = signed_record(node.number, uid="uid-db", time=site.now, recipient=identity(9).peer_id)
+    History(work=node.parts.directory / "owner/uid-db", last=last, holders=[site.add().peer]).save()
+    async with running(node):
+        await site.is_reading.wait()
+    assert len(site.attempts) == 1
+
+
 async def test_a_backup_looks_newer_than_the_restored_one_even_if_that_is_from_the_future(site, node):
     restore(site, node)
     async with running(node):

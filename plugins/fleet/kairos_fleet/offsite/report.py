@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from kairos_core import Finding, JobHost, Metric, Role, Severity, safe_name
@@ -16,6 +16,9 @@ from kairos_sdk.text import clean, format_age
 
 TOPIC = "fleet-offsite"
 CHECK = "outside copy"
+
+VOLUMES_TOPIC = "volume-offsite"
+"""The topic in which the plugin volumes reports on its part of the copy."""
 
 MAX_TEXT = 400
 """Characters of each text in a machine's entry."""
@@ -71,13 +74,40 @@ class Report:
         for name in ("setup", "destination", "backup", "error", "undeleted", "damaged", "files"):
             fields[name] = clean(entry.get(name), MAX_TEXT)
         for name in ("since", "time", "checked"):
-            if type(value := entry.get(name)) is int and 0 <= value < 1 << 35:
-                fields[name] = value
+            fields[name] = _time(entry.get(name))
         if type(value := entry.get("position")) is int and abs(value) < 1 << 35:
             fields["position"] = value
         for name in ("has_edited_files", "has_former_key"):
             fields[name] = entry.get(name) is True
         return Report(**fields)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Volumes:
+    """The volumes in the copy. `oldest` is the time of the one whose last copied backup is oldest, or 0."""
+
+    oldest: int = 0
+    is_complete: bool = True
+
+    @staticmethod
+    def of(entries: Sequence[Mapping[str, Any]], now: float) -> Volumes:
+        """Read the writers' entries in `VOLUMES_TOPIC`. A cluster that copies no volumes has none."""
+        results = [each for each in entries if each.keys() & {"oldest", "complete"}]
+        if not results:
+            return Volumes(is_complete=not entries)
+        last = max(results, key=lambda each: _recency(_time(each.get("complete")), now))
+        # Kairos 0.4.0 reports only the end of its last run, and the claims that have failed.
+        oldest = _time(last.get("oldest", last.get("complete")))
+        return Volumes(oldest=oldest, is_complete=not last.get("lacking", last.get("failed")))
+
+
+def _time(value: object) -> int:
+    return value if type(value) is int and 0 <= value < 1 << 35 else 0
+
+
+def _recency(when: int, now: float) -> tuple[bool, int]:
+    """Return a key that sorts times. One from a clock that was ahead must not hide those since."""
+    return 0 < when <= now + SLACK, when
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,11 +119,12 @@ class State:
     newest: Record | None = None
     offline: Collection[str] = ()
     is_catching_up: bool = False
+    volumes: Volumes = field(default_factory=Volumes)
 
     @property
     def best(self) -> Report | None:
         """The report with the newest copy."""
-        return max(self.reports.values(), key=lambda each: (each.time, each.since), default=None)
+        return max(self.reports.values(), key=lambda each: (_recency(each.time, self.now), each.since), default=None)
 
     @property
     def is_late(self) -> bool:
@@ -101,16 +132,20 @@ class State:
         best = self.best
         if best is None or self.newest is None or self.is_catching_up or best.backup == self.newest.id:
             return False
-        return self.now - (best.time or best.since) > 2 * self.newest.interval + SLACK
+        copied = best.time or best.since
+        if copied > max(self.now, self.newest.time) + SLACK:  # its clock was ahead, so the age is unknown
+            return bool(best.error)
+        return self.now - copied > 2 * self.newest.interval + SLACK
 
     def summary(self) -> str:
-        """Return the age and the place of the copy, or "" if none is set up."""
+        """Return the age of the copy's oldest part, and its place, or "" if none is set up."""
         if (best := self.best) is None:
             return ""
-        if not best.time:
+        if (age := self._age()) is None:
             return f"none yet in {best.destination}"
         late = " (late)" if self.is_late else ""
-        return f"{format_age(self.now - best.time)}{late} in {best.destination}"
+        gap = "" if self.volumes.is_complete else ", but it still lacks volumes"
+        return f"{format_age(age)}{late} in {best.destination}{gap}"
 
     def to_json(self) -> dict[str, Any]:
         """Return the state for the API. Values are null until the copy has a backup."""
@@ -125,6 +160,7 @@ class State:
             "time": best.time or None,
             "age_seconds": self._age(),
             "is_late": self.is_late,
+            "is_complete": bool(best.time) and self.volumes.is_complete,
             "machines": machines,
         }
 
@@ -135,12 +171,14 @@ class State:
         wrong = sum(each.verdict is Severity.WRONG for each in self.findings())
         metrics = [Metric("backup_offsite_problems", "Serious findings about the outside copy of the backups", wrong)]
         if (age := self._age()) is not None:
-            metrics.append(Metric("backup_offsite_age_seconds", "Age of the newest backup in the outside copy", age))
+            metrics.append(Metric("backup_offsite_age_seconds", "Age of the oldest part of the outside copy", age))
         return metrics
 
     def _age(self) -> int | None:
         best = self.best
-        return max(0, int(self.now - best.time)) if best and best.time else None
+        if best is None or not best.time:
+            return None
+        return max(0, int(self.now - min(best.time, self.volumes.oldest or best.time)))
 
     def findings(self) -> Iterator[Finding]:
         """Yield the problems that the machines report, and a finding for a copy that is late without a known reason."""
@@ -228,13 +266,21 @@ def read_state(backups: Backups) -> State:
     host = backups.host
     backups.announcements.update()
     reports, offline = _read_reports(host)
-    return State(
+    state = State(
         now=time.time() + host.clock_offset,
         reports=reports,
         offline=offline,
         newest=backups.announcements.best(),
         is_catching_up=host.is_catching_up,
     )
+    if state.best is None:
+        return state
+    writers = host.published(TOPIC).keys()
+    masters = writers & host.cluster.masters if host.cluster else ()
+    entries = [entry for peer, entry in host.published(VOLUMES_TOPIC).items() if peer in (masters or writers)]
+    # An offline master may still have the entry of an earlier setup.
+    entries = [each for each in entries if each.get("setup") == state.best.setup]
+    return replace(state, volumes=Volumes.of(entries, state.now))
 
 
 def offsite_findings(backups: Backups) -> list[Finding]:

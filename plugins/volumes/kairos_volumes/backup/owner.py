@@ -27,6 +27,7 @@ from kairos_volumes.backup.runs import Runs
 from kairos_volumes.backup.space import watch_space
 from kairos_volumes.backup.timer import timeout_by_either_clock
 from kairos_volumes.cluster.listing import ask_master
+from kairos_volumes.holding.retention import latest_date
 from kairos_volumes.orders import BackupOrder
 from kairos_volumes.record import is_token
 from kairos_volumes.reports import has_old_master, publish_reports
@@ -179,10 +180,13 @@ class Owner:
         interval = self._settings.interval
         if history.last is not None and not history.is_restored:
             # While the clock is behind, a record has the time of the one before it. The report has the clock's time.
-            taken = history.last.time
+            taken = history.last.date
             if history.complete_time and not history.last.missing:
                 taken = history.complete_time
-            return min(taken - time.time(), 0) + interval
+            pause = min(taken - time.time(), 0) + interval
+            if history.last.recipient != self._host.operator:  # the new key opens no backup yet
+                return min(pause, DELAY_AFTER_RESTORE)
+            return pause
         delay = DELAY_AFTER_RESTORE if self._volumes[uid].restore else FIRST_DELAY
         return min(history.since - time.time(), 0) + min(delay, interval)
 
@@ -243,7 +247,7 @@ class Owner:
         before = orders.read(self._host, "forget", self._volumes[uid].claim) or 0
         is_new = before != history.forgotten  # if this clock is behind, an old order would hit each new backup
         history.forgotten = before
-        if is_new and history.last and history.last.time < before:
+        if is_new and history.last and latest_date(history.last, before, time.time()) < before:
             history.forget()
             history.since = time.time()
             self._report()

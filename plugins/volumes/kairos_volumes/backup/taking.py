@@ -155,6 +155,7 @@ class _Backup:
         if mounts := await asyncio.to_thread(left_out_mounts, self._directory, plan.other_paths):
             missing = f"another file system is mounted at {mounts[0]}. Unmount it, or give it a claim of its own"
         password = self._repository.password.encode()
+        now = int(time.time())
         record = Record(
             claim=self._volume.claim,
             uid=self._volume.uid,
@@ -163,7 +164,8 @@ class _Backup:
             author=self._parts.me,
             machine=self._parts.name_of(self._parts.me)[:63],
             files=await self._save_list(),
-            time=history.next_time(int(time.time())),
+            time=history.next_time(now),
+            clock=now if history.next_time(now) > now else 0,
             size=reading.summary["total_bytes_processed"],
             recipient=operator,
             password=seal_for(operator, password, PASSWORD_CONTEXT, secrets.token_bytes(32)),
@@ -196,7 +198,7 @@ class _Backup:
         history.before_break = record.before_break
         if not record.missing:
             history.contents = Contents.of(record)
-            history.complete_time = min(record.time, int(time.time()))  # the clock may have gone back
+            history.complete_time = min(record.date, int(time.time()))  # the clock may have gone back
         has_all_copies = len(holders) >= min(len(self._others()), COPIES)
         history.error = "" if has_all_copies else self._copies.explain() or "Only one other machine is online"
         await asyncio.to_thread(history.save)

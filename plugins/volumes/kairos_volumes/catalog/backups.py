@@ -20,13 +20,23 @@ class Backup(NamedTuple):
 
     def __str__(self) -> str:
         record = self.record
-        return f"{record.id} ({format_time(record.time)}, {format_size(record.size)}, from {record.machine})"
+        return f"{record.id} ({format_time(record.date)}, {format_size(record.size)}, from {record.machine})"
 
 
 def read_backups(found: Iterable[Document]) -> list[Backup]:
     """Parse the backups that a search has found. The newest comes first. Raises ProtocolError."""
     backups = (Backup(Record.from_json(each["record"]), each["holders"]) for each in found)
     return sorted(backups, key=lambda each: -each.record.time)
+
+
+def taken_by(records: Iterable[Record], unix_time: float) -> list[Record]:
+    """Return those backups of one claim that existed at a time. The newest comes first."""
+    dated = [each for each in records if each.date <= unix_time]
+    if not dated:
+        return []
+    # A backup that follows the last one has such an early date only because a clock was behind.
+    last = max(dated, key=lambda each: (each.date, each.time))
+    return sorted((each for each in dated if each.time <= last.time), key=lambda each: -each.time)
 
 
 def format_time(unix_time: float) -> str:

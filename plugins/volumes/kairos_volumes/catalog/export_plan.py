@@ -70,7 +70,7 @@ def warnings_of(volume: Document, exported: Collection[Backup], unix_now: float)
     newest = max((each.record for each in exported), key=lambda record: record.time)
     report = volume["report"]
     if report is None or unix_now > report["deadline"]:
-        yield f"its next backup is late; the newest one is from {format_time(newest.time)}"
+        yield f"its next backup is late; the newest one is from {format_time(newest.date)}"
     if newest.missing:
         yield f"the backup {newest.id} is incomplete: {newest.missing}"
     if newest.break_reason:

@@ -176,7 +176,8 @@ def _backup_row(origins: Origins, backup: Backup) -> dict[str, Any]:
     return {
         "id": record.id,
         "node": origins.author_of(backup),
-        **{name: getattr(record, name) for name in ("time", "size", "live", "frozen_ms")},
+        "time": record.date,
+        **{name: getattr(record, name) for name in ("size", "live", "frozen_ms")},
         "holders": sorted(backup.holders.values()),
         "kind": _kind(record),
         **{name: getattr(record, name) for name in ("digest", "group", "missing", "break_reason", "before_break")},

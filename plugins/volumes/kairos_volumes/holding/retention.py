@@ -76,6 +76,7 @@ class Entry:
     source: str = ""
     """The holder from which it was copied, or empty if its node has sent it."""
     is_damaged: bool = False
+    clock: int = 0
 
     @staticmethod
     def of(record: Record, arrival: float, place: int, source: str = "") -> Entry:
@@ -84,6 +85,7 @@ class Entry:
             digest=record.digest,
             group=record.group,
             time=record.time,
+            clock=record.clock,
             size=record.size,
             directory=record.directory,
             is_good=record.is_good,
@@ -154,7 +156,17 @@ def latest(histories: Histories) -> Iterator[tuple[Series, Entry]]:
 
 def is_forgotten(entry: Entry, before: float, unix_now: float) -> bool:
     """Return True if an order to forget the backups from `before` a time means this one. Both clocks must agree."""
-    return are_before([entry.time, entry.arrival - CLOCK_SLACK], before, unix_now)
+    return are_before([latest_date(entry, before, unix_now), entry.arrival - CLOCK_SLACK], before, unix_now)
+
+
+def latest_date(backup: Entry | Record, before: float, unix_now: float) -> int:
+    """Return the time by which an order to forget the backups from `before` a time judges a backup.
+
+    Its node's clock may have been behind, so that counts only if the backup's own time is still in the future.
+    """
+    if backup.clock and before - CLOCK_SLACK <= unix_now < backup.time:
+        return backup.clock
+    return backup.time
 
 
 def are_before(times: Sequence[float], before: float, unix_now: float) -> bool:

@@ -15,8 +15,9 @@ from kairos_core import ProtocolError
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.index import Index, cluster_directory
 from kairos_sdk.offsite.retention import retained
+from kairos_volumes.catalog.backups import taken_by
 from kairos_volumes.catalog.layout import rank, repository_of
-from kairos_volumes.holding.retention import are_before
+from kairos_volumes.holding.retention import are_before, latest_date
 from kairos_volumes.offsite.report import LATE
 from kairos_volumes.record import CLAIM, Record
 
@@ -96,8 +97,12 @@ def claim_of(name: str) -> str:
     return match["claim"] if match else ""
 
 
-def kept_backups(backups: Sequence[Copied], wanted: Collection[tuple[str, str]]) -> list[Copied]:
+def kept_backups(
+    backups: Sequence[Copied], wanted: Collection[tuple[str, str]], moments: Collection[int] = ()
+) -> list[Copied]:
     """Return the backups that have not expired, in their order. `wanted` are claims and IDs that a restore may need.
+
+    `moments` are the times of the copy's backups of the cluster's objects. Each keeps the volumes of its time.
 
     Only newer backups of the same claim make a backup expire. So a claim that is deleted, offline, or created again
     with no data keeps all that it has. The writer's time counts, because a node can put any time into a record.
@@ -107,13 +112,23 @@ def kept_backups(backups: Sequence[Copied], wanted: Collection[tuple[str, str]])
         lines.setdefault((each.record.claim, each.record.uid), []).append(each)
     kept = {each for each in backups if (each.record.claim, each.record.id) in wanted}
     for line in lines.values():
-        newest = line[0].record
         kept.update(retained(line, lambda each: each.time))
-        kept.update([each for each in line if each.record.is_good][:1])
-        kept.update(each for each in line if each.record.id in (newest.last_good, newest.before_break))
+        records = [each.record for each in line]
+        for candidates in (records, *(taken_by(records, moment) for moment in moments)):
+            names = _needed_for_restore(candidates)
+            kept.update(each for each in line if each.record.id in names)
     # The claims of a pod are restored from one freeze, even if the copy of one of them has failed since.
     freezes = {_freeze(each.record) for each in kept if each.record.group}
     return [each for each in backups if each in kept or _freeze(each.record) in freezes]
+
+
+def _needed_for_restore(newest_first: Sequence[Record]) -> set[str]:
+    """Return the IDs of the newest backup, and of those that a restore offers if it is doubtful."""
+    if not newest_first:
+        return set()
+    newest = newest_first[0]
+    good = next((each for each in newest_first if each.is_good), newest)
+    return {newest.id, good.id, newest.last_good, newest.before_break}
 
 
 def is_forgotten(backup: Copied, before: float, unix_now: float) -> bool:
@@ -121,7 +136,7 @@ def is_forgotten(backup: Copied, before: float, unix_now: float) -> bool:
 
     The writer's clock must agree, because a node whose clock is behind makes new backups look old.
     """
-    return are_before([backup.record.time, backup.time - LATE], before, unix_now)
+    return are_before([latest_date(backup.record, before, unix_now), backup.time - LATE], before, unix_now)
 
 
 def _freeze(record: Record) -> tuple[object, str]:

@@ -8,14 +8,15 @@ import json
 import secrets
 import time
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError
+from kairos_sdk.offsite.cluster_backups import read_cluster_backups
 from kairos_sdk.offsite.index import (
     Index,
     IndexKey,
@@ -47,11 +48,18 @@ from kairos_volumes.offsite.contents import (
     repository_in,
     volumes_directory,
 )
+from kairos_volumes.offsite.coverage import Coverage, coverage_of, smallest_first
 from kairos_volumes.offsite.report import LATE
 from kairos_volumes.offsite.spool import Spool, open_spool
 from kairos_volumes.outside_claims import CopiedClaim
 from kairos_volumes.record import Record, parse_files
 from kairos_volumes.shared_parts import SharedParts
+
+LONG_UPLOAD = 4_000_000
+"""Bytes of uploads for which a copied backup does not wait to get into an index. At 1 Mbit/s, they take 32 s."""
+
+LONG_UPLOAD_PER_FILE = 5000
+"""The same for each file in the copy, if that is more. The added indexes then cost about 5 % of the uploads."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -73,6 +81,7 @@ class Outcome:
     cluster_uid: str = field(default="", compare=False)
     claims: Sequence[CopiedClaim] = field(default=(), compare=False)
     """All claims that have a backup in the copy."""
+    coverage: Coverage = field(default_factory=Coverage, compare=False)
 
 
 def network_time(parts: SharedParts) -> float:
@@ -80,8 +89,18 @@ def network_time(parts: SharedParts) -> float:
     return time.time() + parts.host.clock_offset
 
 
-async def copy_volumes(parts: SharedParts, settings: OffsiteSettings, store: Store, *, check: bool) -> Outcome:
-    """Bring the copy up to date. With `check`, first download one random file. Raises KairosError."""
+async def copy_volumes(
+    parts: SharedParts,
+    settings: OffsiteSettings,
+    store: Store,
+    *,
+    check: bool,
+    report: Callable[[Coverage], None] = lambda _: None,
+) -> Outcome:
+    """Bring the copy up to date. With `check`, first download one random file. Raises KairosError.
+
+    `report` learns what the copy has before each long upload.
+    """
     key = IndexKey.from_settings(settings)
     # First, so that it names no backup that is too new to be found.
     listing = await ask_master(parts, is_fresh=True, with_uid=True)
@@ -94,25 +113,47 @@ async def copy_volumes(parts: SharedParts, settings: OffsiteSettings, store: Sto
     if not (listing["volumes"] or search.index):
         return Outcome()
     async with open_spool(parts) as spool:
-        run = _Run(parts, store, spool, name, search)
-        run.outcome.cluster_uid = uid
+        run = _Run(parts, store, spool, _Target(uid, name, key, search), report)
         await run.survey(check=check)
         await run.forget(keep_all=settings.keep_all)
         await run.add_newest(listing["volumes"])
-    await run.finish(key, keep_all=settings.keep_all)
+    await run.finish(keep_all=settings.keep_all)
     return run.outcome
 
 
-class _Run:
-    """`_files` and `_backups` become the next index. `_stored` has the sizes of the files that are in the store."""
+def _reported_time(volume: Document) -> int:
+    return int((volume.get("report") or {}).get("time", 0))
 
-    def __init__(self, parts: SharedParts, store: Store, spool: Spool, name: str, search: IndexSearch) -> None:
-        self.outcome = Outcome()
+
+@dataclass(frozen=True, slots=True)
+class _Target:
+    """The copy that a run changes. `name` is the result of `claim_copy`."""
+
+    cluster_uid: str
+    name: str
+    key: IndexKey
+    search: IndexSearch
+
+
+class _Run:
+    """`_files` and `_backups` become the next index. `_stored` has the sizes of the files that are in the store.
+
+    `_whole_groups` lacks the new backups of the pod that is being copied, because its claims are restored together.
+    """
+
+    def __init__(
+        self, parts: SharedParts, store: Store, spool: Spool, target: _Target, report: Callable[[Coverage], None]
+    ) -> None:
+        search = target.search
+        self.outcome = Outcome(cluster_uid=target.cluster_uid)
         self._parts = parts
         self._store = store
         self._spool = spool
-        self._name = name
+        self._report = report
+        self._name = target.name
+        self._key = target.key
         self._search = search
+        self._index = search.index
         self._before = Contents.of(search.index)
         self._backups = list(self._before.backups)
         self._files = dict(search.index.files) if search.index else {}
@@ -124,6 +165,9 @@ class _Run:
         self._stored: dict[str, int] = {}
         self._wanted: set[tuple[str, str]] = set()
         self._unfinished_files: set[str] = set()
+        self._expected: list[Document] = []
+        self._whole_groups: list[Copied] = []
+        self._unindexed_bytes = 0
 
     async def survey(self, *, check: bool) -> None:
         """Find out which files the store has."""
@@ -185,18 +229,22 @@ class _Run:
         latest = by_claim(found)
         wanted = wanted_ids(origins, latest)
         damaged = self._count_damage()
-        for claim, volume in sorted(origins.volumes.items()):
-            if volume["mode"] == "no":
-                continue
-            self._continued.add(claim)
-            ids = wanted.get(claim, set())
-            self._wanted.update((claim, name) for name in ids)
-            held = list(filter(origins.is_credible, latest.get(claim, ())))
-            known = {each.record.id for each in self._backups if each.record.claim == claim}
-            known.update(each.record.id for each in held)
-            if claim in damaged or not ids <= known:
-                held = list(filter(origins.is_credible, read_backups(await self._parts.transfers.backups(claim))))
-            await self._add_claim(volume, held, ids, is_damaged=claim in damaged)
+        included = [each for each in origins.volumes.values() if each["mode"] != "no"]
+        self._continued = {each["claim"] for each in included}
+        backed_up = {each.record.claim for each in self._backups} | {claim for claim, ids in wanted.items() if ids}
+        self._expected = [each for each in included if each["claim"] in backed_up or _reported_time(each)]
+        for group in smallest_first(included, latest):
+            self._whole_groups = list(self._backups)
+            for volume in group:
+                claim = volume["claim"]
+                ids = wanted.get(claim, set())
+                self._wanted.update((claim, name) for name in ids)
+                held = list(filter(origins.is_credible, latest.get(claim, ())))
+                known = {each.record.id for each in self._backups if each.record.claim == claim}
+                known.update(each.record.id for each in held)
+                if claim in damaged or not ids <= known:
+                    held = list(filter(origins.is_credible, read_backups(await self._parts.transfers.backups(claim))))
+                await self._add_claim(volume, held, ids, is_damaged=claim in damaged)
 
     async def _add_claim(
         self, volume: Document, held: Sequence[Backup], ids: Collection[str], *, is_damaged: bool
@@ -219,9 +267,13 @@ class _Run:
                 else:
                     self._backups.insert(0, Copied(record, int(network_time(self._parts))))
                     copied.add(record)
-        reported = (volume.get("report") or {}).get("time", 0)
-        if reported > max((each.time for each in copied if each.uid == volume["uid"]), default=0):
+        reported = _reported_time(volume)
+        newest = max((each for each in copied if each.uid == volume["uid"]), key=lambda each: each.time, default=None)
+        if reported > (newest.date if newest else 0) and all(each.date != reported for each in copied):
             self.outcome.failed.setdefault(claim, f"no online machine has its backup of {format_time(reported)}")
+        if copied and not self._readable([each for each in self._backups if each.record.claim == claim]):
+            reason = f"only a former operator key opens its backups. Take a new one: kairos volume backup {claim}"
+            self.outcome.failed.setdefault(claim, reason)
 
     async def _upload(self, backup: Backup) -> None:
         """Upload the missing files of a backup, and then add all of them to the index. Raises KairosError."""
@@ -235,6 +287,7 @@ class _Run:
             raise OperationError(f"the backup {record.id} would replace {name}, which earlier backups need")
         self._unfinished_files.update(files)
         missing = [(name, blob) for name, blob in blobs.items() if not self._has(name, blob.size)]
+        await self._save_before(sum(blob.size for _, blob in missing))
         await self._spool.pass_on(missing, sources, self._put)
         name = f"{repository_in(self._name, record)}/{record_of(record)}"
         if name not in self._files or not self._has(name, self._files[name].size):
@@ -242,6 +295,16 @@ class _Run:
             self._note(name, files[name])
         self._files |= files
         self._unfinished_files.difference_update(files)
+
+    async def _save_before(self, size: int) -> None:
+        """Before a long upload, write an index with the backups so far, so that a restore can already use them."""
+        if self._unindexed_bytes + size >= max(LONG_UPLOAD, LONG_UPLOAD_PER_FILE * len(self._files)):
+            if self._whole_groups != list(self._before.backups):
+                unused = {name: count for name, count in self._before.unused.items() if name not in self._files}
+                await self._write_index(replace(self._contents(unused), backups=self._whole_groups))
+            self._unindexed_bytes = 0
+            self._report(coverage_of(self._expected, self._readable(self._whole_groups)))
+        self._unindexed_bytes += size
 
     async def _put(self, name: str, blob: Blob, path: Path) -> None:
         self._note(name, await self._store.put(name, path, sha256=blob.digest))
@@ -262,46 +325,59 @@ class _Run:
     def _count_damage(self) -> Counter[str]:
         return Counter(claim_of(name) for name, file in self._files.items() if not self._has(name, file.size))
 
-    async def finish(self, key: IndexKey, *, keep_all: bool) -> None:
+    async def finish(self, *, keep_all: bool) -> None:
         """Write the index if anything has changed, and then delete the files that no retained index names."""
         unused: Mapping[str, int] = {}
         if not keep_all:
-            self._backups = kept_backups(self._backups, self._wanted)
+            moments = [each.time for each in await read_cluster_backups(self._store, self._name, self._key)]
+            self._backups = kept_backups(self._backups, self._wanted, moments)
             await self._release_files()
             unnamed = self._stored.keys() - self._files.keys() - self._protected - self._unfinished_files
             unused = count_unused(sorted(unnamed), self._before.unused, self.outcome.failed)
-        contents = Contents(
-            backups=self._backups,
-            unused=unused,
-            protected=self._protected & self._stored.keys(),
-            damaged=self._damaged & self._files.keys(),
-            obeyed=self._obeyed,
-        )
-        self.outcome.copied = {each.record.claim: each.time for each in reversed(self._backups)}
+        readable = self._readable(self._backups)
+        self.outcome.copied = {each.record.claim: each.time for each in reversed(readable)}
+        self.outcome.coverage = coverage_of(self._expected, readable)
         self.outcome.damaged = dict(self._count_damage())
         newest = {each.record.claim: each for each in reversed(self._backups)}
         self.outcome.claims = [self._describe(each) for each in newest.values()]
-        index = self._search.index
-        content = contents.to_json()
-        if self._search.refused or content != self._before.to_json() or (index and index.files != self._files):
-            now = network_time(self._parts)
-            draft = Index(cluster_uid=self._name, kind=KIND, time=now, files=self._files, content=content)
-            index = await write_index(self._store, draft, key, index)
-        if index is None:
+        contents = self._contents(unused)
+        has_changed = contents.to_json() != self._before.to_json() or (self._index and self._index.files != self._files)
+        if has_changed or self._search.refused:
+            await self._write_index(contents)
+        if (index := self._index) is None:
             return
         later = (name for name in self._search.refused if int(PurePosixPath(name).stem) > index.number)
         self.outcome.invalid_index = next(later, "")
         if not (keep_all or self._search.refused):
             await self._delete(deletable(unused), newest=index)
 
+    def _contents(self, unused: Mapping[str, int]) -> Contents:
+        return Contents(
+            backups=self._backups,
+            unused=unused,
+            protected=self._protected & self._stored.keys(),
+            damaged=self._damaged & self._files.keys(),
+            obeyed=self._obeyed,
+        )
+
+    async def _write_index(self, contents: Contents) -> None:
+        now = network_time(self._parts)
+        draft = Index(cluster_uid=self._name, kind=KIND, time=now, files=self._files, content=contents.to_json())
+        self._index = await write_index(self._store, draft, self._key, self._index)
+        self._before = contents
+
+    def _readable(self, backups: Sequence[Copied]) -> list[Copied]:
+        """Return the backups that the current operator key opens."""
+        return [each for each in backups if self._parts.host.operator in (None, each.record.recipient)]
+
     def _describe(self, newest: Copied) -> CopiedClaim:
         claim = newest.record.claim
         until = int(network_time(self._parts)) + LATE
-        if claim in self.outcome.damaged or claim not in self._continued:
+        if claim in self.outcome.damaged or claim not in self._continued or not self._readable([newest]):
             until = 0
         elif claim in self.outcome.failed:
             until = newest.time + LATE
-        return CopiedClaim(claim, newest.record.time, newest.record.size, until)
+        return CopiedClaim(claim, newest.record.date, newest.record.size, until)
 
     async def _release_files(self) -> None:
         """Take the files that no remaining backup needs out of the index."""

@@ -3,10 +3,12 @@
 Each machine with `p2p.offsite` has an entry with the fields that `kairos_sdk.offsite.writers` describes. A writer adds
 the result of its last run: {"time", "complete", "error", "undeleted", "unreadable", "invalid_index", "failed": [[claim,
 when it was last copied, reason], …], "damaged": [[claim, files], …], "more"}. Times are network time; 0 means never.
+It also adds "oldest" and "lacking" of a `Coverage`, which the plugin fleet reads for the age of the whole copy.
 """
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -18,7 +20,7 @@ from kairos_volumes.record import CLAIM
 from kairos_volumes.topics import OFFSITE, is_node, is_online
 
 INTERVAL = 6 * 3600
-"""Seconds between two runs of the copy."""
+"""Seconds after which the copy is checked and expired even without a new backup."""
 
 LATE = 2 * INTERVAL + 3600
 """Seconds after which a copy is late: it has missed two runs, and the second has had an hour to upload."""
@@ -28,6 +30,9 @@ MAX_ROWS = 10
 
 MAX_TEXT = 300
 """Characters of each reason in an entry."""
+
+_AHEAD = 1800
+"""Seconds in the future from which the time of a run counts as wrong."""
 
 _CHECK = "outside copy"
 _CHANGE = Command("kairos backup mirror DESTINATION")
@@ -40,8 +45,10 @@ def candidates(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
     return {peer: entry for peer, entry in entries.items() if peer in masters} or entries
 
 
-def last_run(entries: Mapping[PeerId, Mapping[str, Any]]) -> tuple[PeerId, Mapping[str, Any]]:
+def last_run(entries: Mapping[PeerId, Mapping[str, Any]], now: float = math.inf) -> tuple[PeerId, Mapping[str, Any]]:
     """Return the machine that has made the last run, and its entry. "complete" may be from an earlier writer."""
+    # A former writer whose clock was ahead must not hide the runs since.
+    entries = {peer: each for peer, each in entries.items() if _number(each.get("time")) <= now + _AHEAD} or entries
     peer = max(entries, key=lambda peer: _recency(peer, entries[peer]))
     entry = entries[peer]
     complete = max(
@@ -58,8 +65,8 @@ def offsite_summary(host: JobHost) -> str:
     """Say when a run has last found the copy complete, or return "" if no machine writes one."""
     if not (entries := candidates(host)):
         return ""
-    _, entry = last_run(entries)
-    if entry.get("failed") or entry.get("damaged"):
+    _, entry = last_run(entries, time.time() + host.clock_offset)
+    if entry.get("failed") or entry.get("damaged") or entry.get("lacking"):
         return "outside copy incomplete"
     if entry["complete"]:
         return f"outside copy updated {format_age(time.time() + host.clock_offset - entry['complete'])}"
@@ -72,7 +79,7 @@ def offsite_metrics(host: JobHost) -> list[Metric]:
         return []
     wrong = sum(each.verdict is Severity.WRONG for each in offsite_findings(host))
     metrics = [Metric("volume_offsite_problems", "Serious findings about the outside copy of the volumes", wrong)]
-    if complete := last_run(entries)[1]["complete"]:
+    if complete := last_run(entries, time.time() + host.clock_offset)[1]["complete"]:
         age = max(0.0, time.time() + host.clock_offset - complete)
         metrics.append(Metric("volume_offsite_age_seconds", "Time since the volumes were copied out", age))
     return metrics
@@ -82,14 +89,14 @@ def offsite_findings(host: JobHost) -> list[Finding]:
     """Return the problems of the last run, whichever machine has made it."""
     if not (entries := candidates(host)):
         return []
-    peer, entry = last_run(entries)
+    now = time.time() + host.clock_offset
+    peer, entry = last_run(entries, now)
     if entry.get("error"):
         # While the bucket is down, the masters take turns. A finding whose subject changed would be sent each time.
         failing = [each for each in entries if entries[each].get("error") and is_online(host, each)]
         peer = min(failing, default=peer)
         entry = {**entry, "error": entries[peer]["error"]}
     name = safe_name(next((each.name for each in host.members() if each.peer == peer), ""), peer)
-    now = time.time() + host.clock_offset
     return list(findings_of(entry, name, now, is_catching_up=host.is_catching_up))
 
 

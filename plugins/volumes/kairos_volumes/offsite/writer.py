@@ -11,20 +11,27 @@ from typing import Any
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.ownership import require_copy
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_volumes import orders
 from kairos_volumes.offsite.copying import Outcome, copy_volumes, network_time
+from kairos_volumes.offsite.coverage import Coverage
 from kairos_volumes.offsite.report import INTERVAL, MAX_ROWS, MAX_TEXT
 from kairos_volumes.outside_claims import describe_claims
+from kairos_volumes.reports import read_reports
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import HEALTH, OFFSITE, OFFSITE_CLAIMS, is_online, of_master, publish_entry
+from kairos_volumes.topics import HEALTH, OFFSITE, OFFSITE_CLAIMS, is_node, is_online, of_master, publish_entry
+from kairos_volumes.volume import Report
 
 logger = logging.getLogger(__name__)
 
 SETTLE = 5.0
 """Seconds before a run, in which other masters announce the same destination, and a group's backups all arrive."""
+
+SPACING = 900.0
+"""Seconds after a run in which scheduled backups wait for each other. Each run lists the whole copy."""
 
 FIRST_RETRY = 30.0
 """Seconds until a run that has failed is repeated. Each further failure doubles this."""
@@ -37,7 +44,7 @@ CHECK_INTERVAL = 86400.0
 
 
 class Writer:
-    """Copies when it starts, every six hours, when one more volume has got a backup, and after `volume forget`."""
+    """Copies when it starts, after new backups, and after `volume forget`."""
 
     def __init__(self, parts: SharedParts, settings: OffsiteSettings) -> None:
         self._parts = parts
@@ -46,6 +53,7 @@ class Writer:
         self._next_check = 0.0
         self._setup = setup_id(settings)
         self._known_orders: Mapping[str, Any] = {}
+        self._known_reports: Mapping[tuple[PeerId, str], Report] = {}
 
     async def run(self) -> None:
         if self._entry().get("setup") != self._setup:
@@ -59,6 +67,7 @@ class Writer:
             recent = self._recent()
             self._move_to(front_position(self._queue(), self._parts.me))
             self._known_orders = self._orders()
+            self._known_reports = self._reports()
             if await self.copy():
                 retry = FIRST_RETRY
                 await self._rest(INTERVAL, recent)
@@ -74,7 +83,9 @@ class Writer:
         try:
             destination = Destination.from_settings(settings)
             async with Store(destination, limit_mbit=settings.limit_mbit, clock=self._clock) as store:
-                outcome = await copy_volumes(self._parts, settings, store, check=check)
+                if self._entry().keys() & {"complete", "oldest"}:
+                    await require_copy(store)
+                outcome = await copy_volumes(self._parts, settings, store, check=check, report=self._publish_coverage)
         except KairosError as error:
             text = str(error)[:MAX_TEXT]
             if text != self._entry().get("error"):
@@ -88,13 +99,30 @@ class Writer:
         return not outcome.failed
 
     async def _rest(self, seconds: float, recent: int) -> None:
-        """Wait for the next run. A new volume must not stay without a copy for six hours."""
+        """Wait for the next run. A new volume and the operator's orders start it at once."""
+        # With `keep_all`, each index stays and names every backup, so their bytes grow with the square of the runs.
+        spacing = seconds if self._settings.keep_all else min(seconds, SPACING)
+        earliest = asyncio.get_running_loop().time() + spacing
         with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(seconds) as timeout:
                 async for _ in self._host.changes():
                     if self._recent() > recent or self._orders() != self._known_orders:
                         return
                     recent = self._recent()
+                    for key, report in self._reports().items():
+                        known = self._known_reports.get(key, Report())
+                        if report.order != known.order:
+                            return
+                        if report.time != known.time:
+                            timeout.reschedule(earliest)
+
+    def _reports(self) -> dict[tuple[PeerId, str], Report]:
+        """Return each node's report on each of its volumes."""
+        reports = {}
+        for peer, entry in read_reports(self._host).items():
+            if is_node(self._host, peer):
+                reports |= {(peer, key): Report.from_json(value) or Report() for key, value in entry.items()}
+        return reports
 
     def _recent(self) -> int:
         """Return the number of volumes with a recent backup."""
@@ -128,6 +156,9 @@ class Writer:
         queue = {"setup": self._setup, "since": entry.get("since", self._now()), "position": entry.get("position", 0)}
         publish_entry(self._host, OFFSITE, {**result, **queue, "time": self._now()})
 
+    def _publish_coverage(self, coverage: Coverage) -> None:
+        self._publish({**self._entry(), **coverage._asdict()})
+
     def _publish_claims(self, outcome: Outcome) -> None:
         copy = {"cluster_uid": outcome.cluster_uid, "keeps_all": self._settings.keep_all}
         publish_entry(self._host, OFFSITE_CLAIMS, {**copy, "time": self._now(), **describe_claims(outcome.claims)})
@@ -145,6 +176,7 @@ def _describe(outcome: Outcome) -> dict[str, Any]:
     failed = [[claim, outcome.copied.get(claim, 0), outcome.failed[claim][:MAX_TEXT]] for claim in claims]
     damaged = [[claim, count] for claim, count in sorted(outcome.damaged.items())]
     return {
+        **outcome.coverage._asdict(),
         "failed": failed[:MAX_ROWS],
         "damaged": damaged[:MAX_ROWS],
         "more": len(failed[MAX_ROWS:]) + len(damaged[MAX_ROWS:]),
