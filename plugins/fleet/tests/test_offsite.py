@@ -6,6 +6,8 @@ import time
 from dataclasses import replace
 
 import pytest
+from click.testing import CliRunner
+from kairos_fleet.cli import backup
 from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite import writer
 from kairos_fleet.offsite.cluster_file import open_cluster_file, seal_cluster_file
@@ -15,10 +17,11 @@ from kairos_fleet.recovery import outside
 
 from kairos_core import Identity, SecretStr
 from kairos_sdk.offsite.destination import Destination
-from kairos_sdk.offsite.index import IndexKey
+from kairos_sdk.offsite.index import Index, IndexKey, write_index
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_testing.seaweedfs import KEEPING_BUCKET, SeaweedFS
+from plugins.volumes.tests.records import signed_record
 from tests.virtual_clock import virtual_clock
 
 DAY = 86400
@@ -195,6 +198,25 @@ async def test_a_restore_accepts_only_what_a_valid_index_names(network, nas):
     next(nas.rglob(f"*-{genuine.id}.age")).write_bytes(boss.store.path(planted.blob).read_bytes())
     with pytest.raises(FleetError, match=f"(?s)is damaged. To restore another backup.*{older.id}"):
         await download(nas)
+
+
+async def test_the_backups_of_a_copy_are_listed_without_a_cluster(network, nas):
+    [boss] = await network.with_master()
+    settings = settings_for(nas, network.operator)
+    objects = boss.record(time=DAY)
+    await copy_all(boss, settings, [objects])
+    volumes = [signed_record(time=60 * DAY, clock=2 * DAY), signed_record(time=DAY, group="freeze")]
+    content = {"backups": [{"record": each.to_json()} for each in volumes]}
+    async with Store(Destination.from_settings(settings)) as store:
+        index = Index(cluster_uid="uid", kind="volumes", time=1, files={}, content=content)
+        await write_index(store, index, IndexKey.from_settings(settings), None)
+    for foreign in ("lost+found", "cluster-uid/indexes/volumes/@eaDir"):
+        (nas / foreign).mkdir()
+        (nas / foreign / "999999999999.json").touch()
+    result = await asyncio.to_thread(CliRunner().invoke, backup.group, ["list", str(nas)])
+    rows = [line.split()[:2] for line in result.output.splitlines() if "UTC" in line]
+    assert rows == [[objects.id, "1970-01-02"], [volumes[0].id, "1970-01-03"], ["freeze", "1970-01-02"]]
+    assert "Warning" not in result.output
 
 
 async def test_an_upload_that_fails_leaves_the_last_copy_whole(network, nas):

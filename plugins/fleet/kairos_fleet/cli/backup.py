@@ -12,14 +12,17 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
+from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import timeout_option
 from kairos_fleet.backup.record import Record
 from kairos_fleet.cli.backup_mirror import mirror
 from kairos_fleet.cli.backup_testing import backup_test
+from kairos_fleet.cli.outside_listing import list_outside
 from kairos_fleet.client.backups import BackupClient, BackupFile, MissingKeyError
 from kairos_fleet.errors import FleetError
+from kairos_fleet.recovery.outside import absolute
 from kairos_sdk.text import format_age, format_size
 
 VOLUMES = "Backups contain the cluster's objects and keys. For the data in volumes, see: kairos volume list"
@@ -41,11 +44,24 @@ def group() -> None:
 
 
 @group.command("list")
+@click.argument("destination", required=False)
+@service_options
 @click.option("--outside", "only_outside", is_flag=True, help="Show only the copy outside the cluster, and its age.")
 @api_option
 @json_option
-def list_backups(api: str | None, as_json: bool, only_outside: bool = False) -> None:
-    """List the backups, newest first, and the machines that hold them."""
+def list_backups(
+    api: str | None, as_json: bool, only_outside: bool = False, destination: str | None = None, **service: str
+) -> None:
+    """List the backups, newest first, and the machines that hold them.
+
+    With DESTINATION (s3://BUCKET/PREFIX or a directory), list those of the objects and the volumes in that outside
+    copy. This needs the operator key, but no cluster.
+    """
+    if destination is not None:
+        list_outside(ask_destination(absolute(destination), **service), as_json=as_json)
+        return
+    if any(service.values()):
+        raise click.UsageError("--endpoint, --region and --ca need the DESTINATION too.")
     backups = BackupClient(ApiClient(api))
     if only_outside:
         state = backups.outside_copy()

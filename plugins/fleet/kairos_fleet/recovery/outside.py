@@ -24,7 +24,7 @@ from kairos_fleet.offsite.cluster_file import open_cluster_file
 from kairos_fleet.offsite.copy import KIND, Entry, entries_of
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, cluster_directory, list_clusters, read_index
-from kairos_sdk.offsite.store import Store
+from kairos_sdk.offsite.store import DamagedFileError, Store
 from kairos_sdk.text import format_age, format_size
 
 MAX_CLUSTERS = 200
@@ -117,7 +117,7 @@ def download_backup(place: Destination, found: Found, path: Path) -> None:
     _say(f"Downloading the backup {found} from {place}.")
     try:
         asyncio.run(download())
-    except FleetError as error:
+    except DamagedFileError as error:
         others = [each for each in _backups([found.index]) if each.entry != found.entry]
         advice = f". To restore another backup, add --backup with its ID:{_listing(others)}" if others else ""
         raise FleetError(f"{str(error).rstrip('.')}{advice}") from None

@@ -31,12 +31,10 @@ def read_backups(found: Iterable[Document]) -> list[Backup]:
 
 def taken_by(records: Iterable[Record], unix_time: float) -> list[Record]:
     """Return those backups of one claim that existed at a time. The newest comes first."""
-    dated = [each for each in records if each.date <= unix_time]
-    if not dated:
-        return []
-    # A backup that follows the last one has such an early date only because a clock was behind.
-    last = max(dated, key=lambda each: (each.date, each.time))
-    return sorted((each for each in dated if each.time <= last.time), key=lambda each: -each.time)
+    dated = sorted((each for each in records if each.date <= unix_time), key=lambda each: (each.date, each.time))
+    # A backup that follows its node's last one has such an early date only because the clock was behind.
+    last = {each.author: each.time for each in dated}
+    return sorted((each for each in dated if each.time <= last[each.author]), key=lambda each: -each.time)
 
 
 def format_time(unix_time: float) -> str:

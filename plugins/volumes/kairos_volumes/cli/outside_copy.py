@@ -20,7 +20,7 @@ from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, list_clusters, read_index
-from kairos_sdk.offsite.store import Store, StoredFile
+from kairos_sdk.offsite.store import DamagedFileError, Store, StoredFile
 from kairos_sdk.text import format_age
 from kairos_volumes.catalog.layout import list_of, placed
 from kairos_volumes.cli.client import VolumeClient, say
@@ -164,11 +164,12 @@ class OutsideCopy:
         expected = StoredFile(blob.size, blob.digest)
         try:
             if index.files.get(name) != expected:
-                raise OperationError(f"the index does not name {name}")
+                raise DamagedFileError(f"the index does not name {name}")
             await store.get(name, file, expected)
         except OperationError as error:
             message = f"cannot read the backup {record.id} of {record.claim}: {str(error).rstrip('.')}"
-            if earlier := [each for each in self.records(record.claim) if each.time < record.time]:
+            earlier = [each for each in self.records(record.claim, index.cluster_uid) if each.time < record.time]
+            if earlier and isinstance(error, DamagedFileError):
                 words = ["kairos", "volume", "restore", record.claim, max(earlier, key=lambda each: each.time).id]
                 message += f". To use the backup before it: {shlex.join([*words, *self.options])}"
             raise ControlError(message) from None

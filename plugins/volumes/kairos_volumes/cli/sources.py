@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import ControlError
-from kairos_volumes.catalog.backups import Backup, format_time
+from kairos_volumes.catalog.backups import Backup, format_time, taken_by
 from kairos_volumes.cli.client import Application, VolumeClient
 from kairos_volumes.cli.export import exported_backups, uploaded
 from kairos_volumes.cli.outside_copy import OutsideCopy
@@ -116,7 +116,11 @@ class OutsideSource(Source):
         held = super().backups(claim) if self._asks_holders else []
         records = {each.record for each in held}
         copied = [Backup(record, {}) for record in self._copy.records(claim, self._name) if record not in records]
-        return [each for each in (*held, *copied) if self.before is None or each.record.time <= self.before]
+        found = [*held, *copied]
+        if self.before is None:
+            return found
+        earlier = taken_by((each.record for each in found), self.before)
+        return [each for each in found if each.record in earlier]
 
     def explain_absence(self, claim: str) -> str:
         if self.before is not None and (later := self._copy.records(claim, self._name)):
@@ -124,7 +128,7 @@ class OutsideSource(Source):
             command = shlex.join(["kairos", "volume", "restore", claim, first.id, *self.options])
             return (
                 f"the copy has no backup of {claim} from before {format_time(int(self.before))}. "
-                f"To restore its earliest, from {format_time(first.time)}: {command}"
+                f"To restore its earliest, from {format_time(first.date)}: {command}"
             )
         return self._copy.explain_absence(claim)
 
