@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -203,7 +204,7 @@ def test_a_lost_cluster_can_start_again_on_another_number_of_machines(monkeypatc
     assert "needs at least" not in fetch(monkeypatch, old.text, f"--nodes={new}")
     config = written()
     assert (config.summary.nodes, config.summary.quorum, config.summary.nodes_to_start) == (new, quorum, quorum)
-    assert config.summary.network == old.summary.network, "its backups belong to that network"
+    assert config.summary.network == old.summary.network
     assert (config.summary.network_id, config.install_setting("version")) == ("home", VERSION)
     assert f"quorum for --nodes {new}." in config.text
     assert config.text.count("Start alone") == (new == 1)
@@ -218,3 +219,20 @@ def test_a_file_whose_number_of_machines_cannot_be_changed_is_not_written(monkey
     text = yaml.safe_dump(yaml.safe_load(P2P), default_flow_style=True)
     assert "cannot change the number of machines" in fetch(monkeypatch, text, "--nodes=1")
     assert not default_path().exists()
+
+
+def test_a_drill_keeps_the_live_clusters_file_and_its_advice_selects_the_drill(monkeypatch, tmp_path) -> None:
+    init("--engine=kubeadm")
+    live = written().text
+    assert "add --cluster NAME" in fetch(monkeypatch, P2P, "--yes")
+    assert "kairos restore /mnt/nas --cluster drill" in fetch(monkeypatch, P2P, f"--config={tmp_path}/drill.yaml")
+    assert written().text == live
+
+
+def test_the_file_of_a_lost_cluster_is_set_aside_if_the_user_agrees(monkeypatch) -> None:
+    init("--engine=kubeadm")
+    lost = written().text
+    monkeypatch.setattr(init_command, "sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    monkeypatch.setattr(init_command, "ask", lambda _: True)
+    fetch(monkeypatch, P2P)
+    assert (written().text, default_path().with_name("kairos.yaml.old-1").read_text()) == (P2P, lost)

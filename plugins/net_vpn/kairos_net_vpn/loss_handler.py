@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import click
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, GuestAccess
 from kairos_core.interfaces.loss import LossHandler, Recovery
 from kairos_net_vpn.approval import GUEST
+from kairos_sdk.overlay.guests import GUESTS_TOPIC
 
 
 class GuestsLossHandler(LossHandler):
@@ -28,16 +31,23 @@ class GuestsLossHandler(LossHandler):
             if recovery.rebuild.is_drill:
                 guest.pop("endpoint", None)  # the nodes would send to it
             try:
-                client.post({"peer_add": guest, "via": _first_node(client)}, "networks", "vpn")
+                client.post({"peer_add": guest, "via": _node_for(client, name)}, "networks", "vpn")
             except ControlError as error:
-                click.echo(printable(f"Not restored: the WireGuard guest {name}: {error} See: kairos vpn peer add -h"))
+                click.echo(printable(f"Not restored: the WireGuard guest {name}: {error} Add it again."))
                 continue
             click.echo(f"The WireGuard guest {name} is back, and needs a new profile: kairos vpn peer show {name}")
             if any(text[0].isdecimal() for text in access.texts):
                 click.echo(f"Check its rules, because the nodes have new addresses: {' '.join(access.texts)}")
 
 
-def _first_node(client: ApiClient) -> str:
-    """Return the name of an online node. A repeated command chooses the same one."""
-    machines = client.get("status")["machines"]
-    return min((str(each["name"]) for each in machines if each["kind"] == "node" and each["alive"]), default="")
+def _node_for(client: ApiClient, guest: str) -> str:
+    """Return the name of an online node. After a repeated command, that is the one that has the guest already."""
+    owners = []
+    with suppress(NotFoundError):  # no node has a guest
+        for peer, entry in client.get("ledger", GUESTS_TOPIC).items():
+            groups = entry.values() if isinstance(entry, dict) else ()
+            if any(isinstance(each, dict) and guest in each for each in groups):
+                owners.append(peer)
+    nodes = [each for each in client.get("status")["machines"] if each["kind"] == "node" and each["alive"]]
+    nodes = [each for each in nodes if each["peer"] in owners] or nodes
+    return min((str(each["name"]) for each in nodes), default="")

@@ -88,8 +88,6 @@ def restore(yes: bool, dry_run: bool, api: str | None, timeout: float = START, *
         )
     elif wanted is not None or any(service.values()):
         raise click.UsageError("--backup, --endpoint, --region and --ca need s3://BUCKET/PREFIX or a directory.")
-    elif is_drill:
-        raise click.UsageError("--drill needs s3://BUCKET/PREFIX or a directory.")
     else:
         restore_backup(request)
 

@@ -29,6 +29,7 @@ from kairos_fleet.client.rollouts import Options
 from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
 from kairos_fleet.recovery.choices import Machine
+from kairos_fleet.recovery.colleagues import Colleagues
 from kairos_fleet.recovery.old_setup import OldSetup
 from kairos_fleet.recovery.outside import Copies, Found, download_backup, newest_of
 from kairos_fleet.recovery.protection import NewCopy, SetUpCopy, find_own_file, find_writer, grow_again, mirror_command
@@ -95,7 +96,9 @@ class Rebuilder:
         assert self._state is not None
         if self._state.is_drill and not self._request.is_drill:
             self._save(replace(self._state, is_drill=False, is_complete=False, supersedes=self._newest_backups()))
-        self._bring_back_setup(Session(self._client, "rebuild the cluster", say).cluster.masters[0])
+        session = Session(self._client, "rebuild the cluster", say)
+        self._bring_back_setup((session.cluster.ready_masters or session.cluster.masters)[0])
+        print_lines(Colleagues(session).settle(is_restore=True))
         self._finish()
 
     def plan(self) -> list[str]:

@@ -41,7 +41,10 @@ _SAME_NETWORK = (
 def restore_backup(request: Request) -> None:
     """Restore a backup that the machines hold, or a downloaded file. Raises KairosError."""
     backup = request.choice.backup or ""
-    if os.path.isfile(backup) and _is_from_another_network(request, Path(backup)):
+    is_rebuild = os.path.isfile(backup) and _is_from_another_network(request, Path(backup))
+    if request.is_drill and (not is_rebuild or ((state := read_state(request.client)) and not state.is_drill)):
+        raise ControlError(_NO_DRILL)
+    if is_rebuild:
         Rebuilder(request, Path(backup)).run()
         return
     restore_cluster(request.client, request.choice, request.options)
