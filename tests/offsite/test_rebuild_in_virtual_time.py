@@ -51,8 +51,8 @@ def data(cluster):
 async def write_and_copy(cluster, text):
     """Return the backup of the objects that follows a change of the volume."""
     data(cluster).write_text(text)
-    await cluster.until_written("volumes", cluster.kairos("volume", "backup", "db"))
-    await cluster.until_written("datastore", cluster.back_up())
+    await cluster.kairos("volume", "backup", "db")
+    await cluster.mirror()
     await asyncio.sleep(20)
     return (await cluster.outside())["backup"]
 
@@ -63,7 +63,7 @@ async def successor(old, name, count=1, disk=None):
     new.environment = dict(old.environment)
     new.laptop = Agent(await old.lab.add(f"{name}-laptop"))
     laptop = new.laptop.machine
-    laptop.path(KEY_FILE).write_text(old.laptop.machine.path(KEY_FILE).read_text())
+    laptop.path(KEY_FILE).write_text(old.network.operator_key)
     if disk:
         shutil.copytree(disk, laptop.path(NAS))
     new.laptop.configure((await laptop.run(sys.executable, "-c", FETCH, *old.place, env=new.environment)).stdout)
@@ -91,6 +91,7 @@ async def restore(cluster, *options, code=0):
 async def shop(lab):
     cluster = await Mirrored.form(lab, 1)
     [node] = cluster.nodes
+    cluster.laptop.configure(node.machine.path(CONFIG).read_text())  # it names restic
     cluster.hook = await Webhook.start(cluster.provider)
     await cluster.kairos("notify", "add", cluster.hook.url, "--name", "pager", "--format", "json")
     await cluster.kairos("ledger", "set", "values", "colour", "blue")
@@ -174,6 +175,7 @@ async def interrupt_a_rebuild_from_a_disk(lab):
     disk.mkdir()
     old.place = (NAS,)
     await old.mirror(NAS, "--node", writer.name)
+    disk = shutil.copytree(disk, old.provider.path(NAS))
     await burn(old)
 
     new = await successor(old, "new", 3, disk)

@@ -3,8 +3,10 @@
 import asyncio
 import json
 import shutil
+from dataclasses import replace
 
 import pytest
+import yaml
 
 from kairos_testing.agents import CONFIG, Agent
 from kairos_testing.fleets import KEY_FILE, LabFleet
@@ -18,12 +20,21 @@ pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(900)
 NAS = "/var/lib/nas"
 
 
-async def test_the_outside_copy_brings_back_the_file_and_the_objects(lab: Lab) -> None:
+def use_fetched_token(fleet: LabFleet) -> None:
+    token = yaml.safe_load(fleet.laptop.machine.path(CONFIG).read_text())["p2p"]["network_token"]
+    assert token != fleet.network.token
+    fleet.network = replace(fleet.network, token=token)
+
+
+async def test_the_outside_copy_brings_back_the_file_the_objects_the_names_and_the_guests(lab: Lab) -> None:
     old = await LabFleet.create(lab)
     master = await old.add("master")
     await master.start()
     await old.wait_until_ready()
     await create(master, "kept")
+    await old.kairos("name", "add", "printer", "192.0.2.9")
+    guest = ("phone", "--generate-key", "--allow=nodes:443", "--keepalive=25", "--via=master")
+    await old.kairos("vpn", "peer", "add", *guest)
     command = ("backup", "mirror", NAS, "--config", CONFIG, "--yes")
     assert f"the directory {NAS} does not exist" in await old.kairos(*command, code=1)
     master.machine.path(NAS).mkdir()
@@ -43,13 +54,18 @@ async def test_the_outside_copy_brings_back_the_file_and_the_objects(lab: Lab) -
     assert "kairos operator recover" in await new.kairos("init", "--from", NAS, "--config", CONFIG, code=1)
     laptop.machine.path(KEY_FILE).write_text(old.network.operator_key)
     assert f"Then: kairos restore {NAS}" in await new.kairos("init", "--from", NAS, "--config", CONFIG)
-    assert laptop.machine.path(CONFIG).read_text().strip() == text.strip()
+    use_fetched_token(new)
+    assert laptop.machine.path(CONFIG).read_text().strip() == text.replace(old.network.token, new.network.token).strip()
     laptop.process = await laptop.machine.start("kairos", "bridge", "--config", CONFIG)
     replacement = await new.add("replacement")
     await replacement.start()
     await new.wait_until_ready()
     assert "The cluster is restored on replacement" in await new.kairos("restore", NAS, "--yes")
     assert "kept" in await eventually(lambda: names(replacement, "namespaces"), TIMEOUT)
+    assert "192.0.2.9" in await new.kairos("name", "list")
+    assert "phone may reach: nodes:443" in await new.kairos("vpn", "peers")
+    assert "PersistentKeepalive = 25" in await new.kairos("vpn", "peer", "show", "phone")
+    assert "The WireGuard guest phone is back" in await new.kairos("restore", NAS, "--yes")
 
 
 async def until_next_backup_is_copied(fleet: LabFleet, writer: Agent) -> None:
@@ -98,6 +114,7 @@ async def test_only_masters_get_the_access_key_and_a_restored_master_continues_t
     laptop.machine.path(KEY_FILE).parent.mkdir(exist_ok=True)
     laptop.machine.path(KEY_FILE).write_text(fleet.network.operator_key)
     await new.kairos("init", "--from", *place, "--config", CONFIG)
+    use_fetched_token(new)
     laptop.process = await laptop.machine.start("kairos", "bridge", "--config", CONFIG)
     replacement = await new.add("replacement")
     await replacement.start()

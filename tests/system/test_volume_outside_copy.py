@@ -12,6 +12,7 @@ from kairos_testing.fleets import KEY_FILE
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
 from kairos_testing.seaweedfs import BUCKET, SeaweedFS, credentials
+from tests.system.test_outside_copy import use_fetched_token
 from tests.system.test_volumes import SECRET, TIMEOUT, Cluster, directory_of, held_files
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(900)]
@@ -43,7 +44,7 @@ async def open_with_restic(cluster):
 
 
 async def replace_everything(lost):
-    """Return an empty cluster with the same file, and a new laptop that has the operator key and the copy."""
+    """Return an empty cluster with a new token, and a new laptop that has the operator key and the copy."""
     laptop = Agent(await lost.lab.add("new-laptop"))
     shutil.copytree(lost.nodes[0].machine.path(NAS), laptop.machine.path(NAS))
     for agent in (*lost.nodes, lost.laptop):
@@ -53,6 +54,7 @@ async def replace_everything(lost):
     cluster = Cluster(lost.lab, laptop, lost.network)
     cluster.settings = lost.settings
     await cluster.kairos("init", "--from", NAS, "--config", CONFIG)
+    use_fetched_token(cluster)
     laptop.process = await laptop.machine.start("kairos", "bridge", "--config", CONFIG)
     await cluster.join("replacement")
     await cluster.wait_until_ready()
