@@ -19,7 +19,7 @@ from kairos_core.errors import ControlError, KairosError
 
 WHAT_IT_DOES = """\
 This abandons the cluster {cluster} (generation {generation}) and creates a new, empty one:
-- all nodes of the network stop taking roles in the old cluster and elect a new first master;
+- all its nodes, at every site, stop taking roles in the old cluster and elect a new first master;
 - workers leave the old cluster and join the new one; their workloads stop;
 - the data of the old cluster stays on its masters, untouched; an old master that returns needs your decision.
 Do this only if the master is permanently lost and has no backup. To keep the data, run instead: kairos restore"""

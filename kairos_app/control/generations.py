@@ -49,7 +49,8 @@ async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> Non
     """Make this node join `cluster_id`, and choose that cluster if there are several. Raises ControlError."""
     view = reconciler.look()
     ours = reconciler.actions.decision
-    known = {each.cluster_id: each for each in (*view.claims.values(), ours, view.confirmed) if each}
+    clusters = (*view.claims.values(), ours, *view.signed_rivals, view.chosen)
+    known = {each.cluster_id: each for each in clusters if each}
     if cluster_id not in known:
         names = ", ".join(sorted(known)) or "none"
         raise ControlError(f"no cluster of this network is called {cluster_id!r}; known: {names}. See: kairos doctor")
@@ -67,6 +68,10 @@ async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> Non
 
 def _check_may_keep(view: View, chosen: Decision) -> None:
     """Raise ControlError if another cluster takes precedence, and this node cannot change that."""
+    # The other cluster's nodes see no dispute if only their cluster is signed, and advise this command.
+    is_only_signed = view.chosen is None and view.signed_rivals == (chosen,)
+    if view.signed_rivals and not (is_only_signed and chosen.generation >= view.generation):
+        raise ControlError(f"this network has more than one cluster. First choose the one to keep: {CONFIRM}")
     rival = stronger(view, chosen, has_begun=False)
     if rival is None:
         return

@@ -55,12 +55,20 @@ def rival_clusters(it: Situation, ours: Decision, fenced_by: Decision | None) ->
         if older and view.mandate is None:
             message += f". Ignore the advice of the older Kairos on {it.names_of(older)}, which compares only sizes"
         return Finding(ONE_CLUSTER, Severity.WRONG, message, remedy, code="cluster-disputed")
-    remedy = _joined([_SAVE_FIRST, *reversed(choices)])
+    remedy = _joined([_SAVE_FIRST, *reversed(choices)] if _is_chosen(view, clusters) else [*choices, _SAVE_FIRST])
     message += f"New machines join {clusters[0].id}"
     if fenced_by is not None:
         message += "; this machine's cluster is fenced off, but keeps running"
         return Finding(ONE_CLUSTER, Severity.WRONG, message, remedy, code="fenced-off")
     return Finding(ONE_CLUSTER, Severity.WRONG, message, remedy, code="others-fenced-off")
+
+
+def _is_chosen(view: View, clusters: Sequence[_Cluster]) -> bool:
+    """Return False if the first cluster gets new machines only because no other one has a signed order."""
+    kept, *others = (each.decision for each in clusters)
+    if view.mandate is None or view.position is None:
+        return True
+    return all(view.mandate.histories.follow(each, past_fences=True) == kept for each in others)
 
 
 def _clusters(view: View, ours: Decision, kept: Decision | None) -> list[_Cluster]:
@@ -73,6 +81,8 @@ def _clusters(view: View, ours: Decision, kept: Decision | None) -> list[_Cluste
             machines[claim].append(peer)
         elif view.wish_of(peer) is not Role.NONE:
             machines[known.setdefault(claim.cluster_id, claim)].append(peer)
+    for signed in (ours, *view.signed_rivals) if view.signed_rivals else ():
+        machines.setdefault(signed, [])
     clusters = []
     for decision, peers in machines.items():
         ages = [view.ages[peer] for peer in peers if peer in view.ages]
@@ -100,7 +110,7 @@ def _choices(it: Situation, clusters: Sequence[_Cluster]) -> list[Remedy]:
     """Return the advice for keeping each cluster that still has a master."""
     choices = []
     for cluster in clusters[:MAX_SHOWN]:
-        if it.view.mandate is not None and cluster.decision != it.view.confirmed:
+        if it.view.mandate is not None and (it.view.signed_rivals or cluster.decision != it.view.chosen):
             choices.append(Remedy(f"to keep {cluster.id}, ", _confirm(it, cluster)))
         elif not fencing.abandoned_for(it.view, cluster.decision):
             where = _where_to_adopt(it, cluster, [each for each in clusters if each is not cluster])
@@ -116,6 +126,8 @@ def _joined(parts: Sequence[str]) -> Remedy:
 def _confirm(it: Situation, cluster: _Cluster) -> Remedy:
     """Return the advice to confirm a cluster. It names no worker, which could claim another cluster a moment later."""
     first = cluster.decision.init
+    if not cluster.machines:
+        return Remedy("start one of its machines, and name it: ", Command(fencing.CONFIRM))
     if first not in cluster.machines:
         return Remedy("name one of its machines that you trust: ", Command(fencing.CONFIRM))
     name = it.name_of(first)

@@ -13,7 +13,14 @@ from typing import Any
 
 from kairos_core.cluster import continuation, master_replacement, node_removal, roles, succession
 from kairos_core.cluster.actions import Actions, Publication, Spec
-from kairos_core.cluster.durable_state import ClusterTokens, DurableState, fenced_off, in_generation, without_kubernetes
+from kairos_core.cluster.durable_state import (
+    ClusterTokens,
+    DurableState,
+    fenced_off,
+    in_generation,
+    switched_to,
+    without_kubernetes,
+)
 from kairos_core.cluster.election import SETTLE, Candidacy, Moment, elect
 from kairos_core.cluster.engine_plan import first_tokens, with_plan
 from kairos_core.cluster.fencing import DISPUTED, UNDECIDED, is_disputed, is_undecided, stronger
@@ -26,12 +33,13 @@ from kairos_core.cluster.role_authorization import (
     authorized_view,
     following_confirmed_cluster,
     generation_to_support,
+    generation_vote,
     is_served,
     leaving_if_revoked,
     operators,
 )
 from kairos_core.cluster.secret_distribution import KUBECONFIG, tokens_to_share
-from kairos_core.cluster.view import GENERATION_BYTES, Phase, Replacement, View
+from kairos_core.cluster.view import Phase, Replacement, View
 from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger import buckets
 from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
@@ -169,8 +177,7 @@ def _following_kept_cluster(local: LocalState, view: View) -> LocalState:
         return local
     if (rival := stronger(view, decision, False)) is None:
         return local
-    durable = replace(durable, ballots=replace(durable.ballots, decided=rival))
-    return replace(local, durable=durable, joined=None, join_token=None, worker_token=None)
+    return replace(local, durable=switched_to(durable, rival), joined=None, join_token=None, worker_token=None)
 
 
 def _since(before: float | None, moment: Moment) -> float:
@@ -194,7 +201,7 @@ def _generation(
     if number == 1:
         return (), due
     key = f"{spec.rules.network_id}/{view.me}"
-    vote = Publication(buckets.GENERATIONS, key, [number.to_bytes(GENERATION_BYTES), None])
+    vote = Publication(buckets.GENERATIONS, key, generation_vote(view, decision, number, local.durable.past))
     if decision is None or decision.continues is None or view.mandate is not None:
         return (vote,), due
     # A vote for this generation would make older versions elect a new, empty cluster in it.

@@ -40,7 +40,7 @@ class DurableState:
     generation: int = 1  # of `ballots` and `intent`; 0 after lost state, until a peer is seen
     runs: str | None = None  # the cluster whose Kubernetes was last started here
     serves: bool = False  # as a master: its data is on this disk
-    past: tuple[str, ...] = ()  # the clusters of earlier generations
+    past: tuple[str, ...] = ()  # the clusters of earlier generations, in the history of this node's cluster
     leaving: Leaving = Leaving.NO  # the administrator wants this machine to leave the network permanently
     tokens: ClusterTokens | None = None  # of the cluster in `intent`; None if its token is derived
     origin: str = field(default="", kw_only=True)  # the restore that this master's data comes from
@@ -73,7 +73,7 @@ def in_generation(durable: DurableState, generation: int) -> DurableState:
     if durable.generation == 0:  # this node may have voted in this generation before it lost its state
         return replace(durable, generation=generation)
     decision = durable.ballots.decided
-    past = (*durable.past, decision.cluster_id)[-16:] if decision else durable.past
+    past = tuple(dict.fromkeys((*durable.past, decision.cluster_id)))[-16:] if decision else durable.past
     return replace(durable, ballots=Ballots(), intent=None, generation=generation, past=past)
 
 
@@ -104,12 +104,20 @@ def fenced_off(before: DurableState, after: DurableState, draw: Callable[[], flo
     return replace(after, incarnation=_new_incarnation(draw))
 
 
+def switched_to(durable: DurableState, decision: Decision) -> DurableState:
+    """Return the state of a node that follows `decision` from now on. A rival cluster does not inherit its history."""
+    ours = durable.ballots.decided
+    past = durable.past if ours is None or ours.cluster_id == decision.cluster_id else ()
+    durable = in_generation(durable, decision.generation)
+    return replace(durable, ballots=replace(durable.ballots, decided=decision), past=past)
+
+
 def adopted(durable: DurableState, decision: Decision) -> DurableState:
     """Return the state of a node that abandons its current cluster and joins the cluster in `decision`."""
-    ballots = replace(durable.ballots, decided=decision)
+    durable = switched_to(durable, decision)
     intent = durable.intent if durable.intent == decision.cluster_id else None
     mine = durable.runs == decision.cluster_id and intent is not None
-    return replace(durable, ballots=ballots, intent=intent, serves=durable.serves and mine)
+    return replace(durable, intent=intent, serves=durable.serves and mine)
 
 
 def without_kubernetes(durable: DurableState, draw: Callable[[], float]) -> DurableState:

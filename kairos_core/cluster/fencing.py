@@ -10,7 +10,7 @@ A running cluster is fenced only by a verdict (`verdicts`), which has one of two
 - The administrator chooses, with `kairos cluster adopt`.
 
 Any member can claim a great age. So in a network with an operator key there are no verdicts: the cluster confirmed by a
-signed order is kept. Until one cluster is chosen, running nodes continue and the others wait.
+signed order is kept (`history`). Until one cluster is chosen, running nodes continue and the others wait.
 """
 
 from __future__ import annotations
@@ -44,8 +44,10 @@ UNDECIDED = "this network has more than one cluster. To compare them and choose 
 
 
 def is_disputed(view: View, decision: Decision) -> bool:
-    """Return True if members disagree on which cluster was elected, and the administrator has not confirmed one."""
-    is_open = view.mandate is not None and view.confirmed is None
+    """Return True if a network with an operator key has several clusters, and the administrator has not chosen one."""
+    if view.signed_rivals:
+        return True
+    is_open = view.mandate is not None and view.chosen is None
     return is_open and any(claim != decision for claim in view.claims.values())
 
 
@@ -63,7 +65,7 @@ def stronger(view: View, decision: Decision, has_begun: bool) -> Decision | None
     `has_begun`: this node has started the cluster of `decision`; the ledger may not show that yet.
     """
     if view.mandate is not None:
-        return view.confirmed if view.confirmed != decision else None
+        return view.chosen if view.chosen != decision else None
     if not rivals(view, decision):
         return None
     ours = decision.cluster_id

@@ -17,15 +17,18 @@ In a network with an operator key, only signed orders set roles and generations,
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.durable_state import Leaving
 from kairos_core.cluster.election import SETTLE
 from kairos_core.cluster.fencing import stronger
+from kairos_core.cluster.history import MAX_CLUSTERS
 from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import GENERATION_BYTES, View
 from kairos_core.model import EngineState, PeerId, Role
 
 
@@ -113,3 +116,13 @@ def generation_to_support(view: View, decision: Decision | None, unserved: float
     wait = outage if decision else SETTLE
     is_lost = unserved is not None and unserved >= wait
     return max(view.generation, view.supported, view.asked if is_lost else 0)
+
+
+def generation_vote(view: View, decision: Decision | None, number: int, past: Sequence[str] = ()) -> list[Any]:
+    """Return the ledger value that supports a generation. It names the replaced clusters, so that no other follows.
+
+    A node that does not know its cluster asks to replace those that it sees.
+    """
+    current = [decision.cluster_id] if decision else sorted(claim.cluster_id for claim in view.claims.values())
+    replaced = dict.fromkeys((*past, *current) if number > view.generation else past)
+    return [number.to_bytes(GENERATION_BYTES), {"replaces": list(replaced)[:MAX_CLUSTERS]}]

@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Any
 
 from kairos_core.cluster.age import Age
+from kairos_core.cluster.history import Histories, Position
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
 from kairos_core.cluster.verdicts import Verdict
@@ -167,6 +168,7 @@ class OrderedState:
     cluster: Decision | None = None  # of the latest generation that an order has started or confirmed
     leave_requests: Mapping[PeerId, str] = field(default_factory=dict, kw_only=True)  # each with its name in Kubernetes
     replacements: Mapping[PeerId, Replacement] = field(default_factory=dict, kw_only=True)
+    histories: Histories = field(default_factory=Histories, kw_only=True, compare=False)
 
     def may_lead(self, peer: PeerId) -> bool:
         """Return True if a signed order names this node as a master or a spare master."""
@@ -212,6 +214,7 @@ class View:
     ages: Mapping[PeerId, Age] = field(default_factory=dict, kw_only=True)  # of the cluster that each node runs
     verdicts: Mapping[PeerId, tuple[Verdict, ...]] = field(default_factory=dict, kw_only=True)  # that each node knows
     ahead: int = field(default=0, kw_only=True)  # a later generation that only another cluster has reached, or 0
+    position: Position | None = field(default=None, kw_only=True)  # None until a generation is signed
 
     @property
     def revoked(self) -> Mapping[PeerId, str]:
@@ -221,8 +224,19 @@ class View:
     @property
     def confirmed(self) -> Decision | None:
         """The cluster that a signed order or a change such as a restore has chosen without an election, or None."""
-        cluster = self.mandate.cluster if self.mandate else self.continued
+        signed = self.position or self.mandate
+        cluster = signed.cluster if signed else self.continued
         return cluster if cluster and cluster.generation == self.generation else None
+
+    @property
+    def chosen(self) -> Decision | None:
+        """The cluster that the administrator keeps: the confirmed one, unless an order has fenced that off."""
+        return self.position.chosen if self.position and self.position.chosen else self.confirmed
+
+    @property
+    def signed_rivals(self) -> tuple[Decision, ...]:
+        """The other clusters that have signed generations, and that the administrator has not decided on."""
+        return self.position.rivals if self.position else ()
 
     def wish_of(self, peer: PeerId) -> Role | None:
         """Return the role requested for a node by `kairos role set`, or else by its configuration.

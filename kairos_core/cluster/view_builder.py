@@ -15,8 +15,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_core.cluster.age import Age
+from kairos_core.cluster.history import Position, decode_cluster_ids
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
-from kairos_core.cluster.verdicts import decode_verdicts
+from kairos_core.cluster.verdicts import Verdict, decode_verdicts
 from kairos_core.cluster.view import (
     GENERATION_BYTES,
     MAX_NEEDED,
@@ -41,6 +42,8 @@ Place = tuple[str, str]
 
 Row = tuple[Any, Any]
 
+_Claim = tuple[Decision, Age | None, tuple[Verdict, ...]]
+
 GENERATION_REACH = 1 << 16
 """How far above our own generation a request may be and still count. Stops a member from requesting the last possible
 generation, which would block all later ones. A machine that misses more generations than this cannot catch up."""
@@ -61,8 +64,13 @@ class Electorate:
     quorum: int = 1
     masters: frozenset[PeerId] = frozenset()
     mandate: OrderedState | None = None
-    cluster_id: str = field(default="", kw_only=True)  # the cluster that this node follows
+    cluster: Decision | None = field(default=None, kw_only=True)  # the one that this node follows
     is_running: bool = field(default=False, kw_only=True)  # that cluster runs on this node
+    history: frozenset[str] = field(default=frozenset(), kw_only=True)  # a vote must replace one of these, if any
+
+    @property
+    def cluster_id(self) -> str:
+        return self.cluster.cluster_id if self.cluster else ""
 
 
 ANYBODY = Electorate()
@@ -87,7 +95,11 @@ class ViewBuilder:
     def __init__(self, network_id: str) -> None:
         self._network_id = network_id
         self._generation = 0
+        self._electorate: Electorate | None = None  # of the last view
+        self._position: Position | None = None
         self._asked: dict[PeerId, int] = {}  # the generations in the entries of nodes
+        self._asked_elsewhere: list[int] = []  # those that replace only other clusters, the latest first
+        self._claims: dict[PeerId, _Claim] = {}
         self._continuations: list[Decision] = []  # the latest first
         self._ahead = 0
         self._entries: dict[Place, Entry] = {}
@@ -123,7 +135,7 @@ class ViewBuilder:
             self._from = -EVER
             self._until = EVER
             self._changed.update(self._entries)
-        stale = self._read_again(unix_now, generation, electorate)
+        stale = self._read_again(me, unix_now, generation, electorate)
         view = self._view
         are_same = alive is self._alive or alive == self._alive
         mandate = electorate.mandate
@@ -143,30 +155,87 @@ class ViewBuilder:
             self._view = view
         return view
 
-    def _read_again(self, unix_now: float | None, least: int, electorate: Electorate) -> set[str]:
+    def _read_again(self, me: PeerId, unix_now: float | None, least: int, electorate: Electorate) -> set[str]:
         """Parse the changed ledger entries, and return the buckets whose parsed data has changed."""
         changed = self._changed
         self._changed = set()
-        asked = {place for place in changed if place[0] in (buckets.GENERATIONS, buckets.CONTINUATIONS)}
-        stale = {bucket for bucket, key in asked if self._read(bucket, key, unix_now)}
-        if stale:
-            self._asked = {author: number for number, author in self._rows[buckets.GENERATIONS].values()}
+        first = {place for place in changed if place[0] in _OF_ALL_GENERATIONS}
+        stale = {bucket for bucket, key in first if self._read(bucket, key, unix_now)}
+        before = self._electorate
+        self._electorate = electorate
+        if before is None or before.mandate is not electorate.mandate or before != electorate:
+            stale.update(_OF_ALL_GENERATIONS)
+        if buckets.GENERATIONS in stale:
+            self._count_votes(electorate.history)
+        if buckets.CONTINUATIONS in stale:
             continuations = (decision for _, decision in self._rows[buckets.CONTINUATIONS].values())
             self._continuations = sorted(continuations, key=_continuation_rank, reverse=True)
+        if buckets.DECISIONS in stale:
+            self._position = self._find_position(me, electorate)
         is_plain = not (self._asked or self._continuations or electorate.mandate)
         generation = max(1, least) if is_plain else self._latest(least, electorate)
-        reached = (each.generation for each in self._continuations if not electorate.mandate)
-        self._ahead = next((number for number in reached if 0 < number - generation <= GENERATION_REACH), 0)
+        self._ahead = 0 if electorate.mandate else self._reached_by_others(generation, electorate.quorum)
         if generation != self._generation:
             self._generation = generation
             changed.update(place for place in self._entries if place[0] in _OF_A_GENERATION)
-        stale.update(bucket for bucket, key in changed - asked if self._read(bucket, key, unix_now))
+            stale.add(buckets.DECISIONS)
+        if buckets.DECISIONS in stale:
+            self._claims = self._current_claims(electorate)
+        stale.update(bucket for bucket, key in changed - first if self._read(bucket, key, unix_now))
         return stale
+
+    def _count_votes(self, history: frozenset[str]) -> None:
+        """Separate the votes for generations that replace this node's cluster from those that replace only others.
+
+        The votes for one number count together, because new nodes and older versions cannot say what it replaces.
+        """
+        votes = dict(self._rows[buckets.GENERATIONS].values())
+        replaced: dict[int, set[str]] = {}
+        for number, clusters in votes.values():
+            if clusters is not None:
+                replaced.setdefault(number, set()).update(clusters)
+        foreign = {number for number, clusters in replaced.items() if history and history.isdisjoint(clusters)}
+        self._asked = {peer: number for peer, (number, _) in votes.items() if number not in foreign}
+        self._asked_elsewhere = sorted((number for number, _ in votes.values() if number in foreign), reverse=True)
+
+    def _reached_by_others(self, generation: int, quorum: int) -> int:
+        """Return the latest generation after this one that another cluster has reached without an order, or 0."""
+        reached = (*(each.generation for each in self._continuations), *self._asked_elsewhere[quorum - 1 :])
+        return max((number for number in reached if 0 < number - generation <= GENERATION_REACH), default=0)
+
+    def _find_position(self, me: PeerId, electorate: Electorate) -> Position | None:
+        mandate = electorate.mandate
+        if mandate is None or not mandate.histories.orders:
+            return None
+        claimed = {decision.cluster_id for peer, (decision, _, _) in self._last_claims(mandate).items() if peer != me}
+        return mandate.histories.position(electorate.cluster, claimed, is_running=electorate.is_running)
+
+    def _last_claims(self, mandate: OrderedState) -> dict[PeerId, _Claim]:
+        """Return the latest claim of each machine that was not removed, among the signed generations."""
+        rows = sorted(self._rows[buckets.DECISIONS].values(), key=lambda row: row[0][0])
+        last = {peer: claim for (generation, peer), claim in rows if generation <= mandate.histories.last_generation}
+        removed = {*mandate.revoked, *(peer for peer, role in mandate.roles.items() if role is Role.NONE)}
+        return {peer: claim for peer, claim in last.items() if peer not in removed}
+
+    def _current_claims(self, electorate: Electorate) -> dict[PeerId, _Claim]:
+        """Return the claims of this generation. With signed generations, also those of the nodes of other histories."""
+        rows = self._rows[buckets.DECISIONS].values()
+        claims = {peer: claim for (generation, peer), claim in rows if generation == self._generation}
+        mandate = electorate.mandate
+        ours = (self._position.cluster or electorate.cluster) if self._position else None
+        if mandate is None or ours is None or self._generation > mandate.histories.last_generation:
+            return claims
+        for peer, (decision, *rest) in self._last_claims(mandate).items():
+            if decision.generation != self._generation and decision.cluster_id != ours.cluster_id:
+                latest = mandate.histories.follow(decision)
+                if latest.cluster_id != ours.cluster_id:
+                    claims[peer] = (latest, *rest)
+        return claims
 
     def _latest(self, least: int, electorate: Electorate) -> int:
         """Return the cluster's generation number (at least `least`). It grows if the cluster is replaced or changed."""
-        if mandate := electorate.mandate:
-            return max(1, least, mandate.cluster.generation if mandate.cluster else 1)
+        if signed := self._position or electorate.mandate:
+            return max(1, least, signed.cluster.generation if signed.cluster else 1)
         asked = {peer: number for peer, number in self._asked.items() if number <= least + GENERATION_REACH}
         # A master can advance only one generation: the next has other masters, and its nodes would not follow.
         following = max(1, least) + 1
@@ -219,7 +288,7 @@ class ViewBuilder:
         tables: Mapping[str, Mapping[Any, Any]] = self._tables
         assigned = tables[buckets.ASSIGNMENTS]
         servers = tables[buckets.CLUSTERS]
-        claims = tables[buckets.DECISIONS]
+        claims = self._claims
         requests = tables[buckets.ROLES]
         return View(
             me=me,
@@ -232,6 +301,7 @@ class ViewBuilder:
             registers=tables[buckets.REGISTERS],
             proposals=tables[buckets.PROPOSALS],
             servers=tuple(servers[place] for place in sorted(servers)),
+            position=self._position,
             claims={peer: decision for peer, (decision, _, _) in claims.items()},
             ages={peer: age for peer, (_, age, _) in claims.items() if age},
             verdicts={peer: verdicts for peer, (_, _, verdicts) in claims.items() if verdicts},
@@ -264,10 +334,17 @@ def _is_of(entry: Entry, prefix: str) -> bool:
 
 
 def _read_generation(entry: Entry, election: str) -> Row | None:
-    """Return the number of the cluster generation that a ledger entry requests."""
-    rank, _ = entry.content
-    is_asked = isinstance(rank, bytes) and len(rank) == GENERATION_BYTES
-    return (int.from_bytes(rank), entry.author) if is_asked and _is_of(entry, election.rpartition("/")[0]) else None
+    """Return the generation that an entry supports, and the clusters that it replaces (None if it does not say)."""
+    rank, details = entry.content
+    if not (isinstance(rank, bytes) and len(rank) == GENERATION_BYTES and _is_of(entry, election.rpartition("/")[0])):
+        return None
+    replaced = None
+    match details:
+        case {"replaces": clusters}:
+            replaced = decode_cluster_ids(clusters)
+        case {"gives_up": str(cluster_id)} if cluster_id:  # the request of a version up to 0.4.0
+            replaced = (cluster_id,)
+    return entry.author, (int.from_bytes(rank), replaced)
 
 
 def _read_continuation(entry: Entry, election: str) -> Row | None:
@@ -321,11 +398,12 @@ def _read_proposal(entry: Entry, election: str) -> Row | None:
 
 
 def _read_claim(entry: Entry, election: str) -> Row | None:
-    if not _is_of(entry, election):
-        return None
     content = entry.content
+    decision = Decision.decode(content)
+    if not _is_of(entry, f"{election.rpartition('/')[0]}/{decision.generation}"):
+        return None
     age = Age.decode(content["age"]) if "age" in content else None
-    return entry.author, (Decision.decode(content), age, decode_verdicts(content.get("verdicts", ())))
+    return (decision.generation, entry.author), (decision, age, decode_verdicts(content.get("verdicts", ())))
 
 
 def _read_server(entry: Entry, _: str) -> Row | None:
@@ -391,4 +469,7 @@ _READERS: Mapping[str, Callable[[Entry, str], Row | None]] = {
     buckets.FAREWELLS: _read_removal_status,
 }
 
-_OF_A_GENERATION = (buckets.PREPARES, buckets.REGISTERS, buckets.PROPOSALS, buckets.DECISIONS, buckets.ASSIGNMENTS)
+_OF_A_GENERATION = (buckets.PREPARES, buckets.REGISTERS, buckets.PROPOSALS, buckets.ASSIGNMENTS)
+
+_OF_ALL_GENERATIONS = (buckets.GENERATIONS, buckets.CONTINUATIONS, buckets.DECISIONS)
+"""The buckets that are read first, because they decide which generation a node is in."""

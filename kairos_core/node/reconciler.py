@@ -25,9 +25,10 @@ from kairos_core.cluster.local_state import LocalState, Restore
 from kairos_core.cluster.node_removal import NodeRemoval, with_secrets_of
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.peer_filter import REMOVED
+from kairos_core.cluster.role_authorization import generation_vote
 from kairos_core.cluster.secret_distribution import SERVER_TOKEN
 from kairos_core.cluster.verdicts import merged, with_choice
-from kairos_core.cluster.view import GENERATION_BYTES, MAX_OWN, OrderedState, RemovalStatus, Report, View, shortened
+from kairos_core.cluster.view import MAX_OWN, OrderedState, RemovalStatus, Report, View, shortened
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder
 from kairos_core.ledger.buckets import CONTINUATIONS, FAREWELLS, GENERATIONS, PEERS, REPORTS, SECRETS
 from kairos_core.model import Attachment, EngineState, EngineStatus, Role
@@ -127,14 +128,24 @@ class Reconciler:
 
     def look(self) -> View:
         """Return a snapshot of the cluster's current state."""
-        alive = self._replica.gossip.membership.alive_peers
         durable = self.actions.local.durable
         decision = self.actions.decision
         masters = frozenset(roles.masters(self.view, decision)) if decision else frozenset()
         electorate = Electorate(self.spec.rules.quorum, masters, self._sources.mandate())
         if ours := durable.ballots.decided:
-            electorate = replace(electorate, cluster_id=ours.cluster_id, is_running=durable.runs == ours.cluster_id)
-        view = self._views.view(self._replica.me, alive, self._replica.unix_now, durable.generation, electorate)
+            # A bridge cannot adopt a cluster, so it follows every election.
+            history = frozenset((*durable.past, ours.cluster_id) if self.spec.kind == "node" else ())
+            electorate = replace(electorate, cluster=ours, is_running=durable.runs == ours.cluster_id, history=history)
+        return self._look(durable.generation, electorate)
+
+    def look_from(self, cluster: Decision) -> View:
+        """Return the snapshot that the nodes of a cluster have, in a network with an operator key."""
+        electorate = Electorate(mandate=self._sources.mandate(), cluster=cluster, is_running=True)
+        return self._look(cluster.generation, electorate)
+
+    def _look(self, generation: int, electorate: Electorate) -> View:
+        alive = self._replica.gossip.membership.alive_peers
+        view = self._views.view(self._replica.me, alive, self._replica.unix_now, generation, electorate)
         return self._replica.screen.view(view)
 
     # -- save before publish --------------------------------------------------------------------------------------
@@ -250,8 +261,7 @@ class Reconciler:
 
     def ask_for_generation(self, generation: int) -> None:
         """Ask all nodes to abandon this node's cluster and hold a new election. Raises ValueError, OverflowError."""
-        decision = self.actions.decision
-        value = [generation.to_bytes(GENERATION_BYTES), {"gives_up": decision.cluster_id if decision else ""}]
+        value = generation_vote(self.look(), self.actions.decision, generation)
         self._replica.publish(GENERATIONS, f"{self.spec.rules.network_id}/{self._replica.me}", value)
 
     def continue_as(self, decision: Decision) -> None:

@@ -10,8 +10,9 @@ from typing import Any
 
 from kairos_core.cluster import continuation, roles
 from kairos_core.cluster.fencing import UNDECIDED, is_disputed, is_undecided
+from kairos_core.cluster.history import SignedGeneration
 from kairos_core.cluster.lost_cluster import check_is_lost
-from kairos_core.cluster.ordered_state import draft_generation
+from kairos_core.cluster.ordered_state import confirming_order, draft_generation, replacing_order
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError
@@ -46,7 +47,7 @@ class OrderPreview:
             "is_me": peer == view.me,
             "is_master": peer in masters,
             "alive": peer in view.alive,
-            "cluster": self._described(view, claim) if claim else None,
+            "cluster": self._confirmation(view, claim) if claim else None,
             "expulsion": dict(status.content) if status else None,
             "values": sorted(entry.key for entry in self._driver.entries(VALUES) if entry.author == peer),
             "time": int(self._driver.clock.now()),
@@ -56,9 +57,9 @@ class OrderPreview:
         """Describe the cluster if all nodes agree on it and no signed order has confirmed a cluster yet."""
         view = self._reconciler.look()
         decision = self._reconciler.actions.decision
-        if decision is None or view.confirmed is not None or set(view.claims.values()) != {decision}:
+        if decision is None or view.chosen or view.signed_rivals or set(view.claims.values()) != {decision}:
             return None
-        return self._described(view, decision)
+        return self._described(view, SignedGeneration(decision=decision))
 
     async def continue_cluster(self, change: continuation.Change, *, after: int, dry_run: bool) -> dict[str, Any]:
         """Return a description of the cluster as it will be after a change, such as a restore.
@@ -87,7 +88,7 @@ class OrderPreview:
                 ) from error
             self._driver.flush()
             await self._driver.saved()
-        return self._described(view, following)
+        return self._described(view, SignedGeneration(decision=following))
 
     def next_generation(self, *, force: bool) -> dict[str, Any]:
         """Describe the new cluster that would replace a lost cluster. Raises ControlError."""
@@ -103,7 +104,11 @@ class OrderPreview:
             raise ControlError(
                 "no online node is allowed to be the first master. Choose one: kairos role set NODE master"
             )
-        return self._described(view, draft)
+        return self._described(view, replacing_order(view, decision, draft))
+
+    def _confirmation(self, view: View, claim: Decision) -> dict[str, Any]:
+        its_view = self._reconciler.reconciler.look_from(claim)
+        return self._described(view, confirming_order(view, self._reconciler.actions.decision, claim, its_view))
 
     def _latest_claim(self, peer: PeerId) -> Decision | None:
         """Return the last cluster that the given node joined, even if it joined before the operator key was set."""
@@ -117,12 +122,13 @@ class OrderPreview:
         # Older versions omit `continues`. Confirming their claim would make the restored data look outdated.
         return ours if ours is not None and latest == replace(ours, continues=None) else latest
 
-    def _described(self, view: View, decision: Decision) -> dict[str, Any]:
+    def _described(self, view: View, order: SignedGeneration) -> dict[str, Any]:
+        decision = order.decision
         masters = (decision.init, *decision.ha)
         return {
             "cluster_id": decision.cluster_id,
             "generation": decision.generation,
             "masters": [f"{view.nodes[p].name} ({p.short})" if p in view.nodes else p.short for p in masters],
             "subject": f"{self._network_id}/{decision.generation}",
-            "body": b64encode(pack(decision.encode())).decode(),
+            "body": b64encode(pack(order.encode())).decode(),
         }

@@ -148,3 +148,38 @@ async def grown(lab, name):
 @pytest.mark.parametrize("name", ["home", "shop"])
 def test_a_newer_cluster_does_not_win_by_a_later_generation(runner, name):
     runner.run(grown, name)
+
+
+async def signed_apart(lab, command, name):
+    network = Network.new(2, operator=True)
+    home, shop = await two_clusters(lab, network)
+    agents = home.agents + shop.agents
+    for agent in agents:
+        agent.machine.path(*KEY.values()).write_text(network.operator_key)
+    first = shop.agents[0]
+    await first.machine.run("kairos", "cluster", *command.split(), "--yes", env=KEY, timeout=600)
+    await asyncio.sleep(SETTLE)
+    if (new := (await first.status())["cluster_id"]) != shop.cluster_id:
+        shop.cluster_id = new
+        await first.machine.run("kairos", "cluster", "adopt", new)
+    await home.agents[0].machine.run("kairos", "cluster", "confirm", home.agents[0].name, env=KEY)
+    await meet(lab, agents, SETTLE)
+    await check_codes(agents, OPEN)
+    await until_all_in(home, home.agents)
+    await until_all_in(shop, shop.agents)
+    refused = await first.machine.run("kairos", "cluster", "adopt", home.cluster_id, check=False)
+    assert "kairos cluster confirm NODE" in refused.stderr
+    kept = home if name == "home" else shop
+    await follow_advice(agents[1], kept, agents)
+    await check_codes(agents, ["others-fenced-off" if each in kept.agents else "fenced-off" for each in agents])
+    await follow_advice(agents[-1], kept, agents)
+    await until_all_in(kept, agents)
+    await check_codes(agents, [""] * 5)
+
+
+@pytest.mark.parametrize(
+    ("command", "name"),
+    [("grow --masters 3", "home"), pytest.param("new-generation --force", "shop", marks=pytest.mark.thorough)],
+)
+def test_a_signed_generation_of_another_cluster_moves_no_machine_and_the_advice_keeps_either(runner, command, name):
+    runner.run(signed_apart, command, name)

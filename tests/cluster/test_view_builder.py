@@ -47,6 +47,8 @@ CONTENTS = st.one_of(
     of_election(buckets.REGISTERS, "register"),
     of_election(buckets.PROPOSALS, "proposal"),
     of_election(buckets.DECISIONS, DECISION.encode()),
+    of_election(buckets.DECISIONS, replace(DECISION, generation=2).encode()),
+    written(buckets.GENERATIONS, "net/{author}", *([b"\0\0\0\2", {"replaces": x}] for x in (["net-1"], [[]], 7))),
     written(buckets.CLUSTERS, "net-1/{author}", {"endpoint": "10.1.0.1"}, {"endpoint": "10.1.0.2"}, []),
     written(buckets.CLUSTERS, "net-2/{author}", {"endpoint": "10.1.0.3"}),
     written(
@@ -177,3 +179,20 @@ def test_a_request_that_skips_too_many_cluster_generations_is_ignored() -> None:
     assert read_view([last], PEERS[0], frozenset(), "net").generation == 1
     assert read_view([last, asks(PEERS[1], 2)], PEERS[0], frozenset(), "net").generation == 2
     assert read_view([last], PEERS[0], frozenset(), "net", (1 << 32) - 5).generation == (1 << 32) - 1
+
+
+def test_only_votes_that_replace_this_cluster_end_it() -> None:
+    def after(*details: object) -> tuple[int, int]:
+        reading = ViewBuilder("net")
+        for author, each in zip(PEERS, details, strict=False):
+            value = pack([(3).to_bytes(4), each])
+            reading.note(Entry(buckets.GENERATIONS, f"net/{author}", value, author, stamp(NOW)), stands=True)
+        electorate = Electorate(2, cluster=DECISION, is_running=True, history=frozenset(["net-1"]))
+        view = reading.view(PEERS[0], frozenset(), None, 1, electorate)
+        return view.generation, view.ahead
+
+    assert after({"replaces": ["net-1", "net-2"]}, {"replaces": []}) == (3, 0)
+    assert after(None, None) == (3, 0), "older versions do not say what they replace"
+    assert after({"replaces": ["other"]}, None) == after({"gives_up": "other"}, None) == (1, 3)
+    assert after({"replaces": []}, {"replaces": []}) == (1, 3), "a site has given up its first election"
+    assert after({"replaces": ["other"]}) == (1, 0)

@@ -15,6 +15,7 @@ from kairos_core.cluster import (
     controller,
     election,
     fencing,
+    history,
     node_removal,
     paxos,
     role_authorization,
@@ -327,6 +328,15 @@ def an_old_master_is_not_fenced(patch: Patch) -> None:
     patch.setattr(continuation, "is_outdated", lambda *_: False)
 
 
+def the_highest_order_wins(patch: Patch) -> None:
+    patch.setattr(history.Histories, "_succeeds", lambda *_: True)
+
+
+def every_vote_replaces_every_cluster(patch: Patch) -> None:
+    right = view_builder.ViewBuilder._count_votes
+    patch.setattr(view_builder.ViewBuilder, "_count_votes", lambda builder, _: right(builder, frozenset()))
+
+
 FIRST_SEEDS = {nothing_is_republished: 85, the_larger_claim_stays: 4, signing_again_is_writing: 10}
 """The first seed to try, for bugs that few seeds expose."""
 
@@ -347,6 +357,8 @@ FIRST_SEEDS = {nothing_is_republished: 85, the_larger_claim_stays: 4, signing_ag
         (an_old_master_is_not_fenced, "restores", "keeps serving"),
         (both_clusters_stay, "two_clusters_meet", "not fenced off"),
         (size_decides, "late_sites", "fenced off by the newer cluster"),
+        (the_highest_order_wins, "separate_histories", "without a command"),
+        (every_vote_replaces_every_cluster, "separate_histories", "without a command"),
         (fenced_still_offers, "two_clusters_meet", "fenced off and shares"),
         (any_round_is_accepted, "absurd_claims", "after the last fault"),
         (any_generation_is_accepted, "absurd_claims", "only the malicious member requested"),

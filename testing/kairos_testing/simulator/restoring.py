@@ -45,18 +45,18 @@ def moves_and_growth(world: World) -> None:
     """
     nodes = _form(world, None)
     [master] = _serving(world)
-    _order(world, master, Change(pause=True))
+    order_change(world, master, Change(pause=True))
     for _ in range(world.random.randint(0, 2)):
         _disturb(world, nodes)
     _recover(world, nodes, is_paused=True)
     target = world.random.choice(nodes)
-    _order(
+    order_change(
         world, master, Change() if target is master else Change(restore=(target.peer, world.random.randbytes(4).hex()))
     )
     _disturb(world, nodes)
     _recover(world, nodes)
     added = world.random.sample([node for node in nodes if node is not target], 2)
-    _order(world, target, Change(add=tuple(node.peer for node in added)))
+    order_change(world, target, Change(add=tuple(node.peer for node in added)))
     _disturb(world, nodes)
     _recover(world, nodes)
     target.crash()
@@ -103,10 +103,12 @@ def _restore_anywhere(world: World) -> None:
     asking = world.random.choice(world.up() or world.nodes)
     if asking.is_up and (candidates := asking.view().candidates()):
         with suppress(ControlError):
-            _order(world, asking, Change(restore=(world.random.choice(candidates), world.random.randbytes(4).hex())))
+            order_change(
+                world, asking, Change(restore=(world.random.choice(candidates), world.random.randbytes(4).hex()))
+            )
 
 
-def _order(world: World, node: SimulatedNode, change: Change) -> None:
+def order_change(world: World, node: SimulatedNode, change: Change) -> None:
     """Begin a new cluster generation on a node, as the restore, move and grow commands do. Raises ControlError."""
     view = node.view()
     decision = node.actions.decision

@@ -11,7 +11,17 @@ from dataclasses import replace
 from kairos_core.cluster.election import Rules
 from kairos_core.deprecation import keep_old_names
 from kairos_core.model import Role
-from kairos_testing.simulator import absent, departing, hostile, operated, replacing, restoring, rotating, stolen
+from kairos_testing.simulator import (
+    absent,
+    departing,
+    hostile,
+    operated,
+    rebuilt,
+    replacing,
+    restoring,
+    rotating,
+    stolen,
+)
 from kairos_testing.simulator.cpu import Cpu
 from kairos_testing.simulator.invariants import unsettled
 from kairos_testing.simulator.network import Conditions
@@ -41,6 +51,7 @@ __all__ = [
     "departing",
     "hostile",
     "operated",
+    "rebuilt",
     "replacing",
     "restoring",
     "rotating",
