@@ -21,3 +21,26 @@ jobs:
         run: |
           sudo git config --global --add safe.directory "$GITHUB_WORKSPACE"
           sudo ./run test all -k 'not current_datastores'
+
+  acceptance:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        engine: [k3s, k0s, kubeadm]
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # a test restores the backups of released versions
+          persist-credentials: false
+      - name: Save the default image of kube-vip
+        run: |
+          sudo git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          image=$(sudo ./run python -c 'from kairos_net_kubevip import settings; print(f"{settings.IMAGE}:{settings.VERSION}")' | tail -n 1)
+          docker pull "$image"
+          docker save --output "$RUNNER_TEMP/kube-vip.tar" "$image"
+      - name: Test the stable release, and the upgrade to it
+        env:
+          ENGINE: ${{ matrix.engine }}
+        run: sudo ./run test acceptance --engine "$ENGINE" --kube-vip "$RUNNER_TEMP/kube-vip.tar"
