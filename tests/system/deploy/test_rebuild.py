@@ -3,8 +3,6 @@
 import asyncio
 import json
 import re
-import shlex
-import sys
 from types import SimpleNamespace
 
 import pytest
@@ -15,30 +13,19 @@ from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.lab import LabError
 from kairos_testing.seaweedfs import BUCKET, SeaweedFS, credentials
 from kairos_testing.volumes import fetch_restic, import_host_image
-from tests.system.deploy.conftest import ROOT, TIMEOUT, erase, new_site
-from tests.system.deploy.test_deploy import ON_A_TERMINAL
+from tests.system.deploy.conftest import TIMEOUT
+from tests.system.deploy.total_loss import (
+    ACCESS_KEY,
+    commands_below,
+    keep_a_copy,
+    lose_everything,
+    recovery_phrase,
+    type_in,
+    until_said,
+)
 from tests.system.test_volume_applications import audit, ready_pod, start_postgresql
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(3600)]
-
-PAGE = (ROOT / "docs/how-to/outside-copy.md").read_text()
-ACCESS_KEY = ("Access key ID", credentials()[0], "Secret key", credentials()[1])
-
-
-def commands_below(heading, site, server):
-    """Return the first commands below a heading of the page, with the user's own bucket and machines."""
-    block = re.search(rf"(?ms)^#+ {heading}$.*?```sh\n(.*?)```", PAGE)[1]
-    block = block.replace("s3://bucket/", f"s3://{BUCKET}/").replace("https://s3.example.com", server.endpoint)
-    return block.replace("USER@HOST...", " ".join(f"pi@{each.name}" for each in site.machines)).splitlines()
-
-
-async def type_in(site, command, *dialog):
-    """Run a command on a terminal, and return the screen. `dialog` has each prompt, followed by its answer."""
-    words = [sys.executable, "-c", ON_A_TERMINAL, *dialog, "--", *shlex.split(command)]
-    done = await site.sh(shlex.join(words), check=False)
-    print(f"$ {command}\n{done.stdout}")
-    assert done.code == 0
-    return done.stdout
 
 
 async def read(site, command):
@@ -62,46 +49,17 @@ async def cluster_at(site):
     return SimpleNamespace(kubectl=Kubectl(master, "/etc/kubernetes/admin.conf"))
 
 
-async def until_said(site, command, text):
-    async def look():
-        said = (await site.sh(f"{command} 2>&1", check=False)).stdout
-        if text not in said:
-            raise LabError(f"{command} does not say {text!r}: {said}")
-
-    await eventually(look, TIMEOUT)
-
-
 async def set_up(site, server):
     """Deploy a cluster with PostgreSQL and a copy. Return the recovery phrase, and the transactions in the copy."""
     await provide_downloads(site)
     deployed = await site.sh(f"kairos deploy {' '.join(each.name for each in site.machines)}")
-    phrase = re.search(r"keep it secret:\n +(.*)", deployed.stderr)[1]
     cluster = await cluster_at(site)
     await start_postgresql(cluster, site.machines[-1].name)
     await site.sh(f"kubectl create deployment shop --image={REGISTRY}/shop:1 --replicas=0")
     transactions = await audit(cluster, await ready_pod(cluster, "pg"))
     await site.sh("kairos volume backup pg-data")
-    [mirror] = commands_below("Keep a complete copy outside the cluster", site, server)
-    await type_in(site, mirror, *ACCESS_KEY, "[y/N]", "y")
-    await until_said(site, "kairos status --verbose", "outside copy updated")
-    return phrase, transactions
-
-
-async def lose_everything(site, names):
-    """Return a new laptop with blank machines. Those with the name of a lost one also have its address."""
-    lost = {each.name: each for each in site.machines}
-    await asyncio.gather(*(each.power_off() for each in (site.laptop, *site.machines)))
-    await erase(site.laptop)
-    new = await new_site(site.lab, site.laptop, site.archive)
-    for name in names:
-        if name in lost:
-            await erase(lost[name])
-            await new.adopt(lost[name])
-        else:
-            await new.add(name)
-    await provide_downloads(new)
-    del new.env["KAIROS_ENGINE"]  # the cluster's file has it
-    return new
+    await keep_a_copy(site, server)
+    return recovery_phrase(deployed), transactions
 
 
 async def rebuild(site, server, phrase):
@@ -168,7 +126,7 @@ async def test_the_recovery_phrase_and_the_bucket_bring_back_postgresql(site, lo
     server = await SeaweedFS.start(await site.lab.add("provider"))
     phrase, transactions = await set_up(site, server)
 
-    site = await lose_everything(site, new)
+    site = await lose_everything(site, new, provide_downloads)
     backup = await rebuild(site, server, phrase)
 
     cluster = await cluster_at(site)

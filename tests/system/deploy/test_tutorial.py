@@ -1,4 +1,7 @@
-"""Runs the files and commands of the tutorial "Your first application", with real Kubernetes, Podman and Chromium."""
+"""Runs the files and commands of the tutorial "Your first application", with real Kubernetes, Podman and Chromium.
+
+Then all machines and the laptop are lost, and the commands for a rebuild bring the shop back.
+"""
 
 import asyncio
 import json
@@ -6,6 +9,8 @@ import re
 import shlex
 import shutil
 import sys
+from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 import yaml
@@ -16,9 +21,19 @@ from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import LabError
 from kairos_testing.ntfy import Ntfy
+from kairos_testing.seaweedfs import SeaweedFS
 from kairos_testing.volumes import fetch_restic
 from tests.system.deploy.conftest import ROOT
 from tests.system.deploy.test_deploy import ON_A_TERMINAL
+from tests.system.deploy.total_loss import (
+    ACCESS_KEY,
+    commands_below,
+    keep_a_copy,
+    lose_everything,
+    recovery_phrase,
+    type_in,
+    until_said,
+)
 from tests.system.engines import distribution_with_addons, provide_ingress
 from tests.system.test_wireguard_guests import join
 
@@ -27,7 +42,7 @@ pytestmark = [
     pytest.mark.kubernetes,
     pytest.mark.acceptance,
     pytest.mark.thorough,
-    pytest.mark.timeout(1800),
+    pytest.mark.timeout(3600),
 ]
 
 PAGE = (ROOT / "docs/tutorial/first-application.md").read_text()
@@ -51,17 +66,22 @@ class Reader:
     async def run(self, *beginnings):
         for beginning in beginnings:
             output = await self.site.sh(self.next_command(beginning))
-        return output.stdout
+        return output
 
 
-async def prepare(site, distribution):
-    """Provide what the reader has, and what the machines would download."""
+async def provide_downloads(distribution, site):
+    """Provide what the machines would download."""
     restic = {"p2p": {"volumes": {"restic": str(await asyncio.to_thread(fetch_restic))}}}
-    for number in (1, 2, 3):
-        await site.add(f"pi-{number}")
     await site.install_kubernetes(distribution)
     for machine in site.machines:
         machine.path("/etc/kairos/restic.yaml").write_text(yaml.safe_dump(restic))
+
+
+async def prepare(site, distribution):
+    """Provide what the reader has."""
+    for number in (1, 2, 3):
+        await site.add(f"pi-{number}")
+    await provide_downloads(distribution, site)
     base = image_archive(
         busybox_files(await asyncio.to_thread(fetch_busybox)), {"docker.io/library/busybox:latest": ()}
     )
@@ -76,33 +96,24 @@ def visitor(page):
 
 
 async def visit_on(phone):
-    return visitor(await require_page(phone, "https://shop.kairos", "visitor"))
+    return visitor(await eventually(lambda: require_page(phone, "https://shop.kairos", "visitor"), 180))
 
 
-async def get_a_message(reader, master):
-    ntfy = await Ntfy.start(await reader.site.lab.add("ntfy"))
-    await reader.site.sh(reader.next_command("kairos notify add https://ntfy.sh/").replace("https://ntfy.sh", ntfy.url))
-    await master.power_off()
-
-    async def is_reported():
-        titles = [each["title"] for each in await ntfy.messages("TOPIC")]
-        if not any(f"{master.name} does not answer" in each for each in titles):
-            raise LabError(f"ntfy has only {titles}")
-
-    await eventually(is_reported, 300)
+async def new_phone(site, name, root):
+    phone = await site.lab.add(name)
+    await join(phone, site.file("phone.conf").read_text())
+    phone.path("/run/ca.crt").write_text(root)
+    await trust_certificate(phone, "/run/ca.crt")
+    return phone
 
 
-async def test_the_tutorial_ends_with_the_restored_shop_and_a_message_on_a_phone(site):
-    distribution = await distribution_with_addons()
-    await prepare(site, distribution)
-    reader = Reader(site)
+async def master_of(site):
+    nodes = (await site.sh("kubectl get nodes")).stdout
+    name = next(line.split()[0] for line in nodes.splitlines() if "control-plane" in line)
+    return next(each for each in site.machines if each.name == name)
 
-    nodes = await reader.run("kairos deploy", "kubectl get nodes")
-    assert nodes.split().count("Ready") == 3
-    reader.names["node-1"] = next(line.split()[0] for line in nodes.splitlines() if "control-plane" in line)
-    master = next(each for each in site.machines if each.name == reader.names["node-1"])
-    await provide_ingress(distribution, Kubectl(master, distribution.admin_kubeconfig))
 
+async def run_the_shop(site, reader):
     await reader.run("chmod", "docker build", "kairos image push", "kubectl apply")
     opening = await site.start(f"{reader.next_command('kairos open')} --no-open")
 
@@ -114,15 +125,10 @@ async def test_the_tutorial_ends_with_the_restored_shop_and_a_message_on_a_phone
     assert visitor((await site.sh(f"curl -sSf --noproxy '*' {await eventually(link, 150)}")).stdout) == 1
     await opening.kill()
 
-    await reader.run("kairos https enable", "kairos https certificate", "kairos vpn peer add")
-    phone = await site.lab.add("phone")
-    await join(phone, site.file("phone.conf").read_text())
-    phone.path("/run/ca.crt").write_text(site.file("kairos-ca.crt").read_text())
-    await trust_certificate(phone, "/run/ca.crt")
-    before = await eventually(lambda: visit_on(phone), 120)
 
+async def destroy_a_disk(site, reader):
     listed = await reader.run("kairos volume backup", "kairos volume list")
-    reader.names["node-2"] = name = re.search(r"default/shop +(\S+)", listed)[1]
+    reader.names["node-2"] = name = re.search(r"default/shop +(\S+)", listed.stdout)[1]
     await next(each for each in site.machines if each.name == name).power_off()
 
     async def is_offline():
@@ -134,9 +140,75 @@ async def test_the_tutorial_ends_with_the_restored_shop_and_a_message_on_a_phone
     answers = ("Remove ", "y", "Restore default/shop?", "y")
     command = shlex.split(reader.next_command("kairos node remove"))
     print((await site.sh(shlex.join([sys.executable, "-c", ON_A_TERMINAL, *answers, "--", *command]))).stdout)
+
+
+async def get_a_message(ntfy, machine):
+    await machine.power_off()
+
+    async def is_reported():
+        titles = [each["title"] for each in await ntfy.messages("TOPIC")]
+        if not any(f"{machine.name} does not answer" in each for each in titles):
+            raise LabError(f"ntfy has only {titles}")
+
+    await eventually(is_reported, 300)
+
+
+async def rebuild(site, server, phrase):
+    """Type the five commands of the manual, and the printed one that gives the phone a new profile."""
+    recover, init, deploy, restore, connect = commands_below("Rebuild the cluster", site, server)
+    await type_in(site, recover, "Recovery phrase", phrase)
+    await type_in(site, init, *ACCESS_KEY)
+    await type_in(site, deploy)
+    screen = await type_in(site, restore, *ACCESS_KEY, "Restore the cluster?", "y", "Restore default/shop", "y")
+    await type_in(site, connect)
+    await site.sh(re.search(r"kairos vpn peer \w+ phone[^\r\n]*", screen)[0])
+
+
+@asynccontextmanager
+async def diagnosis_on_failure(site):
     try:
-        assert await eventually(lambda: visit_on(phone), 120) > before > 1
-    finally:
-        print((await site.sh("kubectl get pods,pv -A -o wide; kubectl events; kairos doctor", check=False)).stdout)
-    await get_a_message(reader, master)
-    assert reader.left == []
+        yield
+    except (AssertionError, LabError):
+        script = (
+            "kubectl get nodes,pods,pv -A -o wide; kubectl get events -A | tail -n 40; kairos status; kairos doctor"
+        )
+        print((await site.sh(script, check=False)).stdout)
+        raise
+
+
+async def test_the_shop_of_the_tutorial_survives_a_dead_disk_and_then_the_loss_of_everything(site):
+    distribution = await distribution_with_addons()
+    await prepare(site, distribution)
+    reader = Reader(site)
+    ntfy = await Ntfy.start(await site.lab.add("ntfy"))
+
+    async with diagnosis_on_failure(site):
+        phrase = recovery_phrase(await reader.run("kairos deploy"))
+        assert (await reader.run("kubectl get nodes")).stdout.split().count("Ready") == 3
+        master = await master_of(site)
+        reader.names["node-1"] = master.name
+        await provide_ingress(distribution, Kubectl(master, distribution.admin_kubeconfig))
+        await run_the_shop(site, reader)
+
+        await reader.run("kairos https enable", "kairos https certificate", "kairos vpn peer add")
+        root = site.file("kairos-ca.crt").read_text()
+        phone = await new_phone(site, "phone", root)
+        before = await visit_on(phone)
+        await destroy_a_disk(site, reader)
+        after = await visit_on(phone)
+        assert after > before > 1
+
+        await site.sh(reader.next_command("kairos notify add https://ntfy.sh/").replace("https://ntfy.sh", ntfy.url))
+        assert reader.left == []
+        server = await SeaweedFS.start(await site.lab.add("provider"))
+        await site.sh("kairos volume backup shop")
+        await keep_a_copy(site, server)
+        await get_a_message(ntfy, master)
+
+    site = await lose_everything(site, ["nuc-1", "nuc-2"], partial(provide_downloads, distribution))
+    async with diagnosis_on_failure(site):
+        await rebuild(site, server, phrase)
+        assert await visit_on(await new_phone(site, "phone-again", root)) > after
+        assert (await site.sh("kairos https certificate")).stdout == root
+        await until_said(site, "kairos status --verbose", "outside copy updated")
+        await get_a_message(ntfy, await master_of(site))
