@@ -46,6 +46,7 @@ pytestmark = [
 ]
 
 PAGE = (ROOT / "docs/tutorial/first-application.md").read_text()
+PRIVATE_KEY = re.compile(r".*PrivateKey.*")
 
 
 class Reader:
@@ -99,9 +100,9 @@ async def visit_on(phone):
     return visitor(await eventually(lambda: require_page(phone, "https://shop.kairos", "visitor"), 180))
 
 
-async def new_phone(site, name, root):
+async def new_phone(site, name, profile, root):
     phone = await site.lab.add(name)
-    await join(phone, site.file("phone.conf").read_text())
+    await join(phone, profile)
     phone.path("/run/ca.crt").write_text(root)
     await trust_certificate(phone, "/run/ca.crt")
     return phone
@@ -154,14 +155,14 @@ async def get_a_message(ntfy, machine):
 
 
 async def rebuild(site, server, phrase):
-    """Type the five commands of the manual, and the printed one that gives the phone a new profile."""
+    """Type the five commands of the manual. Return the phone's new profile."""
     recover, init, deploy, restore, connect = commands_below("Rebuild the cluster", site, server)
     await type_in(site, recover, "Recovery phrase", phrase)
     await type_in(site, init, *ACCESS_KEY)
     await type_in(site, deploy)
     screen = await type_in(site, restore, *ACCESS_KEY, "Restore the cluster?", "y", "Restore default/shop", "y")
     await type_in(site, connect)
-    await site.sh(re.search(r"kairos vpn peer \w+ phone[^\r\n]*", screen)[0])
+    return (await site.sh(re.search(r"needs a new profile: ([^\r\n]*)", screen)[1])).stdout
 
 
 @asynccontextmanager
@@ -192,7 +193,8 @@ async def test_the_shop_of_the_tutorial_survives_a_dead_disk_and_then_the_loss_o
 
         await reader.run("kairos https enable", "kairos https certificate", "kairos vpn peer add")
         root = site.file("kairos-ca.crt").read_text()
-        phone = await new_phone(site, "phone", root)
+        profile = site.file("phone.conf").read_text()
+        phone = await new_phone(site, "phone", profile, root)
         before = await visit_on(phone)
         await destroy_a_disk(site, reader)
         after = await visit_on(phone)
@@ -207,8 +209,9 @@ async def test_the_shop_of_the_tutorial_survives_a_dead_disk_and_then_the_loss_o
 
     site = await lose_everything(site, ["nuc-1", "nuc-2"], partial(provide_downloads, distribution))
     async with diagnosis_on_failure(site):
-        await rebuild(site, server, phrase)
-        assert await visit_on(await new_phone(site, "phone-again", root)) > after
+        shown = await rebuild(site, server, phrase)
+        profile = PRIVATE_KEY.sub(PRIVATE_KEY.search(profile)[0], shown)  # only the phone knows its key
+        assert await visit_on(await new_phone(site, "phone-again", profile, root)) > after
         assert (await site.sh("kairos https certificate")).stdout == root
         await until_said(site, "kairos status --verbose", "outside copy updated")
         await get_a_message(ntfy, await master_of(site))
