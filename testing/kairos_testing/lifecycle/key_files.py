@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Set
+import stat
+from collections.abc import Iterable, Iterator, Set
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,21 +24,28 @@ _LARGEST = 16384
 
 def authority_keys(master: Machine) -> set[bytes]:
     """Return the content of the keys of the authorities that a master uses."""
-    return {content for path, content in _files(master) if path.name.endswith("ca.key") and ".until-" not in str(path)}
+    paths = (path for path in _paths(master) if path.endswith("ca.key") and ".until-" not in path)
+    return {content for _, content in _read(paths)}
 
 
 def files_with(keys: Set[bytes], machine: Machine) -> list[str]:
     """Return the files of a machine that contain one of these keys."""
     root = machine.path("/")
-    found = (path for path, content in _files(machine) if any(key and key in content for key in keys))
-    return sorted(f"/{path.relative_to(root)}" for path in found)
+    found = (path for path, content in _read(_paths(machine)) if any(key and key in content for key in keys))
+    return sorted(f"/{Path(path).relative_to(root)}" for path in found)
 
 
-def _files(machine: Machine) -> Iterator[tuple[Path, bytes]]:
+def _paths(machine: Machine) -> Iterator[str]:
     for top in _DIRECTORIES:
         for directory, below, names in os.walk(machine.path(top)):
             below[:] = set(below) - _SKIPPED
-            for path in (Path(directory, name) for name in names):
-                with suppress(OSError):  # it was deleted meanwhile
-                    if path.is_file() and not path.is_symlink() and path.stat().st_size <= _LARGEST:
-                        yield path, path.read_bytes()
+            yield from (f"{directory}/{name}" for name in names)
+
+
+def _read(paths: Iterable[str]) -> Iterator[tuple[str, bytes]]:
+    """Yield the small regular files with their content."""
+    for path in paths:
+        with suppress(OSError):  # it was deleted meanwhile
+            details = os.lstat(path)
+            if stat.S_ISREG(details.st_mode) and details.st_size <= _LARGEST:
+                yield path, Path(path).read_bytes()
