@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from kairos_core import Identity
 from kairos_sdk.offsite.index import Index, cluster_directory, decode_index
@@ -19,6 +19,11 @@ class Bucket:
         self.operator_keys = [operator]
         self.secret_keys: set[bytes] = set()  # all that were ever valid
         self.damage: list[str] = []
+        self.intrusions: list[str] = []
+        self.readers: set[str] = set()  # the addresses of machines that must change nothing
+        self._network = 0  # counts the rebuilds
+        self._left_behind: dict[str, int] = {}  # the earlier network of a machine, by its address
+        self._owners: dict[str, int] = {}  # the network that first wrote to each cluster's directory
         self._replayed = 0
         self._hashes: dict[str, str] = {}
         self._indexes: dict[str, dict[str, Index]] = {}  # the valid ones, by their directory and their name
@@ -27,10 +32,17 @@ class Bucket:
         """Apply the new changes, and check the newest valid indexes after each one."""
         for change in self.server.changes(self._replayed):
             self._replayed += 1
+            self._check_writer(change)
             self._apply(change)
             if not self.damage:  # later changes would only repeat it
                 verb = "written" if change.sha256 else "deleted"
                 self.damage = [f"{each}, after {change.source} has {verb} {change.name}" for each in self._missing()]
+
+    def begin_network(self, left_behind: Iterable[str]) -> None:
+        """Count all further changes for a rebuilt cluster, except those from these addresses."""
+        self.update()
+        self._left_behind |= dict.fromkeys(left_behind, self._network)
+        self._network += 1
 
     def backups(self, mirror: Mirror, uid: str) -> list[str]:
         """Return the ids of the cluster's backups that a restore would find, newest first."""
@@ -43,8 +55,18 @@ class Bucket:
         return frozenset(parse_backup(each["record"]["text"]) for each in (index.content["backups"] if index else ()))
 
     def _newest(self, mirror: Mirror, uid: str, kind: str) -> Index | None:
-        indexes = self._indexes.get(f"{mirror.prefix}/{cluster_directory(uid)}/indexes/{kind}")
+        first = f"{mirror.prefix}/{cluster_directory(uid)}"
+        own = [each for each, owner in self._owners.items() if owner == self._network and each.startswith(first)]
+        indexes = self._indexes.get(f"{own[-1]}/indexes/{kind}") if own else None
         return indexes[max(indexes)] if indexes else None
+
+    def _check_writer(self, change: Change) -> None:
+        network = self._left_behind.get(change.source, self._network)
+        directory = "/".join(change.name.split("/")[:2])
+        if change.source in self.readers:
+            self.intrusions.append(f"{change.source} has changed {change.name} during a drill")
+        elif "/cluster-" in directory and self._owners.setdefault(directory, network) != network:
+            self.intrusions.append(f"{change.source} has changed {change.name}, which belongs to another cluster")
 
     def _apply(self, change: Change) -> None:
         self._hashes[change.name] = change.sha256

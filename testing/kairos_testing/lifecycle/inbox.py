@@ -27,6 +27,7 @@ class Notifications:
     restarts: list[Span] = field(default_factory=list)
     troubles: list[Span] = field(default_factory=list)
     last_reset: float = 0.0
+    foreign_since: dict[str, float] = field(default_factory=dict)  # senders that now report on another cluster
     noted: int = 0  # the messages that the transcript has
 
     def url_of(self, name: str) -> str:

@@ -13,6 +13,7 @@ from kairos_testing.lifecycle.model import Definition, Model
 from kairos_testing.lifecycle.observation import Observation
 from kairos_testing.lifecycle.outside_copy import (
     access_key_stays_with_the_masters,
+    outside_copy_has_one_writer,
     outside_copy_is_current,
     outside_copy_is_reported,
     outside_copy_is_whole,
@@ -157,6 +158,7 @@ def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
 _ABOUT_THE_OUTSIDE_COPY = (
     outside_copy_is_current,
     outside_copy_is_whole,
+    outside_copy_has_one_writer,
     access_key_stays_with_the_masters,
     outside_copy_is_reported,
 )

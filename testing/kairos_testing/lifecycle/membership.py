@@ -34,9 +34,19 @@ async def form_cluster(world: World) -> None:
 
 async def set_up_laptop(world: World) -> None:
     """Give a new laptop the cluster's first file and the operator key, and start its bridge."""
+    await blank_laptop(world)
+    await start_bridge(world)
+
+
+async def blank_laptop(world: World) -> None:
+    """Replace the laptop with one that has only the operator key."""
     await world.laptop.boot_blank()
     world.laptop.machine.path(KEY_FILE).touch(0o600)
     world.laptop.machine.path(KEY_FILE).write_text(world.network.operator_key)
+
+
+async def start_bridge(world: World) -> None:
+    """Give the laptop the cluster's first file, and start its bridge."""
     file = world.laptop.machine.path(f"{CONFIG_HOME}/kairos/{CLUSTER}.yaml")
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text(world.cloud_config())
@@ -46,7 +56,7 @@ async def set_up_laptop(world: World) -> None:
 async def new_host(world: World) -> Host:
     """Return a blank machine with a new name."""
     kind = ServiceHost if world.model.build else Host
-    host = kind(await world.lab.add(f"node-{len(world.every_host):02}"))
+    host = kind(await world.lab.add(f"{world.host_prefix}-{len(world.every_host):02}"))
     world.every_host.append(host)
     return host
 

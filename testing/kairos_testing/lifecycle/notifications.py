@@ -6,6 +6,7 @@ import asyncio
 import re
 import time
 from collections.abc import Iterator, Sequence
+from math import inf
 from typing import TYPE_CHECKING, cast
 
 from kairos_testing.lifecycle.hosts import Host
@@ -48,6 +49,18 @@ async def add_destination(world: World) -> None:
     await world.terminal.run("notify", "add", state.url_of(DESTINATION), "--name", DESTINATION, "--format", "json")
     hosts = world.live if len(world.live) <= MAX_SENDERS else await world.masters()
     state.choices.append(Choice(time.time(), frozenset(host.name for host in hosts)))
+
+
+async def require_new_senders(world: World, since: float) -> None:
+    """Record that a rebuild has chosen the senders, and wait for its test message. Raises Violation."""
+    state = world.notifications
+    state.last_reset = since
+    state.choices.append(Choice(time.time(), frozenset(host.name for host in world.live)))
+
+    async def is_received() -> bool:
+        return any(each["event"] == "test" and each["time"] > since for each in state.received(DESTINATION))
+
+    await world.until("the rebuilt cluster sends a test message", is_received)
 
 
 def asks_for_senders(complaints: Sequence[str]) -> bool:
@@ -104,6 +117,7 @@ def _history_of(world: World) -> History:
     state = world.notifications
     now = time.time()
     messages = [each for each in state.received(DESTINATION) if each["event"] != "test"]
+    messages = [each for each in messages if each["time"] <= state.foreign_since.get(each["sender"], inf)]
     for each in messages[state.noted :]:
         world.terminal.note(f"  {now - each['time']:.0f} s ago, {each['sender']} has sent: {each['title']}")
     state.noted = len(messages)

@@ -69,6 +69,7 @@ class OutsideCopyView:
     backups: Sequence[str] = ()  # the ids in the copy, newest first
     volume_backups: frozenset[StoredBackup] = frozenset()
     damage: Sequence[str] = ()  # at any moment so far
+    intrusions: Sequence[str] = ()  # changes by a cluster that does not own the directory
     key_files: Mapping[str, Sequence[str]] = field(default_factory=dict)  # those with any access key, by live machine
     current_key_holders: frozenset[str] = frozenset()
     summary: str = ""

@@ -8,7 +8,7 @@ from kairos_testing.lifecycle.model import Model
 from kairos_testing.lifecycle.observation import Observation
 
 VOLUME_INTERVAL = 6 * 3600
-"""Seconds after which a volume's backup must be in the copy. Only its first one is copied at once."""
+"""Seconds after which a volume's backup must be in the copy. With --keep-all, a scheduled one may take so long."""
 
 
 def outside_copy_is_current(model: Model, seen: Observation) -> Iterator[str]:
@@ -32,6 +32,12 @@ def outside_copy_is_whole(model: Model, seen: Observation) -> Iterator[str]:
     """At every moment, the bucket had each file that the newest valid index named, with its hash."""
     if seen.outside_copy:
         yield from seen.outside_copy.damage
+
+
+def outside_copy_has_one_writer(model: Model, seen: Observation) -> Iterator[str]:
+    """No cluster has ever changed the directory of another one, and no drill has changed anything."""
+    if seen.outside_copy:
+        yield from seen.outside_copy.intrusions[:1]
 
 
 def access_key_stays_with_the_masters(model: Model, seen: Observation) -> Iterator[str]:

@@ -40,6 +40,8 @@ RESTARTING_STEPS = (
     "during-rollout",
     "mirror",
     "mirror-restore",
+    "drill",
+    "old-machine",
 )
 """The steps in which agents restart. A sender then measures the duration of a problem from zero."""
 
@@ -81,7 +83,7 @@ async def play(  # noqa: PLR0913 - keyword options
     """
     moves = without(moves, NEEDS_VIRTUAL_TIME)
     has_services = seed % SERVICES_EVERY == 0
-    needs_restic = any(move.name.startswith(("volume-", "during-", "mirror")) for move in moves)
+    needs_restic = any(move.name.startswith(("volume-", "during-", "mirror", "drill", "old-machine")) for move in moves)
     restic = str(await asyncio.to_thread(fetch_restic)) if needs_restic else ""
     async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
         world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)
@@ -213,7 +215,7 @@ async def _catch_up(world: World, *, ends_halt: bool) -> None:
 def _save_logs(world: World, directory: Path) -> None:
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(0o700, parents=True)  # the output of some commands is a kubeconfig
-    for host in world.every_host:
+    for host in (*world.every_host, *world.guests):
         for part in ("log", "disk/var/log"):
             with suppress(OSError):
                 shutil.copytree(host.machine.directory / part, directory / host.name, dirs_exist_ok=True)

@@ -69,6 +69,8 @@ class World:
         self.random = Random(0)
         self.hosts: dict[str, Host] = {}  # the machines that should be members
         self.every_host = [laptop]
+        self.guests: list[Host] = []  # the machines of past drills
+        self.host_prefix = "node"
         self.absent: dict[str, int] = {}  # the steps for which a machine stays off
         self.lost: list[Host] = []  # those that have lost their disk during this step
         self.fault: Disturbance | None = None  # for the main command of this step
@@ -76,7 +78,7 @@ class World:
         self.bucket: Bucket | None = None
         self.restic = ""  # its path, if the run has steps for volumes
         self.settings: dict[str, Any] = {}  # of the section p2p, in every file
-        self._numbers = count(1)
+        self.numbers = count(1)
 
     def cloud_config(self, **settings: Any) -> str:
         """Return a file for this cluster, as `Network.cloud_config` does."""
@@ -94,7 +96,7 @@ class World:
 
     def number(self) -> int:
         """Return a number that this run has not used yet."""
-        return next(self._numbers)
+        return next(self.numbers)
 
     def new_path(self, name: str) -> Path:
         """Return an unused path that all machines can read, and that outlives their disks."""
@@ -270,13 +272,15 @@ class World:
         view = OutsideCopyView(
             newest_backup=next((each["id"] for each in listing["backups"] if each["copies"]), ""),
             damage=bucket.damage,
+            intrusions=bucket.intrusions,
             key_files={host.name: files_with(bucket.secret_keys, host.machine) for host in self.live},
             summary=listing["offsite"]["summary"],
             notes=[*notes, *_INCOMPLETE.findall(json.dumps(status))],
         )
         if (mirror := self.model.definition.mirror) is None:
             return view
-        holders = (host.name for host in self.live if files_with({mirror.secret_key.encode()}, host.machine))
+        with_any_key = (host for host in self.live if view.key_files[host.name])
+        holders = (host.name for host in with_any_key if files_with({mirror.secret_key.encode()}, host.machine))
         return replace(
             view,
             backups=bucket.backups(mirror, self.model.uid),

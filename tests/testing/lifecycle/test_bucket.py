@@ -45,3 +45,20 @@ def test_the_order_of_the_writes_counts(writes, is_damaged):
     bucket = Bucket(SimpleNamespace(changes=lambda start: changes[start:], content=contents.get), OPERATOR)
     bucket.update()
     assert bool(bucket.damage) == is_damaged
+
+
+@pytest.mark.parametrize(
+    ("source", "directory", "is_intrusion"),
+    [("old", "a", False), ("new", "a_2", False), ("new", "a", True), ("old", "a_2", True), ("drill", "a_3", True)],
+)
+def test_only_the_first_writers_network_may_change_a_directory(source, directory, is_intrusion):
+    def change(source, directory):
+        return Change(time=0, source=source, name=f"home/cluster-{directory}/file", sha256="")
+
+    changes = [change("old", "a")]
+    bucket = Bucket(SimpleNamespace(changes=lambda start: changes[start:]), OPERATOR)
+    bucket.readers.add("drill")
+    bucket.begin_network(left_behind=["old"])
+    changes += [change("new", "a_2"), change(source, directory)]
+    bucket.update()
+    assert bool(bucket.intrusions) == is_intrusion

@@ -19,6 +19,11 @@ def test_the_copy_and_its_access_key_follow_a_moved_master(runner):
     assert not result.failure, result.describe()
 
 
+def test_neither_a_drill_nor_an_old_master_takes_anything_from_the_cluster(runner):
+    result = play_virtual(runner, 1, moves("cluster-test image-push:1 drill:1 old-machine:1"))
+    assert not result.failure, result.describe()
+
+
 async def a_life_with_a_mutation(lab, target, replacement, life):
     world = await new_world(lab, 1, is_verbose=False)
     world.engine.patience = 15
@@ -43,6 +48,10 @@ def do_nothing(*_):
     pass
 
 
+async def always_claim(*_):
+    return True
+
+
 def note_damage(writer, **changes):
     writer._report = replace(writer._report, **{**changes, "damaged": "a file is missing"})
     writer._publish(writer._report)
@@ -62,6 +71,7 @@ def note_damage(writer, **changes):
         ("kairos_sdk.offsite.store.Store.put", write_nothing, "mirror:0", "outside_copy_is_whole"),
         ("kairos_fleet.first_start._delete_prepared_settings", do_nothing, "mirror:0 move-master:1", "is no master"),
         ("kairos_fleet.offsite.writer.Writer._note", note_damage, "mirror:0", "outside_copy_is_reported"),
+        ("kairos_sdk.offsite.ownership._claim_first", always_claim, "old-machine:1", "outside_copy_has_one_writer"),
     ],
 )
 def test_a_broken_copy_fails_a_life(runner, target, replacement, life, problem):

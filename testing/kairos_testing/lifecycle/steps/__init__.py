@@ -19,6 +19,7 @@ from kairos_testing.lifecycle.steps import (
     objects,
     outside_copy,
     overlaps,
+    rebuilds,
     rollouts,
     volumes,
 )
@@ -55,7 +56,9 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "image-push": images.push,
     "notify": notifications.notify,
     "mirror": outside_copy.mirror,
-    "mirror-restore": outside_copy.restore,
+    "mirror-restore": rebuilds.restore,
+    "drill": rebuilds.drill,
+    "old-machine": rebuilds.old_machines_return,
     "during-rollout": overlaps.during_rollout,
     "during-volume-move": overlaps.during_volume_move,
 }

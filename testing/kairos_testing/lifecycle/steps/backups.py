@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 
 from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.commands import perform
@@ -88,14 +89,19 @@ async def start_again(world: World, backup: Backup) -> Host:
     await membership.install(world, first, version=version, is_first=True)
     await membership.install(world, second, version=version)
     if is_laptop_lost:  # nobody knows of the old cluster, so they form an empty one
-
-        async def is_formed() -> bool:
-            return [each["state"] for each in await world.members()] == ["ready", "ready"]
-
-        await world.until("the new machines are ready", is_formed)
-        for host in (first, second):
-            host.checked_starts = len(world.engine.starts(host.machine))
+        await until_formed(world, [first, second])
     return first
+
+
+async def until_formed(world: World, hosts: Sequence[Host]) -> None:
+    """Wait until new machines are ready in an empty cluster, which does not have the expected settings yet."""
+
+    async def is_formed() -> bool:
+        return [each["state"] for each in await world.members()] == ["ready"] * len(hosts)
+
+    await world.until("the new machines are ready", is_formed)
+    for host in hosts:
+        host.checked_starts = len(world.engine.starts(host.machine))
 
 
 async def restore(world: World, backup: Backup, target: Host, *options: str) -> None:
@@ -107,8 +113,8 @@ async def restore(world: World, backup: Backup, target: Host, *options: str) -> 
     await require_restored(world, backup, target)
 
 
-async def require_restored(world: World, backup: Backup, target: Host) -> None:
-    """Record a restore, and wait until the machines are online, with `target` as their master. Raises Violation."""
+async def require_restored(world: World, backup: Backup, target: Host, *further: Host) -> None:
+    """Record a restore, and wait until the machines are online, with exactly these masters. Raises Violation."""
     world.model.restore(backup.contents)
     world.api.forget_kubeconfig()  # as the command advises
 
@@ -117,7 +123,7 @@ async def require_restored(world: World, backup: Backup, target: Host) -> None:
         return states.keys() >= {host.name for host in world.live} and states[target.name] == "ready"
 
     await world.until("the machines are online", have_returned)
-    await require_masters(world, [target])
+    await require_masters(world, [target, *further])
 
 
 async def require_masters(world: World, expected: list[Host]) -> None:

@@ -1,19 +1,15 @@
-"""Steps that set up the copy outside the cluster, and restore from it."""
+"""The step that sets up the copy outside the cluster."""
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 
 from kairos_app.cli.operator_key import parse_phrase
 from kairos_core import Identity
 from kairos_testing.lifecycle.bucket import Bucket
-from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
-from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.model import Mirror, Violation
-from kairos_testing.lifecycle.steps import backups, volumes
-from kairos_testing.lifecycle.steps.objects import create_object
+from kairos_testing.lifecycle.steps import volumes
 from kairos_testing.lifecycle.steps.rollouts import Change, record_change
 from kairos_testing.lifecycle.terminal import Outcome
 from kairos_testing.lifecycle.world import World
@@ -21,8 +17,6 @@ from kairos_testing.small_s3 import SmallS3
 
 _MIRROR_TIME = 25.0
 """The usual seconds until the first copy is complete, over which faults are spread."""
-
-_IF_LOST = re.compile("If that machine is lost: kairos (volume restore .* --from .*)")
 
 
 async def mirror(world: World) -> None:
@@ -33,56 +27,17 @@ async def mirror(world: World) -> None:
     await _set_up(world)
 
 
-async def restore(world: World) -> None:
-    """The cluster goes back to a backup in the copy. If all machines are lost, so does the data of its volume."""
-    with world.without_fault():
-        claim, host = await volumes.any_volume(world)
-        await volumes.write_and_back_up(world, claim, host)
-        await _bring_up_to_date(world)
-        await backups.back_up(world)
-        await check(world)
-    backup = world.model.backups[-1]
-    place = backup.contents.definition.mirror
-    assert place is not None
-    words = [place.url, "--endpoint", (await _bucket(world)).server.endpoint]
-    if world.random.random() < 0.3:
-        await world.refuse("restore", *words, "--backup", "0badc0de", "--yes")
-    if world.random.random() < 0.5:  # else a scheduled backup may be the newest, so the objects must not change
-        await create_object(world)
-        words += ["--backup", backup.id]
-    expected = world.model.volumes[claim].saved
-    lost: list[Host] = []
-    if world.random.random() < 0.6:
-        lost = list(world.hosts.values())
-        target = await backups.start_again(world, backup)
-    else:
-        expected = volumes.write_number(world, claim, host)
-        target = world.random.choice(await world.masters())
-        if "--backup" not in words:  # without it, a running cluster keeps its objects
-            words += ["--backup", backup.id]
-    output = await perform(world, "restore", *words, "--to", target.name, "--yes", seconds=15, needs=world.live)
-    await backups.require_restored(world, backup, target)
-    if lost and (advice := _IF_LOST.search(output)):  # a cluster that knows the machine waits for its return
-        await world.terminal.run(*advice[1].split(), "--yes")
-    await volumes.require_data(world, claim, expected)
-    await backups.clear_away(world, lost)
-
-
-async def _bring_up_to_date(world: World) -> None:
-    """Get the newest backups of the volumes into the copy, without a wait of six hours."""
+async def bring_up_to_date(world: World) -> None:
+    """Get the newest backups of the volumes into the copy, which may have to be set up first."""
     if world.model.definition.mirror is None or world.model.tolerates_halt:
         await _set_up(world)
-        return
-    for host in await world.masters():
-        world.terminal.note(f"  {host.name}: the agent restarts")
-        await host.restart_agent()
-    await _require_volumes(world)
-    await check(world)
+    else:
+        await _require_volumes(world)
 
 
 async def _set_up(world: World) -> None:
     model = world.model
-    bucket = await _bucket(world)
+    bucket = await bucket_of(world)
     number = world.number()
     old = model.definition.mirror
     prefix = old.prefix if old and world.random.random() < 0.7 else f"copy-{number}"
@@ -117,9 +72,9 @@ async def _set_up(world: World) -> None:
 
 
 async def _require_volumes(world: World) -> None:
-    """Wait until the copy has the last backup of each volume, or a later one. A writer copies them when it starts."""
+    """Wait until the copy has the last backup of each volume, or a later one."""
     model = world.model
-    bucket = await _bucket(world)
+    bucket = await bucket_of(world)
     place = model.definition.mirror
     assert place is not None
 
@@ -136,7 +91,7 @@ async def _require_volumes(world: World) -> None:
     await world.until("the copy has the newest backup of each volume", are_copied)
 
 
-async def _bucket(world: World) -> Bucket:
+async def bucket_of(world: World) -> Bucket:
     """Return the bucket. Its server starts with the first call, on a machine that no fault strikes."""
     if world.bucket is None:
         server = await SmallS3.start(await world.lab.add("s3"))
