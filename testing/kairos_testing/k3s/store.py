@@ -143,7 +143,7 @@ class Store:
         Raises PermissionError when the name belongs to another machine, unless this is a server's own node
         (`is_local`): k3s checks that one against its password file, and leaves the stored password as it is.
         """
-        with self._transaction() as state:
+        with self._transaction(only_nodes=True) as state:
             old = state["nodes"].get(heartbeat.name, {})
             if "ip" not in old and not is_first:
                 return
@@ -296,7 +296,7 @@ class Store:
             return [(name, node, now - self._advanced.get(name, -grace) <= grace) for name, node in present]
 
     @contextmanager
-    def _transaction(self, *, read_only: bool = False) -> Iterator[dict[str, Any]]:
+    def _transaction(self, *, read_only: bool = False, only_nodes: bool = False) -> Iterator[dict[str, Any]]:
         """Yield the cluster state for modification, and afterwards save its persistent parts to disk.
 
         A shared file is read first, and locked against the other servers meanwhile.
@@ -304,13 +304,13 @@ class Store:
         with self._lock, self._file_lock():
             if self.shared:
                 self._state = self._read()
-            before = None if read_only else self._lasting()
+            before = None if read_only else self._lasting(only_nodes)
             yield self._state
             for name, node in self._state["nodes"].items():
                 if _age(node) > self._ages.get(name, _age(node)):
                     self._advanced[name] = self._clock()
                 self._ages[name] = _age(node)
-            if not read_only and self._lasting() != before:
+            if not read_only and self._lasting(only_nodes) != before:
                 self._write()
 
     def _write(self) -> None:
@@ -323,15 +323,15 @@ class Store:
         else:
             write_private(self._path, json.dumps(self._state))
 
-    def _lasting(self) -> str:
-        """Serialize the cluster state, so that the caller can detect whether it has changed.
+    def _lasting(self, only_nodes: bool) -> str:
+        """Serialize the cluster state or only its nodes, so that the caller can detect whether it has changed.
 
         Heartbeat counts and renewals are omitted unless other servers read them from a shared file.
         """
         nodes = self._state["nodes"]
         if not self.shared:
             nodes = {name: {**node, "beats": 0, "renewed": 0} for name, node in nodes.items()}
-        return json.dumps({**self._state, "nodes": nodes})
+        return json.dumps(nodes if only_nodes else {**self._state, "nodes": nodes})
 
     def _read(self) -> dict[str, Any]:
         empty: dict[str, Any] = {"nodes": {}, "members": {}, "cordons": {}, "addons": {}, "records": {}}
