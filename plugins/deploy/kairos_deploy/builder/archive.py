@@ -17,7 +17,7 @@ from kairos_deploy.builder.tarball import Tree, pack
 from kairos_deploy.builder.wheels import constraints, pinned
 from kairos_deploy.processes import DeployError
 
-MAX_SIZE = 45_000_000
+MAX_SIZE = 64_000_000
 
 _NOT_UNPACKED = ("pip", "py-rattler")
 """The archive has pip as a wheel, and downloads py-rattler if it must build another archive."""
