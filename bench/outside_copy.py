@@ -1,4 +1,4 @@
-"""Measures the copy of a volume outside the cluster against plain restic: `./run bench outside_copy`.
+"""Measures the copy of a volume outside the cluster against restic and another commit: `./run bench outside_copy`.
 
 Three machines with the fake k3s, and SeaweedFS as the S3 service, share this host. No rate limit applies. A worker has
 a volume with random files of 1 MB, and another worker holds its backups. The master writes the copy. It holds nothing,
@@ -8,6 +8,9 @@ Plain `restic backup` runs on the volume's machine, into a new repository in the
 backup` stores a backup on the holder, and the master copies it. The copy is timed from the start of its S3 process to
 the end of that process, which follows the index. Then 1 % of the files, chosen at random, get new content, and all
 three steps are repeated.
+
+The working tree and the commit of `--against` each get their own machines, and take each step at the same time. So
+other load affects both alike. For times without a competitor, give `--against ""`.
 
 UPLOADED is what the S3 server's network interface has received, as a share of the volume. CPU is that of restic, or of
 all three agents with their child processes. MEMORY is the peak of the resident set: of restic, or of the master's agent
@@ -20,6 +23,7 @@ import asyncio
 import os
 import random
 import sys
+import tempfile
 import time
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,6 +31,7 @@ from pathlib import Path
 
 import click
 from backup import resident
+from idling.commits import install_commit
 from volumes import HOME, start, write_files
 
 from kairos_app.cli.output import format_columns
@@ -152,8 +157,8 @@ async def delay_replies(machine: Machine, seconds: float) -> None:
     await machine.run("sh", "-ec", script)
 
 
-async def prepare(lab: Lab, restic: Path, delay: float) -> tuple[LabFleet, Bench]:
-    fleet = await start(lab, restic, master=False, node=False, holder=True)
+async def prepare(lab: Lab, restic: Path, delay: float, program: str) -> tuple[LabFleet, Bench]:
+    fleet = await start(lab, restic, program, master=False, node=False, holder=True)
     provider = await lab.add("provider")
     server = await SeaweedFS.start(provider)
     if delay:
@@ -172,36 +177,58 @@ async def add_volume(fleet: LabFleet, name: str) -> None:
     await add_fake_volume(master.machine, name, node.name, f"{HOME}/{name}")
 
 
-async def run(count: int, delay: float, restic: Path) -> None:
+async def measure(program: str, count: int, delay: float, together: asyncio.Barrier) -> list[Step]:
     async with Lab(0, containers=True) as lab:
-        fleet, bench = await prepare(lab, restic, delay)
+        fleet, bench = await prepare(lab, fetch_restic(), delay, program)
         directory = fleet.nodes[1].machine.path(VOLUME)
         await asyncio.to_thread(write_files, directory, list(range(count)), FILE_SIZE)
         await bench.plain("", "init")
+        await together.wait()
         steps = [await bench.plain("restic: first backup", "backup", VOLUME)]
         await asyncio.to_thread(os.sync)
         await add_volume(fleet, "data")
+        await together.wait()
         steps.append(await bench.back_up("Kairos: first backup to the holder", "data"))
         steps.append(await bench.copy("Kairos: first copy"))
 
+        await together.wait()
         changed = random.Random(1).sample(range(count), count // 100)
         await asyncio.to_thread(write_files, directory, changed, FILE_SIZE)
         steps.append(await bench.plain("restic: after the change", "backup", VOLUME))
+        await together.wait()
         steps.append(await bench.back_up("Kairos: backup after the change", "data"))
-        await add_volume(fleet, "empty")
-        await bench.back_up("", "empty")  # the first backup of a volume starts the next run at once
-        steps.append(await bench.copy("Kairos: copy after the change"))
-    print(format_columns(HEADINGS, [each.row(count * FILE_SIZE) for each in steps]))
-    plain, backup, copy = steps[:3]
-    print(f"\nThe first copy takes {copy.time / plain.time:.2f} times as long as restic.")
-    print(f"With the backup before it, that is {(backup.time + copy.time) / plain.time:.2f} times.")
+        # Kairos 0.4.0 would wait for hours. An order that deletes nothing starts its next run.
+        order = fleet.kairos("volume", "forget", "data", "--older-than", "1000h", "--yes")
+        copy, _ = await asyncio.gather(bench.copy("Kairos: copy after the change"), order)
+        await together.wait()
+        return [*steps, copy]
+
+
+async def run(programs: dict[str, str], count: int, delay: float) -> None:
+    together = asyncio.Barrier(len(programs))
+    async with asyncio.TaskGroup() as group:
+        tasks = {name: group.create_task(measure(each, count, delay, together)) for name, each in programs.items()}
+    for name, task in tasks.items():
+        print(f"{name}:\n{format_columns(HEADINGS, [each.row(count * FILE_SIZE) for each in task.result()])}")
+        plain, backup, copy = task.result()[:3]
+        print(f"\nThe first copy takes {copy.time / plain.time:.2f} times as long as restic.")
+        print(f"With the backup before it, that is {(backup.time + copy.time) / plain.time:.2f} times.\n")
+    if len(tasks) > 1:
+        pairs = zip(*(task.result() for task in tasks.values()), strict=True)
+        rows = [(ours.name, f"{ours.time / other.time:.2f}", f"{ours.cpu / other.cpu:.2f}") for ours, other in pairs]
+        print(f"{' / '.join(tasks)}:\n{format_columns(HEADINGS[:3], rows)}")
 
 
 @click.command(help=__doc__)
 @click.option("--size", type=click.IntRange(100), default=2000, metavar="MB", help="The size of the volume.")
 @click.option("--delay", type=click.IntRange(0), default=0, metavar="MS", help="The round-trip time to the S3 server.")
-def main(size: int, delay: int) -> None:
-    asyncio.run(run(size, delay / 1000, fetch_restic()))
+@click.option("--against", default="52c48c7f", show_default=True, metavar="COMMIT", help="The commit to compare with.")
+def main(size: int, delay: int, against: str) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        programs = {"working tree": "kairos"}
+        if against:
+            programs[against] = install_commit(against, Path(directory))
+        asyncio.run(run(programs, size, delay / 1000))
 
 
 if __name__ == "__main__":

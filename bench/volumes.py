@@ -158,7 +158,7 @@ async def measure_freezes(fleet: LabFleet) -> None:
     print(format_columns(("WITH ITS LOG", "FREEZE", "INCONSISTENT"), rows[::-1]))
 
 
-async def start(lab: Lab, restic: Path, **machines: bool) -> LabFleet:
+async def start(lab: Lab, restic: Path, program: str = "kairos", **machines: bool) -> LabFleet:
     """Start a machine for each name. Those with the value True hold the backups of others."""
     fleet = await LabFleet.create(lab)
     (lab.directory / "probe").mkdir()
@@ -167,7 +167,7 @@ async def start(lab: Lab, restic: Path, **machines: bool) -> LabFleet:
         volumes = {"restic": str(restic), "enable": False, "speed_mb": 0, "hold": holds}
         agent = await fleet.add(name, volumes=volumes)
         environment = {"PYTHONPATH": str(lab.directory / "probe")}
-        agent.process = await agent.machine.start("kairos", "start", "--config", CONFIG, env=environment)
+        agent.process = await agent.machine.start(program, "start", "--config", CONFIG, env=environment)
     await fleet.wait_until_ready()
     return fleet
 
