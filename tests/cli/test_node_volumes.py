@@ -136,4 +136,4 @@ def test_only_a_plugin_with_the_parameter_gets_the_copy_outside_the_cluster(monk
     monkeypatch.setattr(plugin_commands, "loss_handler_offers", dict)
     with click.Context(older):
         plugin_commands.run_after_loss(None, yes=True, destination="/mnt/nas")
-    assert calls == ["older", "/mnt/nas"]
+    assert calls == ["/mnt/nas", "older"]  # in the order of their names

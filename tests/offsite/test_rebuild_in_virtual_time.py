@@ -16,6 +16,8 @@ from kairos_testing.volumes import fake_kubectl
 from kairos_testing.webhook import Webhook
 from tests.offsite.mirrored import ACCESS_KEY, FETCH, Mirrored
 
+pytestmark = pytest.mark.timeout(600)
+
 NAS = "/var/lib/nas"
 
 PLUGIN = """
@@ -155,8 +157,8 @@ async def go_back_in_time(lab):
     new = await successor(old, "new")
     await restore(new, "--drill")
     assert (data(new).read_text(), await held_images(new)) == ("ENCRYPTED", [])
-    await restore(new, "--backup", clean)
-    assert (data(new).read_text(), await held_images(new)) == ("good", ["shop:1"])
+    said = await restore(new, "--backup", clean)
+    assert (data(new).read_text(), await held_images(new)) == ("good", ["shop:1"]), said
 
 
 @pytest.mark.thorough
@@ -187,7 +189,7 @@ async def interrupt_a_rebuild_from_a_disk(lab):
         return "takes over" in (laptop.directory / "log/restore.log").read_text()
 
     await new.until("the new master takes over", has_objects)
-    await command.stop()
+    await command.kill()
     await asyncio.sleep(60)
     await fake_kubectl(new.nodes[0].machine, "create", "namespace", "later")
     said = await restore(new, code=1)

@@ -7,6 +7,7 @@ import pytest
 from click.testing import CliRunner
 from kairos_fleet.cli import restore as commands
 from kairos_fleet.client.backups import BackupClient, BackupFile
+from kairos_fleet.definition.record import Definition
 from kairos_fleet.offsite.copy import KIND, Entry
 from kairos_fleet.recovery import outside, sources
 from kairos_fleet.restore_requests import Progress
@@ -36,7 +37,12 @@ def world(monkeypatch, tmp_path):
 
     def get(*route):
         if route == ("rollouts",):
-            return {"cluster": "kairos", "machines": [], "rollouts": [], "definition": {"uid": world.uid}}
+            return {
+                "cluster": "kairos",
+                "machines": [],
+                "rollouts": [],
+                "definition": Definition(uid=world.uid).to_json(),
+            }
         if route in (("backups",), ("fleet", "candidates")):
             return {"scope": world.scope, "peers": []}
         if route == ("ledger", "roles"):

@@ -137,6 +137,8 @@ class Rebuilder:
             self._setup.write_values()
         backup = source.blob.digest[:8]
         earlier = self._state
+        if earlier:
+            time.sleep(1)  # the orders of that rebuild have whole seconds, and must be from before this one
         state = RebuildState(
             backup=backup,
             uid=source.snapshot.cluster_uid,

@@ -44,6 +44,8 @@ def restore_lost_volumes(recovery: Recovery) -> None:
             say(f"The cluster has no claim {claim}. For its backup: {_command(claim, chosen)} --into NEW_CLAIM")
         if recovery.time is not None and recovery.rebuild is None:
             _name_later_volumes(volumes, chosen)
+        if recovery.rebuild:  # only the listing of one claim says where its data has come from
+            volumes = [it for each in volumes for it in client.listing(each["claim"], is_fresh=False)["volumes"]]
         _restore_all(client, volumes, recovery, copy)
 
 
