@@ -8,17 +8,20 @@ from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import UTC, datetime
+from typing import Any
 from xml.etree import ElementTree
 
-from urllib3 import BaseHTTPResponse
+from minio.credentials import Credentials
+from minio.signer import sign_v4_s3
+from urllib3 import BaseHTTPResponse, HTTPHeaderDict
 from urllib3.exceptions import HTTPError
 
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3_refusals import Refusal
-from kairos_sdk.offsite.s3_signing import authorization, region_of, url_of
 from kairos_sdk.offsite.s3_transport import Transport, is_interruption
+from kairos_sdk.offsite.s3_urls import region_of, url_of
 
 PAUSES = (0.5, 1.0, 2.0, 4.0, 8.0)
 """Seconds before each repeat of a request. More would keep a user waiting; an agent tries again later anyway."""
@@ -115,10 +118,20 @@ class Client:
 
     def _send_once(self, request: Request) -> BaseHTTPResponse:
         url = url_of(self._destination, request.key, request.query)
-        date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self._now()))
-        headers = {"Host": url.netloc, "x-amz-date": date, **self._checksums(request)}
-        headers["Authorization"] = authorization(self._destination, request.method, url, headers)
-        headers |= request.headers  # not signed, because proxies change such headers
+        date = datetime.fromtimestamp(self._now(), UTC)
+        checksums = self._checksums(request)
+        # Some versions of minio declare a dict, and others need this class, which works with both.
+        to_sign: Any = HTTPHeaderDict({"Host": url.netloc, "x-amz-date": f"{date:%Y%m%dT%H%M%SZ}", **checksums})
+        headers = sign_v4_s3(
+            method=request.method,
+            url=url,
+            region=self._destination.region,
+            headers=to_sign,
+            credentials=Credentials(self._destination.access_key, self._destination.secret_key),
+            content_sha256=checksums["x-amz-content-sha256"],
+            date=date,
+        )
+        headers.update(request.headers)  # not signed, because proxies change such headers
         if request.method in ("PUT", "POST"):
             headers["Content-Length"] = str(len(request.body))
         is_download = request.method == "GET" and bool(request.key)

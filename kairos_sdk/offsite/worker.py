@@ -1,4 +1,4 @@
-"""The child process of a store. A NAS may hang, and an upload needs much memory, so neither belongs in the agent.
+"""The child process of a store. A NAS may hang, and an S3 client is large, so neither belongs in the agent.
 
 A message is a line of JSON, followed by as many bytes as its key `length` says. The first one on stdin has the
 destination. Each further one is a request, and gets one answer on stdout, with `result` or `error`. An empty message
@@ -97,7 +97,7 @@ class Worker:
 
     def _open_bucket(self) -> Bucket:
         if self._bucket is None:
-            from kairos_sdk.offsite.s3 import Bucket  # noqa: PLC0415 - a directory does not need urllib3
+            from kairos_sdk.offsite.s3 import Bucket  # noqa: PLC0415 - a directory does not need the large client
 
             self._bucket = Bucket(self._destination, self._pacer)
             self._backend = self._bucket

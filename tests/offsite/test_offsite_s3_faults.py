@@ -21,7 +21,7 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite import s3, s3_client, s3_transport
 from kairos_sdk.offsite.destination import parse_destination
 from kairos_sdk.offsite.pacing import Pacer
-from kairos_sdk.offsite.s3_signing import authorization, region_of, url_of
+from kairos_sdk.offsite.s3_urls import region_of, url_of
 from kairos_testing.k3s.authority import issue, new_authority
 
 MIB = 1024 * 1024
@@ -335,18 +335,6 @@ def test_the_endpoints_name_decides_the_region_and_the_buckets_place(endpoint, r
 def test_on_aws_the_region_chooses_the_host_and_a_name_with_a_dot_stays_in_the_path():
     destination = parse_destination("s3://my.bucket", endpoint="s3.amazonaws.com", region="eu-west-1")
     assert url_of(destination, "", {}).geturl() == "https://s3.eu-west-1.amazonaws.com/my.bucket"
-
-
-def test_the_signature_is_that_of_the_example_in_the_reference_of_s3():
-    place = parse_destination("s3://examplebucket", endpoint="s3.amazonaws.com")
-    place = place.with_credentials("KEYID", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
-    headers = {
-        "Host": "examplebucket.s3.amazonaws.com",
-        "x-amz-date": "20130524T000000Z",
-        "x-amz-content-sha256": hashlib.sha256().hexdigest(),
-    }
-    signed = authorization(place, "GET", url_of(place, "", {"prefix": "J", "max-keys": "2"}), headers)
-    assert signed.endswith("Signature=34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7")
 
 
 def test_a_download_outlasts_an_outage_and_many_breaks_while_it_advances(service, monkeypatch):

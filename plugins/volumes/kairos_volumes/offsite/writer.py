@@ -118,7 +118,7 @@ class Writer:
 
     def _reports(self) -> dict[tuple[PeerId, str], Report]:
         """Return each node's report on each of its volumes."""
-        reports = {}
+        reports: dict[tuple[PeerId, str], Report] = {}
         for peer, entry in read_reports(self._host).items():
             if is_node(self._host, peer):
                 reports |= {(peer, key): Report.from_json(value) or Report() for key, value in entry.items()}

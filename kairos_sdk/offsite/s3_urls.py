@@ -1,12 +1,7 @@
-"""Builds the URL and the signature of a request to an S3 service. No I/O.
-
-Source: the Amazon S3 API Reference, "Authenticating Requests (AWS Signature Version 4)".
-"""
+"""Builds the URL of a request to an S3 service, and finds the region in its name. No I/O."""
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 import re
 from collections.abc import Mapping
 from urllib.parse import SplitResult, quote, urlencode, urlsplit
@@ -42,21 +37,3 @@ def url_of(destination: Destination, key: str, query: Mapping[str, str]) -> Spli
     else:
         path = f"/{destination.bucket}{path if key else ''}"
     return SplitResult(scheme, host, path, urlencode(sorted(query.items()), quote_via=quote), "")
-
-
-def authorization(destination: Destination, method: str, url: SplitResult, headers: Mapping[str, str]) -> str:
-    """Return the header `Authorization`. `headers` must have `Host`, `x-amz-date` and `x-amz-content-sha256`."""
-    signed = sorted((name.lower(), value) for name, value in headers.items())
-    names = ";".join(name for name, _ in signed)
-    lines = "".join(f"{name}:{value}\n" for name, value in signed)
-    canonical = "\n".join((method, url.path, url.query, lines, names, headers["x-amz-content-sha256"]))
-
-    date = headers["x-amz-date"]
-    scope = f"{date[:8]}/{region_of(destination)}/s3/aws4_request"
-    key = f"AWS4{destination.secret_key}".encode()
-    for part in scope.split("/"):
-        key = hmac.digest(key, part.encode(), "sha256")
-
-    text = "\n".join(("AWS4-HMAC-SHA256", date, scope, hashlib.sha256(canonical.encode()).hexdigest()))
-    signature = hmac.digest(key, text.encode(), "sha256").hex()
-    return f"AWS4-HMAC-SHA256 Credential={destination.access_key}/{scope}, SignedHeaders={names}, Signature={signature}"
