@@ -192,10 +192,12 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             return json.dumps(self.api.beat(headers, body))
         if path == "config":
             return json.dumps(dict(self.api.critical))
-        if path in ("server-bootstrap", "state"):
-            return json.dumps(self.api.store.copy())
-        if path == "member" and self.command == "POST":
+        if path.startswith("news/"):
+            return self.api.store.news_since(path.removeprefix("news/"))
+        is_joining = path == "member" and self.command == "POST"
+        if is_joining:
             self.api.add_member(str(body.get("name")), str(body.get("url")))
+        if is_joining or path in ("server-bootstrap", "state"):
             return json.dumps(self.api.store.copy())
         if path == "write" and self.command == "POST":
             return json.dumps(leader.write_for_follower(self.api, body))

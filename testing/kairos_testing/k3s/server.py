@@ -314,6 +314,7 @@ class Server:
     def _follow(self, name: str, api: Api, stop: threading.Event) -> None:
         """Copy another server's state repeatedly, and record when it answers."""
         access: Access | None = None
+        revision = ""
         for _ in _times(stop):
             url = self._store.members().get(name)
             if url is None:
@@ -321,7 +322,7 @@ class Server:
             access = access if access and access.url == url else self._access(url)
             access.is_frequent = True
             try:
-                self._store.merge(json.loads(access.ask("GET", "/v1-k3s/state")))
+                revision = self._store.take_news(access.ask("GET", f"/v1-k3s/news/{revision}"))
             except (JoinRefusal, Unreachable):
                 continue
             api.heard[name] = time.monotonic()

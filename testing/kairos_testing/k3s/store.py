@@ -59,6 +59,7 @@ class Store:
         self._state = self._read()
         self._leases = read_leases(path) if self._has_real_format and path.exists() else {}
         self._opened = clock()
+        self._run = time.time_ns()  # a restart counts the writes from zero
         self._address = ""
         self._ages = {name: _age(node) for name, node in self._state["nodes"].items()}
 
@@ -261,6 +262,27 @@ class Store:
             copied: dict[str, Any] = json.loads(json.dumps(self._state))
             return copied
 
+    def news_since(self, revision: str) -> str:
+        """Return JSON for `take_news`: the whole state, or only the heartbeats if nothing else has changed."""
+        with self._lock:
+            current = f"{self._run}-{self.writes}"
+            news = {"nodes": self._state["nodes"]} if revision == current else {"state": self._state}
+            return json.dumps({"revision": current, **news})
+
+    def take_news(self, text: str) -> str:
+        """Merge another server's answer from `news_since`, and return the revision to ask it with next."""
+        news = json.loads(text)
+        if "state" in news:
+            self.merge(news["state"])
+        else:
+            with self._transaction(only_nodes=True):
+                self._merge_nodes(news["nodes"])
+        return str(news["revision"])
+
+    def _merge_nodes(self, theirs: Mapping[str, Any]) -> None:
+        nodes = self._state["nodes"]
+        nodes |= {name: node for name, node in theirs.items() if _age(node) > _age(nodes.get(name, {}))}
+
     def merge(self, theirs: Mapping[str, Any]) -> None:
         """Merge another server's copy of the cluster state into this one. Newer data wins."""
         with self._transaction() as state:
@@ -271,9 +293,7 @@ class Store:
             for name, member in theirs["members"].items():
                 if member["change"] > state["members"].get(name, {}).get("change", 0):
                     state["members"][name] = member
-            for name, node in theirs["nodes"].items():
-                if _age(node) > _age(state["nodes"].get(name, {})):
-                    state["nodes"][name] = node
+            self._merge_nodes(theirs["nodes"])
             for table in ("addons", "records"):
                 for name, record in theirs.get(table, {}).items():
                     if _rank(record) > _rank(state[table].get(name, {})):

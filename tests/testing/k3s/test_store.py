@@ -85,3 +85,15 @@ def test_a_removed_etcd_member_learns_of_its_removal_and_can_rejoin(stores: tupl
     two.merge(one.copy())
     assert two.members() == {"b": "https://b:7443"}
     assert not two.was_removed("b")
+
+
+def test_a_server_sends_its_whole_state_only_after_a_write(stores: tuple[Store, Store]) -> None:
+    one, two = stores
+    revision = one.take_news(two.news_since(""))
+    two.beat(beat("b"), is_first=False)
+    assert "members" not in two.news_since(revision)
+    assert one.take_news(two.news_since(revision)) == revision
+    assert one.copy()["nodes"] == two.copy()["nodes"]
+    two.add_member("c", "https://c:6443")
+    one.take_news(two.news_since(revision))
+    assert "c" in one.members()
