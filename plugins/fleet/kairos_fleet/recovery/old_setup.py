@@ -73,7 +73,7 @@ class OldSetup:
     def deliver_files(self, place: Destination | None, index: Index | None, peer: str) -> None:
         """Give one machine the files that the values name. Its plugins pass them on. Tries all before it raises."""
         named = [(each.subject, files_of(each.subject, each.files)) for each in self._returning(self._orders)]
-        wanted = {}
+        wanted: dict[PluginFile, str] = {}
         for key, files in named:
             names = {file: _name_in(index, file) for file in files}
             wanted |= {file: name for file, name in names.items() if name}

@@ -111,8 +111,9 @@ class Rebuilder:
         if self._request.is_drill:
             lines.append("- This drill writes no copy, and sends no notifications. Its pods may contact the outside.")
         else:
-            copy = f" and writes its own copy to {self._outside[0].place}" if self._outside else ""
-            lines.append(f"- The cluster sends notifications again{copy}. For a rehearsal, add --drill.")
+            lines.append("- This becomes the real cluster. For a rehearsal, add --drill.")
+            if self._outside:
+                lines.append(f"- The cluster starts its own copy in {self._outside[0].place}.")
         return lines
 
     def adapt_settings(self, layers: Sequence[Layer]) -> list[Layer]:
