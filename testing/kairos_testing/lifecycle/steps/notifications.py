@@ -15,6 +15,7 @@ async def notify(world: World) -> None:
     """The operator adds a second destination, mutes a machine for a moment, and removes the destination again."""
     name = f"second-{world.number()}"
     is_undisturbed = world.fault is None
+    await world.refuse("notify", "remove", "no-such-destination")  # before the fault, whose effects may come late
     await perform(world, "notify", "add", world.notifications.url_of(name), "--name", name, "--format", "json")
     tests = [each for each in world.notifications.received(name) if each["event"] == "test"]
     if not tests or (is_undisturbed and len(tests) > 1):
@@ -23,7 +24,6 @@ async def notify(world: World) -> None:
     await world.terminal.run("notify", "mute", muted, "--for", "2d")
     await _require_listed(world, destinations=[name, DESTINATION], muted=[muted])
     await world.terminal.run("notify", "unmute", muted)
-    await world.refuse("notify", "remove", "no-such-destination")
     await world.terminal.run("notify", "remove", name)
     await _require_listed(world, destinations=[DESTINATION], muted=[])
 
