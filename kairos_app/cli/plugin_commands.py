@@ -23,6 +23,7 @@ from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import PluginError
 
 if TYPE_CHECKING:
+    from kairos_core.interfaces.loss import LossHandler
     from kairos_core.registry.providers import Provider
     from kairos_sdk.offsite.destination import Destination
 
@@ -80,6 +81,21 @@ def loss_handler_offers() -> dict[str, Provider]:
     return load_plugins(found=points).offers("loss_handler")
 
 
+def loss_handler_names() -> list[str]:
+    """Return the sorted names of all loss handlers, including those that a plugin has as commands."""
+    return sorted({*loss_handler_offers(), *plugin_command_names("before-loss"), *plugin_command_names("after-loss")})
+
+
+def create_loss_handler(name: str) -> LossHandler:
+    """Return the loss handler with this name. Raises KairosError."""
+    from kairos_app.cli.loss_commands import LossCommands
+
+    if offer := loss_handler_offers().get(name):
+        handler: LossHandler = offer.create()
+        return handler
+    return LossCommands(find_plugin_command(f"before-loss.{name}"), find_plugin_command(f"after-loss.{name}"))
+
+
 def fetch_cluster_file(  # noqa: PLR0913 - the options of the command
     destination: str, *, name: str, endpoint: str, region: str, ca: str, same_network: bool = True
 ) -> str:
@@ -98,10 +114,10 @@ def run_after_loss(api: str | None, *, yes: bool, destination: Destination | Non
 
     `destination` is a copy outside the cluster, with its credentials.
     """
-    from kairos_app.cli.loss_handlers import recover
     from kairos_core.interfaces.loss import Recovery
 
-    recover(Recovery(api=api, yes=yes, destination=destination))
+    for name in loss_handler_names():
+        create_loss_handler(name).recover(Recovery(api=api, yes=yes, destination=destination))
 
 
 def undeclared_commands() -> dict[str, Provider]:

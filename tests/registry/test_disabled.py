@@ -15,11 +15,12 @@ from kairos_app.doctor.plugin_settings import check_plugin_settings
 from kairos_core import PluginError, Severity
 from kairos_core.agent.agent import Node
 from kairos_core.config import Config, parse_config
+from kairos_core.registry.providers import FOR_COMMANDS
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_testing.agents import Network
 
 INSTALLED = load_plugins()
-OF_AGENT = [each for each in INSTALLED.records if each.kind != "commands" and each.plugin != "firewall"]
+OF_AGENT = [each for each in INSTALLED.records if each.kind not in FOR_COMMANDS and each.plugin != "firewall"]
 NETWORK = Network.new(2)
 
 OTHER_NAMES = """
@@ -128,9 +129,9 @@ def test_the_list_and_the_plan_agree_with_the_agent(tmp_path: Path) -> None:
     file.write_text(text_without(*names))
     chosen = Node(*without(*names), tmp_path / "state", "node").parts.chosen
     rows = json.loads(CliRunner().invoke(kairos, ["plugins", "list", "--json", "--config", str(file)]).stdout)
-    listed = {(row["kind"], row["name"]) for row in rows if row["chosen"] and row["kind"] != "commands"}
+    listed = {(row["kind"], row["name"]) for row in rows if row["chosen"] and row["kind"] not in FOR_COMMANDS}
     assert listed == {(kind, name) for kind in chosen for name in chosen[kind]}
-    assert {row["state"] for row in rows if row["name"] in names and row["kind"] != "commands"} == {"disabled"}
+    assert {row["state"] for row in rows if row["name"] in names and row["kind"] not in FOR_COMMANDS} == {"disabled"}
     plan = CliRunner().invoke(kairos, ["plan", str(file)])
     assert plan.exit_code == 0
     assert "kairos0" not in plan.stdout
