@@ -167,6 +167,15 @@ def _parse(value: object) -> Record:
     return record
 
 
+def latest_date(time: int, clock: int, before: float, unix_now: float) -> int:
+    """Return the record's `time` or `clock`, whichever counts for an order to forget the backups `before` a time.
+
+    The node's clock may have been behind, so it counts only if `time` is still in the future.
+    """
+    is_behind = unix_now < before - 3600  # this machine then cannot tell what the future is
+    return clock if clock and unix_now < time and not is_behind else time
+
+
 def has_shrunk(before: int, after: int) -> bool:
     """Return True if most of a volume's bytes have vanished between two backups."""
     return 2 * after < before and (before - after >= SMALL_LOSS or after == 0)

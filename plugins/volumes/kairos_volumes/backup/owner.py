@@ -27,9 +27,8 @@ from kairos_volumes.backup.runs import Runs
 from kairos_volumes.backup.space import watch_space
 from kairos_volumes.backup.timer import timeout_by_either_clock
 from kairos_volumes.cluster.listing import ask_master
-from kairos_volumes.holding.retention import latest_date
 from kairos_volumes.orders import BackupOrder
-from kairos_volumes.record import is_token
+from kairos_volumes.record import is_token, latest_date
 from kairos_volumes.reports import has_old_master, publish_reports
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.steps import Steps, require_stopped
@@ -247,7 +246,8 @@ class Owner:
         before = orders.read(self._host, "forget", self._volumes[uid].claim) or 0
         is_new = before != history.forgotten  # if this clock is behind, an old order would hit each new backup
         history.forgotten = before
-        if is_new and history.last and latest_date(history.last, before, time.time()) < before:
+        last = history.last
+        if is_new and last and latest_date(last.time, last.clock, before, time.time()) < before:
             history.forget()
             history.since = time.time()
             self._report()

@@ -14,9 +14,9 @@ from kairos_core import ControlError
 from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.cli.choices import owner_of
 from kairos_volumes.cli.client import VolumeClient, parse_claim, say
-from kairos_volumes.holding.retention import latest_date
 from kairos_volumes.orders import BackupOrder, PlannedMove
 from kairos_volumes.outside_claims import claims_in
+from kairos_volumes.record import latest_date
 from kairos_volumes.topics import report_key
 
 _KEPT = "The copy outside the cluster keeps its backups, because it was set up with --keep-all"
@@ -200,7 +200,9 @@ def forget(claim: str, older_than: float, yes: bool, api: str | None) -> None:
     send = client.orders("delete backups")
     backups = client.backups(claim)
     outside = client.outside
-    deleted = [each.record.id for each in backups if latest_date(each.record, before, time.time()) <= before]
+    deleted = [
+        record.id for record, _ in backups if latest_date(record.time, record.clock, before, time.time()) <= before
+    ]
     # The list of the copy lacks a claim whose first upload is still running.
     is_outside = bool(outside.get("cluster_uid") and (deleted or outside.get("more") or claim in claims_in(outside)))
     is_kept = is_outside and bool(outside.get("keeps_all"))

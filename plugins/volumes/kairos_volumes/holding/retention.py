@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import NamedTuple
 
-from kairos_volumes.record import Record, has_shrunk
+from kairos_volumes.record import Record, has_shrunk, latest_date
 
 HOUR = 3600
 DAY = 24 * HOUR
@@ -156,17 +156,9 @@ def latest(histories: Histories) -> Iterator[tuple[Series, Entry]]:
 
 def is_forgotten(entry: Entry, before: float, unix_now: float) -> bool:
     """Return True if an order to forget the backups from `before` a time means this one. Both clocks must agree."""
-    return are_before([latest_date(entry, before, unix_now), entry.arrival - CLOCK_SLACK], before, unix_now)
-
-
-def latest_date(backup: Entry | Record, before: float, unix_now: float) -> int:
-    """Return the time by which an order to forget the backups from `before` a time judges a backup.
-
-    Its node's clock may have been behind, so that counts only if the backup's own time is still in the future.
-    """
-    if backup.clock and before - CLOCK_SLACK <= unix_now < backup.time:
-        return backup.clock
-    return backup.time
+    return are_before(
+        [latest_date(entry.time, entry.clock, before, unix_now), entry.arrival - CLOCK_SLACK], before, unix_now
+    )
 
 
 def are_before(times: Sequence[float], before: float, unix_now: float) -> bool:

@@ -17,9 +17,9 @@ from kairos_sdk.offsite.index import Index, cluster_directory
 from kairos_sdk.offsite.retention import retained
 from kairos_volumes.catalog.backups import taken_by
 from kairos_volumes.catalog.layout import rank, repository_of
-from kairos_volumes.holding.retention import are_before, latest_date
+from kairos_volumes.holding.retention import are_before
 from kairos_volumes.offsite.report import LATE
-from kairos_volumes.record import CLAIM, Record
+from kairos_volumes.record import CLAIM, Record, latest_date
 
 KIND = "volumes"
 
@@ -136,7 +136,8 @@ def is_forgotten(backup: Copied, before: float, unix_now: float) -> bool:
 
     The writer's clock must agree, because a node whose clock is behind makes new backups look old.
     """
-    return are_before([latest_date(backup.record, before, unix_now), backup.time - LATE], before, unix_now)
+    taken = latest_date(backup.record.time, backup.record.clock, before, unix_now)
+    return are_before([taken, backup.time - LATE], before, unix_now)
 
 
 def _freeze(record: Record) -> tuple[object, str]:
