@@ -269,7 +269,7 @@ class Store:
             news = {"nodes": self._state["nodes"]} if revision == current else {"state": self._state}
             return json.dumps({"revision": current, **news})
 
-    def take_news(self, text: str) -> str:
+    def take_news(self, text: str | bytes) -> str:
         """Merge another server's answer from `news_since`, and return the revision to ask it with next."""
         news = json.loads(text)
         if "state" in news:
