@@ -149,8 +149,8 @@ async def _restore_with_old_token(world: World, copy: _Copy) -> None:
     await backups.require_restored(world, copy.backup, target)
     if advice := _IF_LOST.search(output):  # a cluster that knows the machine waits for its return
         await world.terminal.run(*advice[1].split(), "--yes")
+    await backups.clear_away(world, lost)  # first, because this says whose Node has a suffix
     await volumes.require_data(world, copy.claim, copy.saved)
-    await backups.clear_away(world, lost)
 
 
 async def _rebuild(world: World, copy: _Copy, survivors: Sequence[Host] = ()) -> None:
