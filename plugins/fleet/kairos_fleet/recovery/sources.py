@@ -71,7 +71,7 @@ def restore_outside_copy(request: Request, place: Destination, wanted: str | Non
     if request.is_drill and (is_own or is_real or session.signer is None):
         raise ControlError(_NO_DRILL)
     # A network that was made for this rebuild has only an empty cluster to lose.
-    force = request.choice.force or found.uid in uids_of(copies.indexes, rebuilds)
+    force = request.choice.force or (not is_own and found.uid in uids_of(copies.indexes, rebuilds))
     request = replace(request, choice=replace(request.choice, label=found.entry.id, copy=copies.place.url, force=force))
 
     if state and has_objects and found.entry.id == state.backup and (ends_drill or not state.is_complete):
