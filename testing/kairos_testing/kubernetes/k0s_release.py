@@ -22,8 +22,6 @@ from kairos_sdk.host.download import Downloader
 from kairos_sdk.host.files import replacing
 from kairos_testing.kubernetes.cache import Progress, cached
 from kairos_testing.kubernetes.distribution import fetch_kubernetes
-from kairos_testing.kubernetes.images import BASE_IMAGES, busybox_files, image_archive
-from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import LabError, Machine
 
 RELEASES_URL = "https://github.com/k0sproject/k0s/releases/download"
@@ -70,12 +68,13 @@ class K0sRelease:
             )
         [version] = versions
         program, bundle = _file_names(version, names, str(directory))
+        upstream = fetch_kubernetes()
         return cls(
             program=directory / program,
             bundle=directory / bundle,
-            kubectl_program=fetch_kubernetes().kubectl_program,
+            kubectl_program=upstream.kubectl_program,
             version=version,
-            images=image_archive(busybox_files(fetch_busybox()), BASE_IMAGES),
+            images=upstream.images,  # the test kit's Ingress needs their nft and libraries
             addons=addons,
         )
 
@@ -112,7 +111,7 @@ class K0sRelease:
         """Return the engine's sections of kairos.yaml, as `Distribution.sections` does."""
         # The disk is the host's and may be almost full. Nothing could pull a deleted image again.
         kubelet = "--image-gc-high-threshold=100 --eviction-hard=nodefs.available<100Mi --fail-cgroupv1=false"
-        common = [f"--kubelet-extra-args={kubelet}"]
+        common = [f"--kubelet-extra-args='{kubelet}'"]
         disabled = [f"--disable-components={name}" for name in ADDONS if name not in self.addons]
         spec: dict[str, Any] = {
             "telemetry": {"enabled": False},
