@@ -31,7 +31,6 @@ from kairos_engine_k0s.binary import (
     find_program,
     install_program,
     program_version,
-    reset,
 )
 from kairos_engine_k0s.certificates import K0sCertificates, is_kubelet_locked_out
 from kairos_engine_k0s.cluster_settings import K0sClusterSettings
@@ -47,6 +46,7 @@ from kairos_engine_k0s.pods import pod_networks
 from kairos_engine_k0s.ports import examine_launches
 from kairos_engine_k0s.preview import preview_of, showable
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
+from kairos_engine_k0s.teardown import tear_down
 from kairos_engine_k0s.tokens import format_tokens
 from kairos_engine_k0s.upgrade import K0sUpgrader
 from kairos_engine_k0s.users import create_users, examine_users
@@ -154,7 +154,7 @@ class K0sEngine(Engine):
             if state.service:
                 await self._supervisor.stop(state.service)
             if state.data_directory:
-                await self._reset(program, self._disk.path(state.data_directory))
+                await tear_down(self._disk, program, state.data_directory)
             for name in state.files:
                 await asyncio.to_thread(self._disk.remove, name)
             await asyncio.to_thread(self._remove_files, state)
@@ -192,22 +192,6 @@ class K0sEngine(Engine):
         if node is not None:
             await kubectl.delete(node.name)
         await invalidate_tokens_of(program, str(data), node_name)
-
-    async def _reset(self, program: str | None, data: Path) -> None:
-        """Run `k0s reset`. That command also tries to uninstall k0s' own system service, which may not exist."""
-        if not await asyncio.to_thread(data.is_dir):
-            return
-        if program is None:
-            raise EngineError(
-                f"the k0s binary is missing, and is needed to clean up {data}. Put k0s back into /usr/local/bin; or "
-                "delete that directory after a reboot, when nothing is mounted in it."
-            )
-        try:
-            await reset(program, str(data))
-        except EngineError as error:
-            if await asyncio.to_thread(data.is_dir):
-                raise
-            _log.warning("k0s has removed its data, but reported an error: %s", error)
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
         program = find_program(self._root)

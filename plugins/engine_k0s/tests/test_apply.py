@@ -239,3 +239,16 @@ async def test_removing_the_engine_restores_a_preexisting_k0s_yaml(machine: Mach
     left = {str(file.relative_to(machine.root)) for file in machine.root.rglob("*") if file.is_file()}
     assert left == {"usr/local/bin/k0s", "etc/k0s/k0s.yaml"}
     assert (machine.root / "etc/k0s/k0s.yaml").read_text() == "kind: ClusterConfig\n"
+
+
+async def test_an_error_of_k0s_reset_stops_the_removal_only_while_data_is_left(machine: Machine) -> None:
+    engine = machine.engine()
+    await engine.apply(MASTER)
+    machine.write("var/lib/k0s/pki/ca.key", "")
+    machine.write("usr/local/bin/k0s", "#!/bin/sh\necho 'Error: no service' >&2; exit 1")
+    with pytest.raises(EngineError, match="no service"):
+        await engine.remove()
+    # k0s only empties a data directory that is a mount point.
+    machine.write("usr/local/bin/k0s", f"#!/bin/sh\nrm -r {machine.root}/var/lib/k0s/*; exit 1")
+    await engine.remove()
+    assert await engine.service() is None
