@@ -5,10 +5,12 @@ import pytest
 from kairos_testing import k0s
 from kairos_testing.agents import install_engine
 from kairos_testing.engine_conformance import check_engine_on_machine
-from kairos_testing.kubernetes import fetch_kubernetes
+from kairos_testing.kubernetes import selected_distribution
 from kairos_testing.lab import Lab
 
 pytestmark = pytest.mark.system
+
+DATASTORES = {"k3s": "/var/lib/rancher/k3s/server", "k0s": "/var/lib/k0s/etcd", "kubeadm": "/var/lib/etcd"}
 
 
 async def test_the_k3s_engine_passes_the_conformance_checks(lab: Lab):
@@ -30,12 +32,13 @@ async def test_the_k0s_engine_passes_the_conformance_checks(lab: Lab):
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
 @pytest.mark.kubernetes
-async def test_the_kubeadm_engine_passes_the_conformance_checks():
-    distribution = fetch_kubernetes()
+@pytest.mark.acceptance
+async def test_the_real_engine_passes_the_conformance_checks():
+    distribution = selected_distribution()
+    name = distribution.engine
     async with Lab(1, containers=True) as lab:
         [machine] = lab.machines
         await distribution.install(machine)
-        sections = {"kubeadm": distribution.settings()}
         await check_engine_on_machine(
-            machine, "kubeadm", data_directory="/var/lib/etcd", sections=sections, patience=120
+            machine, name, data_directory=DATASTORES[name], sections=distribution.sections(), patience=120
         )

@@ -1,7 +1,8 @@
-"""The commands of the fake `k0s`: controller, worker, token, kubeconfig, etcd, reset and version."""
+"""The commands of the fake `k0s`: controller, worker, config, token, kubeconfig, etcd, reset and version."""
 
 from __future__ import annotations
 
+import errno
 import shutil
 import signal
 import sys
@@ -17,6 +18,7 @@ _USAGE = """k0s - a fake of the zero friction Kubernetes; it runs no containers
 
 Usage:
   k0s controller|worker [join-token] [flags]
+  k0s config validate --config=FILE
   k0s token create | token invalidate ID | kubeconfig admin | etcd member-list | etcd leave | reset | version
   k0s kubectl get nodes | drain NAME | delete node NAME | label secret NAME… KEY=VALUE | delete secret --selector=…
 """
@@ -71,6 +73,13 @@ def _serve(run: Callable[[threading.Event], None]) -> int:
     return 0
 
 
+def _config(options: K0sOptions) -> int:
+    if options.words != ["validate"]:
+        raise K0sUsageError(f'unknown command "{" ".join(options.words)}" for "k0s config"')
+    read_config(K0sPlaces.of(options), options)
+    return 0
+
+
 def _token(options: K0sOptions) -> int:
     from kairos_testing.k0s.tokens import create_token, invalidate_tokens
 
@@ -99,8 +108,11 @@ def _kubeconfig(options: K0sOptions) -> int:
 def _reset(options: K0sOptions) -> int:
     places = K0sPlaces.of(options)
     for directory in (places.data, places.run):
-        if directory.exists():
+        try:
             shutil.rmtree(directory)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.EBUSY):  # like k0s, only empty a mount point
+                raise
     return 0
 
 
@@ -113,6 +125,7 @@ def _etcd(options: K0sOptions) -> int:
 _COMMANDS: Mapping[str, Callable[[K0sOptions], int]] = {
     "controller": _controller,
     "worker": _worker,
+    "config": _config,
     "token": _token,
     "kubeconfig": _kubeconfig,
     "etcd": _etcd,

@@ -17,7 +17,7 @@ debug,d                             switch  controller worker token kubeconfig r
 debugListenOn                       value   controller worker token kubeconfig reset etcd
 verbose,v                           switch  controller worker token kubeconfig reset etcd
 help,h                              switch  controller worker token kubeconfig reset etcd
-config,c                            value   controller reset
+config,c                            value   controller reset config
 cri-socket                          value   controller worker reset
 kubelet-root-dir                    value   controller worker reset
 cidr-range                          value   controller worker

@@ -18,10 +18,10 @@ _KNOWN = {
         *("metricsServer", "network", "scheduler", "storage", "telemetry", "workerProfiles"),
     },
     "spec.api": {
-        *("address", "ca", "externalAddress", "extraArgs", "k0sApiPort", "onlyBindToAddress", "port", "sans"),
+        *("address", "ca", "externalAddress", "extraArgs", "k0sApiPort", "onlyBindToAddress", "port", "rawArgs", "sans"),
     },
     "spec.storage": {"etcd", "kine", "type"},
-    "spec.storage.etcd": {"ca", "externalCluster", "extraArgs", "peerAddress"},
+    "spec.storage.etcd": {"ca", "externalCluster", "extraArgs", "peerAddress", "rawArgs"},
     "spec.storage.kine": {"dataSource"},
     "spec.network": {
         *("calico", "clusterDomain", "controlPlaneLoadBalancing", "dualStack", "kubeProxy", "kuberouter"),
