@@ -31,6 +31,8 @@ class Rebuild:
     """The Unix time of the command that has chosen this backup. A repeated command keeps it."""
     values: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """The old network's signed values, including those that were left out."""
+    former_time: float | None = None
+    """`Recovery.time` of the rebuild that created the old cluster. It applies to data from the copies before that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,6 +11,7 @@ import pytest
 from kairos_testing.agents import CONFIG, Agent
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.images import oci_archive
+from kairos_testing.small_s3 import BUCKET
 from kairos_testing.virtual import run
 from kairos_testing.volumes import fake_kubectl
 from kairos_testing.webhook import Webhook
@@ -29,6 +30,18 @@ for key, value in json.loads(sys.argv[1]).items():
 print(json.dumps(Signer.signed_values(ApiClient(None), "greeter/")))
 """
 """A third party's command, which knows nothing of rebuilds."""
+
+DELETE = """
+import asyncio, os, sys
+from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.store import Store
+async def delete(url, endpoint, *names):
+    key = {"access_key": os.environ["AWS_ACCESS_KEY_ID"], "secret_key": os.environ["AWS_SECRET_ACCESS_KEY"]}
+    async with Store(Destination(url=url, endpoint=endpoint, **key)) as store:
+        for name in names:
+            await store.delete(name)
+asyncio.run(delete(*sys.argv[1:]))
+"""
 
 
 async def greeter(cluster, **values):
@@ -154,11 +167,22 @@ async def go_back_in_time(lab):
     await old.kairos("image", "remove", "shop:1")
     await write_and_copy(old, "ENCRYPTED")
     await burn(old)
+    start = len(old.s3.changes())
     new = await successor(old, "new")
     await restore(new, "--drill")
     assert (data(new).read_text(), await held_images(new)) == ("ENCRYPTED", [])
     said = await restore(new, "--backup", clean)
     assert (data(new).read_text(), await held_images(new)) == ("good", ["shop:1"]), said
+
+    await burn(new)  # as if the volume's upload had not ended
+    indexes = {each.name for each in new.s3.changes(start) if "/indexes/volumes/" in each.name}
+    await new.provider.run(
+        sys.executable, "-c", DELETE, f"s3://{BUCKET}", new.s3.endpoint, *indexes, env=new.environment
+    )
+    third = await successor(new, "third")
+    said = await restore(third)
+    assert data(third).read_text() == "good", said
+    assert said.count("were last updated") == 1
 
 
 @pytest.mark.thorough

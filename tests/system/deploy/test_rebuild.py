@@ -103,8 +103,6 @@ async def check_that_only_the_new_machines_are_left(site):
 async def check_that_the_copy_continues(site, cluster, place, old_backup):
     transactions = await audit(cluster, await ready_pod(cluster, "pg"))
     of_volumes = re.search(r"Backup (\w+)", (await site.sh("kairos volume backup pg-data")).stdout)[1]
-    # The agents restart, so the volumes are copied now, and not after six hours.
-    await site.sh("echo 'p2p: {loglevel: debug}' >change.yaml && kairos apply change.yaml --yes")
     of_objects = (await read(site, "kairos backup create --json"))["id"]
     await until_said(site, f"kairos restore {place} --dry-run", f"--backup {of_objects}")
     await until_said(site, f"echo n | kairos volume restore pg-data --from {place}", f"the backup {of_volumes}")

@@ -215,6 +215,8 @@ class Rebuilder:
     def _recovery(self, state: RebuildState) -> Recovery:
         values = self._setup.values if self._setup else {}
         rebuild = Rebuild(is_drill=state.is_drill, started=state.started, values=values)
+        if former := RebuildState.from_json(values.get(PREFIX + self._cluster)):
+            rebuild = replace(rebuild, former_time=former.time)
         recovery = Recovery(api=self._request.api, yes=self._request.options.yes, time=state.time, rebuild=rebuild)
         if self._outside is None:
             return recovery

@@ -67,7 +67,10 @@ def _source_for(client: VolumeClient, volume: Document, recovery: Recovery, copy
         return Source(client)
     if recovery.rebuild and Place.from_json(volume.get("place")).arrival and not _is_outdated(volume, recovery):
         return OutsideSource(client, copy, asks_holders=True)  # the rebuild has restored it, and it has been used since
-    return OutsideSource(client, copy, asks_holders=not recovery.rebuild, name=recovery.copy, before=recovery.time)
+    before = recovery.time
+    if recovery.rebuild and volume["claim"] not in copy.claims_of(recovery.copy):
+        before = recovery.rebuild.former_time or before  # only the copy of the cluster's predecessor has it
+    return OutsideSource(client, copy, asks_holders=not recovery.rebuild, name=recovery.copy, before=before)
 
 
 def _is_outdated(volume: Document, recovery: Recovery) -> bool:
