@@ -18,7 +18,17 @@ _KNOWN = {
         *("metricsServer", "network", "scheduler", "storage", "telemetry", "workerProfiles"),
     },
     "spec.api": {
-        *("address", "ca", "externalAddress", "extraArgs", "k0sApiPort", "onlyBindToAddress", "port", "rawArgs", "sans"),
+        *(
+            "address",
+            "ca",
+            "externalAddress",
+            "extraArgs",
+            "k0sApiPort",
+            "onlyBindToAddress",
+            "port",
+            "rawArgs",
+            "sans",
+        ),
     },
     "spec.storage": {"etcd", "kine", "type"},
     "spec.storage.etcd": {"ca", "externalCluster", "extraArgs", "peerAddress", "rawArgs"},
