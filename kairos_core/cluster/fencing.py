@@ -10,7 +10,7 @@ A running cluster is fenced only by a verdict (`verdicts`), which has one of two
 - The administrator chooses, with `kairos cluster adopt`.
 
 Any member can claim a great age. So in a network with an operator key there are no verdicts: the cluster confirmed by a
-signed order is kept (`history`). Until one cluster is chosen, running nodes continue and the others wait.
+signed order is kept (`histories`). Until one cluster is chosen, running nodes continue and the others wait.
 """
 
 from __future__ import annotations

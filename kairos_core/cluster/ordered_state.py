@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from kairos_core.cluster import continuation, roles
-from kairos_core.cluster.history import MAX_CLUSTERS, Histories, SignedGeneration
+from kairos_core.cluster.histories import MAX_CLUSTERS, Histories, SignedGeneration
 from kairos_core.cluster.paxos import Continuation, Decision
 from kairos_core.cluster.view import OrderedState, Replacement, View
 from kairos_core.errors import ControlError

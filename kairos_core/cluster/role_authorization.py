@@ -25,7 +25,7 @@ from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.durable_state import Leaving
 from kairos_core.cluster.election import SETTLE
 from kairos_core.cluster.fencing import stronger
-from kairos_core.cluster.history import MAX_CLUSTERS
+from kairos_core.cluster.histories import MAX_CLUSTERS
 from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import GENERATION_BYTES, View

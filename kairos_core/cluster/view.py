@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Any
 
 from kairos_core.cluster.age import Age
-from kairos_core.cluster.history import Histories, Position
+from kairos_core.cluster.histories import Histories, Position
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
 from kairos_core.cluster.verdicts import Verdict

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_core.cluster.age import Age
-from kairos_core.cluster.history import Position, decode_cluster_ids
+from kairos_core.cluster.histories import Position, decode_cluster_ids
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
 from kairos_core.cluster.verdicts import Verdict, decode_verdicts
 from kairos_core.cluster.view import (

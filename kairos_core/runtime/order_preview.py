@@ -10,7 +10,7 @@ from typing import Any
 
 from kairos_core.cluster import continuation, roles
 from kairos_core.cluster.fencing import UNDECIDED, is_disputed, is_undecided
-from kairos_core.cluster.history import SignedGeneration
+from kairos_core.cluster.histories import SignedGeneration
 from kairos_core.cluster.lost_cluster import check_is_lost
 from kairos_core.cluster.ordered_state import confirming_order, draft_generation, replacing_order
 from kairos_core.cluster.paxos import Decision

@@ -15,7 +15,7 @@ from kairos_core.cluster import (
     controller,
     election,
     fencing,
-    history,
+    histories,
     node_removal,
     paxos,
     role_authorization,
@@ -329,7 +329,7 @@ def an_old_master_is_not_fenced(patch: Patch) -> None:
 
 
 def the_highest_order_wins(patch: Patch) -> None:
-    patch.setattr(history.Histories, "_succeeds", lambda *_: True)
+    patch.setattr(histories.Histories, "_succeeds", lambda *_: True)
 
 
 def every_vote_replaces_every_cluster(patch: Patch) -> None:

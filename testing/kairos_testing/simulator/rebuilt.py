@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from kairos_core.cluster.continuation import CATCH_UP, Change
 from kairos_core.cluster.election import Rules
 from kairos_core.cluster.fencing import rivals
-from kairos_core.cluster.history import SignedGeneration
+from kairos_core.cluster.histories import SignedGeneration
 from kairos_core.cluster.ordered_state import confirming_order, draft_generation, replacing_order
 from kairos_core.cluster.paxos import Decision
 from kairos_core.trust.signed_orders import GENERATION

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core.cluster.history import MAX_CLUSTERS, Histories, Position, SignedGeneration
+from kairos_core.cluster.histories import MAX_CLUSTERS, Histories, Position, SignedGeneration
 from kairos_core.cluster.ordered_state import confirming_order, replacing_order
 from kairos_core.cluster.paxos import Continuation, Decision
 from kairos_core.cluster.view import OrderedState, View
