@@ -17,7 +17,7 @@ import pytest
 import kairos_core
 
 ROOT = Path(__file__).parent.parent
-RELEASES = ("a69363a0", "d64500a3", "672f4b32")
+RELEASES = ("a69363a0", "d64500a3", "672f4b32", "52c48c7f")
 DISTRIBUTIONS = ["kairos_core", "kairos_testing", *sorted(path.name for path in ROOT.glob("plugins/*/kairos_*"))]
 
 NOT_IMPORTABLE = ("kairos_core.testing", "kairos_core.system.windows", "kairos_deploy.builder.files.sitecustomize")
@@ -111,6 +111,7 @@ def released_signatures(release, directory):
 
 
 @pytest.mark.filterwarnings("ignore:kairos_.* is deprecated:DeprecationWarning")
+@pytest.mark.timeout(600)
 def test_every_released_function_class_and_method_accepts_the_same_arguments(tmp_path):
     released = [each for release in RELEASES for each in released_signatures(release, tmp_path / release).items()]
     assert {"kairos_core.node.gate:Gate", "kairos_fleet.fleet:Fleet"} <= {name for name, _ in released}
