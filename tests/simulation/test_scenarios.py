@@ -18,7 +18,7 @@ from kairos_testing.simulator.scenarios import SCENARIOS, big_network
 from kairos_testing.simulator.trial import TrialReport, play, run_trial
 from kairos_testing.simulator.world import World
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 
 HEAVY = 100
 """Scenarios of this weight or more are too slow to run with many seeds."""

@@ -151,7 +151,7 @@ def test_a_worker_is_not_matched_to_an_etcd_member_of_the_same_name() -> None:
 
 async def test_removal_without_the_k0s_binary_fails_and_keeps_the_saved_state(tmp_path: Path) -> None:
     Disk(HOME, tmp_path).remember(service="", data_directory=DATA_DIRECTORY)
-    (tmp_path / "var/lib/k0s").mkdir(parents=True)
+    (tmp_path / "var/lib/k0s/pki").mkdir(parents=True)
     with pytest.raises(EngineError, match="Put k0s back"):
         await K0sEngine(root=tmp_path).remove()
     assert Disk(HOME, tmp_path).state().data_directory == DATA_DIRECTORY

@@ -25,5 +25,7 @@ async def test_a_cancelled_step_kills_a_self_test_that_hangs_and_ignores_sigterm
     with await asyncio.to_thread(pipe.open) as output:
         step.cancel()
         await asyncio.wait([step])
-        assert select.select([output], [], [], 30)[0], "the self-test is still running"
+        poll = select.poll()
+        poll.register(output, select.POLLIN)
+        assert poll.poll(30_000), "the self-test is still running"
         assert output.read() == ""  # the pipe ends when its writer does
