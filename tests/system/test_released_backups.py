@@ -25,11 +25,10 @@ RELEASES = {"0.3.0": "672f4b32", "0.4.0": "52c48c7f"}
 FILE = "/var/lib/saved.backup"
 
 
-async def start_cluster(node, network, distribution, program="kairos"):
+async def start_cluster(node, network, distribution, sections, program="kairos"):
     await distribution.install(node)
     node.path(KEY["KAIROS_OPERATOR_KEY"]).write_text(network.operator_key)
     agent = Agent(node, program)
-    sections = distribution.sections(elects=False)
     agent.configure(network.cloud_config(sections=sections, plugins={"engine": distribution.engine}))
     await agent.start()
     await until([agent], are_ready, TIMEOUT, "Kubernetes is ready")
@@ -42,9 +41,12 @@ async def test_a_released_backup_brings_its_version_of_kubernetes_back(forks, tm
     wheels = await asyncio.to_thread(build_released_wheels, RELEASES[release], tmp_path / "release")
     released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
     network = Network.new(1, operator=True)
+    sections = older.sections(elects=False)
+    # A restore needs the same settings of kubeadm. Those of the other engines name the release.
+    newer_sections = sections if newer.engine == "kubeadm" else newer.sections(elects=False)
     async with Lab(2, forks=forks, containers=True) as lab, logs_on_failure(lab):
         lost, new = lab.machines
-        kubectl = await start_cluster(lost, network, newer, released)
+        kubectl = await start_cluster(lost, network, newer, newer_sections, released)
         await kubectl.run("create", "configmap", "kept")
 
         async def back_up(*words):
@@ -55,7 +57,7 @@ async def test_a_released_backup_brings_its_version_of_kubernetes_back(forks, tm
         new.path(FILE).write_bytes(lost.path(FILE).read_bytes())
         await lost.power_off()
 
-        kubectl = await start_cluster(new, network, older)
+        kubectl = await start_cluster(new, network, older, sections)
         print(await kairos(new, "restore", FILE, "--from", str(newer.directory), "--force", "--yes"))
         await kubectl.get("configmap", "kept")
         assert newer.version.partition("+")[0] in await kubectl.run("get", "--raw=/version")
