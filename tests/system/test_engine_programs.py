@@ -165,7 +165,12 @@ async def a_node_is_read_drained_and_uncordoned(program, kubeconfig):
     assert await kubectl.labelled_nodes(label) == [name]
     await kubectl.uncordon(name, label)
     assert await kubectl.labelled_nodes(label) == []
-    assert await kubectl.node(name) == usual
+
+    async def is_as_usual():
+        if (node := await kubectl.node(name)) != usual:
+            raise LabError(f"{node} is not {usual}")
+
+    await eventually(is_as_usual, 120)  # k0s labels its nodes once a minute
     reported = await run_program(*kubectl.command, "get", "node", name, "--output=json")
     kubelet = yaml.safe_load(reported[1])["status"]["nodeInfo"]["kubeletVersion"]
     assert version_numbers(kubelet) == version_numbers(program.version)

@@ -109,8 +109,13 @@ async def new_phone(site, name, profile, root):
 
 
 async def master_of(site):
-    nodes = (await site.sh("kubectl get nodes")).stdout
-    name = next(line.split()[0] for line in nodes.splitlines() if "control-plane" in line)
+    async def labeled():
+        nodes = (await site.sh("kubectl get nodes")).stdout
+        if not (found := re.search(r"^(\S+) .*control-plane", nodes, re.MULTILINE)):
+            raise LabError(f"no node has the role control-plane: {nodes}")
+        return found[1]
+
+    name = await eventually(labeled, 120)  # k0s labels its nodes once a minute
     return next(each for each in site.machines if each.name == name)
 
 
