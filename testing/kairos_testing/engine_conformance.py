@@ -146,17 +146,17 @@ class Conformance:
         assert found == networks, f"a new master must inherit the networks {networks}, but has {found}"
 
     async def _check_deleted_node(self, kubeconfig: str) -> None:
-        async def request(method: str) -> tuple[int, bytes]:
+        async def request(method: str) -> tuple[int, str]:
             line = f"{method} /api/v1/nodes/{self.plan.node_name}"
             try:
                 return await request_server(parse_kubeconfig(kubeconfig), line, {})
             except OSError:  # k3s exits when its node, and with it its etcd member, is deleted
-                return 0, b""
+                return 0, ""
 
         for _ in range(2):  # a kubelet that has just started registers its node, but only once
             assert (await request("DELETE"))[0] == 200, "the kubeconfig must be an administrator's"
             async with asyncio.timeout(self.patience):  # a finalizer of k3s keeps the node for a while
-                while b'"deletionTimestamp"' in (await request("GET"))[1]:  # noqa: ASYNC110
+                while '"deletionTimestamp"' in (await request("GET"))[1]:  # noqa: ASYNC110
                     await asyncio.sleep(POLL)
             status = await self.make().status()
             if (await request("GET"))[0] != 200:
