@@ -36,6 +36,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
 
     api: ClassVar[Api]
     authority: ClassVar[str]
+    server: _Listener
     timeout = IDLE_TIMEOUT
     disable_nagle_algorithm = True  # as in Go; otherwise a body would wait for the acknowledgement of its headers
     protocol_version = "HTTP/1.1"
@@ -77,7 +78,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         is_chunked = self.request_version == "HTTP/1.1"
         self.send_header(*(("Transfer-Encoding", "chunked") if is_chunked else ("Connection", "close")))
         self.end_headers()
-        for event in collection.watch(query):
+        for event in collection.watch(query, lambda: self.server.is_open):
             line = f"{_encode(event)}\n".encode()
             self.wfile.write(b"%x\r\n%b\r\n" % (len(line), line) if is_chunked else line)
         if is_chunked:
@@ -253,6 +254,7 @@ class _Listener(http.server.ThreadingHTTPServer):
 
     def __init__(self, address: tuple[str, int], handler: type[_ApiHandler]) -> None:
         self._connections: dict[int, socket.socket] = {}
+        self.is_open = True
         super().__init__(address, handler)
 
     def finish_request(self, request: Any, client_address: Any) -> None:
@@ -268,6 +270,7 @@ class _Listener(http.server.ThreadingHTTPServer):
         for connection in list(self._connections.values()):
             with suppress(OSError):
                 socket.socket.shutdown(connection, socket.SHUT_RDWR)  # SSLSocket's would disturb the reading thread
+        self.is_open = False
 
     def server_bind(self) -> None:
         keep_to_loopback(self.socket)

@@ -89,14 +89,14 @@ class Collection:
             metadata["continue"] = f"{metadata['resourceVersion']} {keys[limit - 1]}"
         return {"metadata": metadata, "items": [objects[key] for key in keys[:limit]]}
 
-    def watch(self, query: str) -> Iterator[Any]:
-        """Yield the events after the query's version, until its time is up."""
+    def watch(self, query: str, is_open: Callable[[], bool] = lambda: True) -> Iterator[Any]:
+        """Yield the events after the query's version, until its time is up or the server has closed."""
         options = dict(parse_qsl(query))
         is_selected = self._selector(options)
         version = int(options.get("resourceVersion", "0"))
         end = time.monotonic() + int(options.get("timeoutSeconds", "300"))
         poll = POLL if self._store.shared or self._resource == "nodes" else 5 * POLL
-        while (left := end - time.monotonic()) > 0:
+        while is_open() and (left := end - time.monotonic()) > 0:
             writes = self._store.writes
             try:
                 with self._history.lock:
