@@ -146,18 +146,19 @@ class Conformance:
         assert found == networks, f"a new master must inherit the networks {networks}, but has {found}"
 
     async def _check_deleted_node(self, kubeconfig: str) -> None:
-        async def request(method: str) -> tuple[int, str]:
+        async def request(method: str, patch: str = "") -> tuple[int, str]:
             line = f"{method} /api/v1/nodes/{self.plan.node_name}"
+            headers = {"Content-Type": "application/merge-patch+json"} if patch else {}
             try:
-                return await request_server(parse_kubeconfig(kubeconfig), line, {})
+                return await request_server(parse_kubeconfig(kubeconfig), line, headers, patch)
             except OSError:  # k3s exits when its node, and with it its etcd member, is deleted
                 return 0, ""
 
         for _ in range(2):  # a kubelet that has just started registers its node, but only once
             assert (await request("DELETE"))[0] == 200, "the kubeconfig must be an administrator's"
-            async with asyncio.timeout(self.patience):  # a finalizer of k3s keeps the node for a while
-                while '"deletionTimestamp"' in (await request("GET"))[1]:  # noqa: ASYNC110
-                    await asyncio.sleep(POLL)
+            # k3s v1.21 does not remove its own etcd member, so its finalizer would keep the node.
+            if '"deletionTimestamp"' in (await request("GET"))[1]:
+                await request("PATCH", '{"metadata": {"finalizers": null}}')
             status = await self.make().status()
             if (await request("GET"))[0] != 200:
                 break
