@@ -1,4 +1,4 @@
-"""Orders the masters, so that all members agree on the one that spreads pods and answers requests."""
+"""Keeps a released name. Use `JobHost.online_masters`."""
 
 from __future__ import annotations
 
@@ -6,6 +6,5 @@ from kairos_core import JobHost, PeerId
 
 
 def online_masters(host: JobHost) -> list[PeerId]:
-    """Return the masters that are online, the responsible one first."""
-    masters = host.cluster.masters if host.cluster else ()
-    return sorted(peer for peer in masters if peer == host.me.peer or host.is_alive(peer))
+    """Return the masters that are online, the acting one first."""
+    return host.online_masters()

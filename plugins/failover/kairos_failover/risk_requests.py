@@ -12,7 +12,6 @@ from contextlib import suppress
 
 from kairos_core import Drop, Finding, JobHost, KairosError, ProtocolError, Severity
 from kairos_failover.job import answer_request
-from kairos_failover.online_masters import online_masters
 from kairos_failover.risks import CHECK, MAX_OF_MACHINE
 from kairos_failover.settings import NAME
 from kairos_sdk.findings import read_details
@@ -36,7 +35,7 @@ async def read_findings(host: JobHost, machine: str) -> list[Finding]:
     request = {"request": "risks", "machine": machine}
     with suppress(TimeoutError):
         async with asyncio.timeout(TOTAL_TIME):
-            for master in online_masters(host):
+            for master in host.online_masters():
                 try:
                     if master == host.me.peer:
                         return _findings_in(await answer_request(host, request))
