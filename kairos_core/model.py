@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from enum import StrEnum
 from functools import lru_cache, wraps
 from ipaddress import ip_address
@@ -320,6 +320,28 @@ class Command(Remedy):
         return command
 
 
+class Cause(StrEnum):
+    """The events that may explain a kind of finding."""
+
+    NONE = "none"  # nothing else in the cluster, as for a full disk
+    DISRUPTION = "disruption"  # maintenance, or the loss or return of a machine
+    ANY_PROBLEM = "any-problem"  # those, or any other problem, which the health summary therefore names first
+    OFFLINE_MASTER = "offline-master"  # it only repeats that a master does not answer, and has the remedy for that
+    LOST_MACHINE = "lost-machine"  # it only says what the loss of the machine in `subject` has moved or stopped
+
+
+@dataclass(frozen=True, slots=True)
+class FindingKind:
+    """Says when the findings with one code are worth a notification. Declare it beside the check that raises them."""
+
+    code: str
+    _: KW_ONLY
+    delay: float = 120.0  # seconds for which the problem must last; at most an hour. A reboot usually takes less
+    cause: Cause = Cause.DISRUPTION
+    is_per_machine: bool = False  # the same finding on another machine is another problem
+    notifies_as_note: bool = False  # even a note is sent, although it changes no summary and no exit code
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
     """The result of one check. `verdict` is its severity; `remedy` is a command or advice, or "" if none is needed.
@@ -335,8 +357,11 @@ class Finding:
     code: str = field(default="", kw_only=True)  # the kind of problem, such as "backup-too-old"
     subject: str = field(default="", kw_only=True)  # the machine, volume, application or Service that has the problem
     commands: tuple[str, ...] = field(default=(), kw_only=True)  # those that `remedy` names, in its order
+    kind: FindingKind | None = field(default=None, kw_only=True, compare=False)  # sets `code`
 
     def __post_init__(self) -> None:
+        if self.kind is not None:
+            object.__setattr__(self, "code", self.kind.code)
         if isinstance(self.remedy, Remedy):
             object.__setattr__(self, "commands", self.remedy.commands)
             object.__setattr__(self, "remedy", str(self.remedy))

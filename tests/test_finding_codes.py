@@ -58,7 +58,7 @@ def test_every_finding_that_is_not_ok_has_a_code() -> None:
         if function == "Finding" and len(call.args) > 1 and ast.unparse(call.args[1]) != "Severity.OK"
     ]
     assert len(problems) > 100
-    assert [place for place, keywords in problems if not keywords & {"code", None}] == []  # None stands for **details
+    assert [place for place, keywords in problems if not keywords & {"code", "kind", None}] == []  # None: **details
 
 
 def test_the_manual_lists_each_code_once() -> None:

@@ -52,6 +52,17 @@ class MachineShape:
     details: dict[str, str | int] = field(default_factory=dict, kw_only=True)
 
 
+@shape(title="FindingKind")
+class FindingKindShape:
+    """A `FindingKind`: when a finding is worth a notification. `delay` is in seconds."""
+
+    code: str
+    delay: float
+    cause: str
+    is_per_machine: bool
+    notifies_as_note: bool
+
+
 @shape(title="Finding")
 class FindingShape:
     """A `Finding` of the doctor; `verdict` is ok, note or wrong."""
@@ -63,6 +74,7 @@ class FindingShape:
     code: str = field(default="", kw_only=True)
     subject: str = field(default="", kw_only=True)
     commands: list[str] = field(default_factory=list, kw_only=True)
+    kind: FindingKindShape | None = field(default=None, kw_only=True)
 
 
 @shape(title="Activity")
@@ -199,7 +211,8 @@ def activity_document(activity: Activity) -> dict[str, Any]:
 
 def finding_document(finding: Finding) -> dict[str, Any]:
     """Return a finding as JSON types."""
-    return {**_fields_of(finding, FindingShape), "commands": list(finding.commands)}
+    kind = _fields_of(finding.kind, FindingKindShape) if finding.kind else None
+    return {**_fields_of(finding, FindingShape), "commands": list(finding.commands), "kind": kind}
 
 
 def _fields_of(value: object, described: Any) -> dict[str, Any]:

@@ -258,7 +258,7 @@ def test_the_doctor_route_returns_each_finding(agent: ServedNode) -> None:
     agent.control.findings = (Finding("clock", Severity.WRONG, "a day off", "timedatectl set-ntp true"),)
     assert agent.get("/api/v1/doctor") == [
         {"check": "clock", "verdict": "wrong", "message": "a day off", "remedy": "timedatectl set-ntp true"}
-        | {"code": "", "subject": "", "commands": []}
+        | {"code": "", "subject": "", "commands": [], "kind": None}
     ]
 
 
