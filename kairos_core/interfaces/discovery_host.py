@@ -68,6 +68,10 @@ class RelayHints:
 class DiscoveryResources:
     """The `DiscoveryHost` features for discovery outside the LAN. Their default implementations provide nothing."""
 
+    has_other_sites: bool = False
+    """A discovery plugin sets this once it knows of a member behind another router, or of a relay. The node's other
+    discovery plugins can read it, to save work that a single LAN does not need."""
+
     @cached_property
     def relay_hints(self) -> RelayHints:
         """The relay addresses that are known to this node. All its discovery plugins share this object."""

@@ -11,6 +11,9 @@ from kairos_discovery_dht.rendezvous import BLOCKED_AFTER, SEARCH_INTERVAL, Rend
 
 SOURCE = "the DHT"
 
+DEFAULT_PORT = 7373
+"""The port of a node whose configuration names none."""
+
 
 class MemberWatch:
     """Passes the node's state to the DHT's state machine, and the listed members back."""
@@ -26,6 +29,7 @@ class MemberWatch:
         self._live = RecordOwners((), host.addresses_of)
         self._known = self._live
         self._knock_turn = 0
+        self._tried_forwards: dict[Address, int] = {}  # with the turn of the last attempt
         self._reported: frozenset[Address] | None = frozenset()
 
     def observe(self, now: float, unix_now: float) -> None:
@@ -45,6 +49,7 @@ class MemberWatch:
             rendezvous.search(now)
             self.moved.set()
         self._knock(unix_now)
+        self._try_forwarded_ports()
 
     def _knock(self, unix_now: float) -> None:
         """Hole-punch to the listed nodes that do not answer.
@@ -60,6 +65,25 @@ class MemberWatch:
             for record in self._rendezvous.listed():
                 if record.address is not None and not self._live.own(record):
                     self._host.knock(record.address)
+
+    def _try_forwarded_ports(self) -> None:
+        """Knock at the nodes' own port of each other site that does not answer, once in each turn.
+
+        A router that changes source ports hides a forwarded port from the DHT, so no record names it.
+        """
+        own_hosts = self._rendezvous.external_hosts
+        ports = {DEFAULT_PORT} if self._host.is_bridge else {DEFAULT_PORT, self._host.port}
+        forwards: set[Address] = set()
+        for record in self._rendezvous.listed():
+            if record.address is None or record.address.is_ipv6 or record.address.host in own_hosts:
+                continue
+            self._host.has_other_sites = True
+            if record.address.port not in ports and not is_of_bridge(record) and not self._live.own(record):
+                forwards.update(Address(record.address.host, port) for port in ports)
+        for address in forwards:
+            if self._tried_forwards.get(address) != self._knock_turn:
+                self._host.knock(address)
+        self._tried_forwards = dict.fromkeys(forwards, self._knock_turn)
 
     def report(self, *, is_reading: bool) -> None:
         """Tell the node which listed members have not answered. `is_reading`: there may be more."""

@@ -1,11 +1,12 @@
 """Which of the members in the DHT are reported as not answering, and get hole-punching datagrams."""
 
 import pytest
+from kairos_discovery_dht.address_record import Record
 from kairos_discovery_dht.member_watch import MemberWatch
 from kairos_discovery_dht.policy import PUBLIC
 from kairos_discovery_dht.record_ids import record_ids
 
-from kairos_core import PeerId
+from kairos_core import Address, PeerId
 from kairos_core.interfaces.discovery_host import DiscoveryResources
 
 ME, OTHER = PeerId(b"m" * 32), PeerId(b"o" * 32)
@@ -18,6 +19,7 @@ class Node(DiscoveryResources):
     local_hosts = addresses = reported = knocked = ()
     is_bridge = is_waiting = False
     is_alone = True
+    port = 7373
 
     def addresses_of(self, peer):
         return self.addresses
@@ -100,6 +102,18 @@ def test_a_node_with_peers_keeps_knocking_once_a_minute(scene):
     for second in range(300):
         scene.watch.observe(scene.net.now + second, 6000.0 + second)
     assert scene.node.knocked == (other.address,) * 5
+
+
+def test_a_forwarded_port_is_tried_if_another_sites_router_has_changed_the_port(scene, monkeypatch):
+    records = [Record(record_ids(OTHER, is_bridge=False)[0], 1, Address(scene.host.address.host, 40000))]
+    monkeypatch.setattr(scene.host.rendezvous, "listed", lambda: records)
+    scene.unanswered()
+    assert not scene.node.has_other_sites
+    records[0] = Record(records[0].who, 2, Address("203.0.113.9", 40000))
+    scene.unanswered()
+    scene.unanswered()
+    assert [each for each in scene.node.knocked if each.port == 7373] == [Address("203.0.113.9", 7373)]
+    assert scene.node.has_other_sites
 
 
 def test_a_new_local_address_starts_a_lookup_at_once(scene):
