@@ -327,7 +327,6 @@ class Cause(StrEnum):
     DISRUPTION = "disruption"  # maintenance, or the loss or return of a machine
     ANY_PROBLEM = "any-problem"  # those, or any other problem, which the health summary therefore names first
     OFFLINE_MASTER = "offline-master"  # it only repeats that a master does not answer, and has the remedy for that
-    LOST_MACHINE = "lost-machine"  # it only says what the loss of the machine in `subject` has moved or stopped
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,10 +12,10 @@ from kairos_app.control.interface import NodeStatus
 from kairos_app.control.machine_table import MachineTable
 from kairos_app.control.peer_paths import find_paths
 from kairos_app.doctor.network_conflicts import examine_host_networks
-from kairos_app.health.cluster_checks import ClusterFacts, configuration_advice, examine
+from kairos_app.health.cluster_checks import CLOCK_SKEW, ClusterFacts, configuration_advice, examine
 from kairos_app.health.duplicate_nodes import examine_addresses, examine_copies, examine_namesakes
 from kairos_app.health.etcd_latency import examine_distance, examine_etcd_size
-from kairos_app.health.ledger_usage import examine_refused, quota_warning
+from kairos_app.health.ledger_usage import ENTRY_NOT_PUBLISHED, examine_refused, quota_warning
 from kairos_app.health.listed_members import examine_listed
 from kairos_app.health.peer_paths import examine_paths
 from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, left_out
@@ -29,7 +29,7 @@ from kairos_core.health.situation import Situation
 from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network
 from kairos_core.interfaces.job import Activity, Job, Metric
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Cause, Finding, FindingKind, Severity
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
 
@@ -42,6 +42,16 @@ _T = TypeVar("_T")
 
 _NAT = "NAT"
 """The name of the discovery check whose message appears in the status."""
+
+_NETWORK_FAILED = FindingKind("network-failed", is_per_machine=True)
+_STATE_NOT_SAVED = FindingKind("state-not-saved", cause=Cause.NONE, is_per_machine=True)
+_LEDGER_NOT_SAVED = FindingKind("ledger-not-saved", cause=Cause.NONE, is_per_machine=True)
+_ORDERS_NOT_SAVED = FindingKind("orders-not-saved", cause=Cause.NONE, is_per_machine=True)
+_LEDGER_DAMAGED = FindingKind("ledger-damaged", is_per_machine=True)
+_API_BALANCER_FAILED = FindingKind("api-balancer-failed", is_per_machine=True)
+_JOB_FAILED = FindingKind("job-failed", is_per_machine=True)
+_DISCOVERY_FAILED = FindingKind("discovery-failed", is_per_machine=True)
+_CHECK_FAILED = FindingKind("check-failed", is_per_machine=True)
 
 
 class NodeReport:
@@ -156,7 +166,7 @@ class NodeReport:
         """Return the findings that the status shows below its summary."""
         found = list(map(configuration_advice, self._node.parts.warnings))
         if clock := self._driver.clock.warning:
-            found.append(Finding("clock", Severity.WRONG, clock, code="clock-skew"))
+            found.append(Finding("clock", Severity.WRONG, clock, kind=CLOCK_SKEW))
         return [*found, *of_machines, *left_out(situation, _findings_of(self._node.parts.jobs)), *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
@@ -202,16 +212,16 @@ class NodeReport:
         node = self._node
         refusal = self._reconciler.refusal
         found = [
-            _error(self._reconciler.attachments.error, code="network-failed"),
-            _error(self._reconciler.save_error, code="state-not-saved"),
-            _error(refusal, code="entry-not-published"),
+            _error(self._reconciler.attachments.error, kind=_NETWORK_FAILED),
+            _error(self._reconciler.save_error, kind=_STATE_NOT_SAVED),
+            _error(refusal, kind=ENTRY_NOT_PUBLISHED),
             *examine_refused(each for each in self._driver.replica.refused if each.reason != refusal),
-            _error(self._driver.store_error, code="ledger-not-saved"),
-            _error(node.trust.save_error if node.trust else None, code="orders-not-saved"),
-            _error(self._driver.store_damage, code="ledger-damaged"),
-            _error(self._failover.error, code="api-balancer-failed"),
-            *(_error(error, code="job-failed", subject=name) for name, error in node.jobs.errors.items()),
-            *(_error(error, code="discovery-failed", subject=name) for name, error in node.discovery_errors.items()),
+            _error(self._driver.store_error, kind=_LEDGER_NOT_SAVED),
+            _error(node.trust.save_error if node.trust else None, kind=_ORDERS_NOT_SAVED),
+            _error(self._driver.store_damage, kind=_LEDGER_DAMAGED),
+            _error(self._failover.error, kind=_API_BALANCER_FAILED),
+            *(_error(error, kind=_JOB_FAILED, subject=name) for name, error in node.jobs.errors.items()),
+            *(_error(error, kind=_DISCOVERY_FAILED, subject=name) for name, error in node.discovery_errors.items()),
         ]
         return [each for each in found if each.message]
 
@@ -269,8 +279,8 @@ class NodeReport:
         return self._node.enrollment.waiting if self._node.enrollment else None
 
 
-def _error(message: str | None, *, code: str, subject: str = "") -> Finding:
-    return Finding("warnings", Severity.WRONG, message or "", code=code, subject=subject)
+def _error(message: str | None, *, kind: FindingKind, subject: str = "") -> Finding:
+    return Finding("warnings", Severity.WRONG, message or "", kind=kind, subject=subject)
 
 
 def _membership_activities(situation: Situation) -> list[Activity]:
@@ -294,9 +304,7 @@ def _findings_of(providers: Mapping[str, Network | Discovery | Job]) -> Iterator
         except Exception as error:  # a bug in a plugin must not hide the other findings
             logger.exception("the health checks of the plugin %s failed", name)
             message = f"the plugin's health check failed with {error!r}"
-            findings = [
-                Finding(name, Severity.WRONG, message, "see the agent's log", code="check-failed", subject=name)
-            ]
+            findings = [Finding(name, Severity.WRONG, message, "see the agent's log", kind=_CHECK_FAILED, subject=name)]
         yield from findings
 
 

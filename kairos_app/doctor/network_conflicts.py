@@ -14,13 +14,17 @@ from kairos_core.config.cidr_overlap import KubernetesRange, kubernetes_ranges, 
 from kairos_core.errors import KairosError
 from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.host.netlink import InterfaceAddress, interface_addresses
-from kairos_core.model import Command, Finding, Remedy, Role, Severity
+from kairos_core.model import Command, Finding, FindingKind, Remedy, Role, Severity
 from kairos_core.registry.builtin_names import has_ranges_in_plugin, neighbour_elastic_ips
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.node_ip import wanted_addresses
 
 _SHOWN = 4
 """Maximum number of local networks listed in a message."""
+
+_NETWORK_OVERLAP = FindingKind("network-overlap", is_per_machine=True)
+_NODE_IP_MISSING = FindingKind("node-ip-missing", is_per_machine=True)
+_NO_SERVICE_ROUTE = FindingKind("no-service-route", is_per_machine=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +82,7 @@ def _lan(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Fin
                     Severity.WRONG,
                     message,
                     remedy,
-                    code="network-overlap",
+                    kind=_NETWORK_OVERLAP,
                     subject=f"{network} {address.interface} {other.who}",
                 )
 
@@ -110,7 +114,7 @@ def _node_ip(config: Config, around: HostNetworks) -> Iterator[Finding]:
                 Severity.WRONG,
                 message,
                 "set --node-ip to an address that `ip address` shows, or remove the flag",
-                code="node-ip-missing",
+                kind=_NODE_IP_MISSING,
                 subject=host,
             )
 
@@ -128,9 +132,7 @@ def _services(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterato
             remedy = Remedy(
                 Command(f"ip route add {network} dev {lan}"), "  # to keep it, add it to the network configuration"
             )
-            yield Finding(
-                "default route", Severity.NOTE, message, remedy, code="no-service-route", subject=str(network)
-            )
+            yield Finding("default route", Severity.NOTE, message, remedy, kind=_NO_SERVICE_ROUTE, subject=str(network))
 
 
 def _is_routed(host: str) -> bool:

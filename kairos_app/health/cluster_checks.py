@@ -19,7 +19,7 @@ from kairos_core.cluster.election import JOIN_ONLY, guarantee, is_stranded, larg
 from kairos_core.cluster.paxos import read_quorum
 from kairos_core.cluster.view import Phase, View
 from kairos_core.health.situation import Situation
-from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Role, Severity
+from kairos_core.model import Cause, Command, EngineState, Finding, FindingKind, PeerId, Remedy, Role, Severity
 
 RESTORE = Command("kairos restore")
 
@@ -28,6 +28,15 @@ MAX_MACHINES = 3
 
 _START = Command("kairos start")
 _NEW_GENERATION = Command("kairos cluster new-generation")
+
+_ELECTION_STATE_LOST = FindingKind("election-state-lost", is_per_machine=True)
+_FIRST_MASTER_OFFLINE = FindingKind("first-master-offline", cause=Cause.OFFLINE_MASTER)
+_MASTERS_OFFLINE = FindingKind("masters-offline", cause=Cause.OFFLINE_MASTER)
+_KUBERNETES_FAILED = FindingKind("kubernetes-failed", cause=Cause.ANY_PROBLEM)
+_MORE_KUBERNETES_FAILED = FindingKind("more-kubernetes-failed", cause=Cause.ANY_PROBLEM)
+_OLD_CONTROL_PLANE = FindingKind("old-control-plane", is_per_machine=True)
+CLOCK_SKEW = FindingKind("clock-skew", cause=Cause.NONE, is_per_machine=True)
+_PLUGINS_BROKEN = FindingKind("plugins-broken", is_per_machine=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,10 +148,10 @@ def _memory(it: ClusterFacts) -> Finding | None:
     if is_stranded(it.view, it.spec.rules):
         message += f"; {len(it.view.voters() - {it.view.me})} other voters are too few to recover it from"
         return Finding(
-            "memory", verdict, message, Remedy("add a machine, or: ", _NEW_GENERATION), code="election-state-lost"
+            "memory", verdict, message, Remedy("add a machine, or: ", _NEW_GENERATION), kind=_ELECTION_STATE_LOST
         )
     return Finding(
-        "memory", verdict, message, Remedy("start the other voting nodes: ", _START), code="election-state-lost"
+        "memory", verdict, message, Remedy("start the other voting nodes: ", _START), kind=_ELECTION_STATE_LOST
     )
 
 
@@ -193,7 +202,7 @@ def _initialiser(it: ClusterFacts) -> Finding | None:
         if not view.alive - {view.me}:  # with no third machine, either of the two may be the disconnected one
             remedy = Remedy(f"check this machine's cable, then {name}; if that machine is permanently lost: ", RESTORE)
         return Finding(
-            "first master", verdict, f"{name} does not answer{rest}", remedy, code="first-master-offline", subject=name
+            "first master", verdict, f"{name} does not answer{rest}", remedy, kind=_FIRST_MASTER_OFFLINE, subject=name
         )
     return Finding("first master", Severity.OK, f"{name} is online")
 
@@ -226,13 +235,13 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
             Severity.WRONG,
             message,
             Remedy("restart it; if it is permanently lost: ", RESTORE),
-            code="masters-offline",
+            kind=_MASTERS_OFFLINE,
         )
     if silent:
         delays = (master_replacement.delay(it.view, p, it.spec.patience) for p in listed if it.situation.is_silent(p))
         after = _obstacle(it) or f"it is replaced after {min(delays):.0f} s if another node is free"
         message = f"{', '.join(silent)} does not answer; {after}"
-        return Finding("further masters", Severity.WRONG, message, "restart it", code="masters-offline")
+        return Finding("further masters", Severity.WRONG, message, "restart it", kind=_MASTERS_OFFLINE)
     if len(listed) < decision.masters:
         message = f"{len(listed)} of {decision.masters} additional masters are assigned"
         return Finding(
@@ -280,10 +289,10 @@ def _engines(it: ClusterFacts) -> Iterator[Finding]:
         name = it.name_of(peer)
         message = f"{name}: {it.view.reports[peer].message}"
         remedy = Remedy(f"on {name}: ", Command("kairos doctor"))
-        yield Finding("other nodes", Severity.WRONG, message, remedy, code="kubernetes-failed", subject=name)
+        yield Finding("other nodes", Severity.WRONG, message, remedy, kind=_KUBERNETES_FAILED, subject=name)
     if (more := len(failed) - MAX_MACHINES) > 0:
         message = f"Kubernetes has failed on {more} more of the machines"
-        yield Finding("other nodes", Severity.WRONG, message, Command("kairos status"), code="more-kubernetes-failed")
+        yield Finding("other nodes", Severity.WRONG, message, Command("kairos status"), kind=_MORE_KUBERNETES_FAILED)
 
 
 def _held(it: ClusterFacts) -> Finding | None:
@@ -295,7 +304,7 @@ def _held(it: ClusterFacts) -> Finding | None:
     if served == decision.cluster_id and not it.actions.is_held:  # a current master waits for something else
         return None
     remedy = Command(f"kairos cluster adopt {decision.cluster_id}")
-    return Finding("this disk", Severity.WRONG, it.actions.message, remedy, code="old-control-plane")
+    return Finding("this disk", Severity.WRONG, it.actions.message, remedy, kind=_OLD_CONTROL_PLANE)
 
 
 def _engine(it: ClusterFacts) -> Finding | None:
@@ -307,7 +316,7 @@ def _engine(it: ClusterFacts) -> Finding | None:
         return None
     remedy = Command("kairos engine logs")
     name = it.name_of(it.view.me)
-    return Finding("Kubernetes", Severity.WRONG, it.actions.message, remedy, code="kubernetes-failed", subject=name)
+    return Finding("Kubernetes", Severity.WRONG, it.actions.message, remedy, kind=_KUBERNETES_FAILED, subject=name)
 
 
 def _forced(it: ClusterFacts) -> Finding | None:
@@ -324,7 +333,7 @@ def _forced(it: ClusterFacts) -> Finding | None:
 
 def _clock(it: ClusterFacts) -> Finding | None:
     if it.clock:
-        return Finding("clock", Severity.WRONG, it.clock, Command("timedatectl set-ntp true"), code="clock-skew")
+        return Finding("clock", Severity.WRONG, it.clock, Command("timedatectl set-ntp true"), kind=CLOCK_SKEW)
     if not it.agreeing_clocks:
         return None
     others = "1 other machine" if it.agreeing_clocks == 1 else f"{it.agreeing_clocks} other machines"
@@ -339,7 +348,7 @@ def _plugins(it: ClusterFacts) -> Finding | None:
             Severity.WRONG,
             f"these plugins cannot be loaded: {'; '.join(broken)}",
             Command("kairos plugins list"),
-            code="plugins-broken",
+            kind=_PLUGINS_BROKEN,
         )
     return Finding("plugins", Severity.OK, f"{len(it.plugins)} are installed")
 

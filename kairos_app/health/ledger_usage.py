@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.ledger.quota import MAKES_ROOM
-from kairos_core.model import Finding, PeerId, Severity
+from kairos_core.model import Finding, FindingKind, PeerId, Severity
 from kairos_core.node.refused_entries import RefusedEntry
 
 WARN_AT = 0.8
@@ -14,6 +14,8 @@ WARN_AT = 0.8
 
 REDUCE = "Remove some of the things that this entry lists, or free space if the ledger is full. Otherwise, report a bug"
 """The advice for an entry that does not fit."""
+
+ENTRY_NOT_PUBLISHED = FindingKind("entry-not-published", is_per_machine=True)
 
 
 def quota_warning(ledger: Ledger, me: PeerId, name_of: Callable[[PeerId], str]) -> Finding | None:
@@ -44,7 +46,7 @@ def examine_refused(refused: Iterable[RefusedEntry]) -> list[Finding]:
             Severity.WRONG,
             f"the other machines lack the current {bucket!r} entry of this machine: {reason}",
             REDUCE,
-            code="entry-not-published",
+            kind=ENTRY_NOT_PUBLISHED,
             subject=bucket,
         )
         for bucket, reason in sorted(reasons.items())

@@ -11,7 +11,7 @@ from kairos_core.cluster import fencing
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
 from kairos_core.health.situation import Situation
-from kairos_core.model import Command, Finding, PeerId, Remedy, Role, Severity
+from kairos_core.model import Command, Finding, FindingKind, PeerId, Remedy, Role, Severity
 from kairos_sdk.text import clean, format_age
 
 ONE_CLUSTER = "one cluster"
@@ -21,6 +21,8 @@ MAX_SHOWN = 4
 """The most clusters in one finding. Any member can claim a cluster of its own."""
 
 _SAVE_FIRST = "before you give up a cluster, save its data: its workloads stop"
+
+_FENCED_OFF = FindingKind("fenced-off", is_per_machine=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +61,7 @@ def rival_clusters(it: Situation, ours: Decision, fenced_by: Decision | None) ->
     message += f"New machines join {clusters[0].id}"
     if fenced_by is not None:
         message += "; this machine's cluster is fenced off, but keeps running"
-        return Finding(ONE_CLUSTER, Severity.WRONG, message, remedy, code="fenced-off")
+        return Finding(ONE_CLUSTER, Severity.WRONG, message, remedy, kind=_FENCED_OFF)
     return Finding(ONE_CLUSTER, Severity.WRONG, message, remedy, code="others-fenced-off")
 
 

@@ -14,7 +14,7 @@ from enum import StrEnum
 from kairos_app.health.rival_clusters import ONE_CLUSTER
 from kairos_core.cluster.view import Phase, Report, View
 from kairos_core.health.situation import FEW_SILENT, Situation
-from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Role, Severity
+from kairos_core.model import Cause, Command, EngineState, Finding, PeerId, Remedy, Role, Severity
 
 NETWORK = "network"
 """The `check` name of the summary."""
@@ -29,12 +29,6 @@ OUTAGES = "outages"
 """The `check` name for the problems of users' applications. The cluster works, so they do not change the summary."""
 
 _NO_MASTER = ", so the cluster has no master: running pods continue, but no new ones can start"
-
-_OF_MASTERS = frozenset(("first master", "further masters"))
-"""The checks whose remedy covers an unresponsive master."""
-
-_CONSEQUENCES = frozenset(("Kubernetes", "other nodes"))
-"""The checks whose failure may be caused by another problem, such as a network that passes no traffic."""
 
 LOOK_AT_CABLE = "check its cable or Wi-Fi first; if that works, check the other machines"
 WATCH = Command("kairos status --watch")
@@ -80,11 +74,15 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
     wrong = _problems_of_cluster(findings)
     if not wrong:
         return _progress(it)
-    first = min(wrong, key=lambda each: each.check in _CONSEQUENCES)
+    first = min(wrong, key=lambda each: _has_cause(each, Cause.ANY_PROBLEM))
     message = first.message
     if len(wrong) > 1:
         message += f" (and {len(wrong) - 1} more: kairos doctor)"
     return replace(first, check=NETWORK, message=message)
+
+
+def _has_cause(finding: Finding, cause: Cause) -> bool:
+    return finding.kind is not None and finding.kind.cause is cause
 
 
 def _problems_of_cluster(findings: Iterable[Finding]) -> list[Finding]:
@@ -204,7 +202,7 @@ def _remedy_for_silence(it: Situation, findings: Sequence[Finding]) -> str:
         return "first check what the unreachable machines share: power, a switch, a network"
     if silent & it.masters:
         for each in findings:
-            if each.check in _OF_MASTERS and each.remedy:
+            if _has_cause(each, Cause.OFFLINE_MASTER):
                 return Remedy.of(each)
     who = "it is" if len(silent) == 1 else "they are"
     return Remedy(f"check that {who} running and connected to the network", _if_gone(it))

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from kairos_core import Engine, Finding, Severity
+from kairos_core import Cause, Engine, Finding, FindingKind, Severity
 from kairos_core.model import Command, Remedy
 from kairos_sdk.text import format_size
 
@@ -28,6 +28,9 @@ RECOVERY_SHARE = 0.02
 
 _AMPLE_SHARE = 0.5
 """The free share above which the kubelet's configuration files are not read."""
+
+_DISK_NEARLY_FULL = FindingKind("disk-nearly-full", cause=Cause.NONE, is_per_machine=True)
+_DISK_FEW_INODES = FindingKind("disk-few-inodes", cause=Cause.NONE, is_per_machine=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,7 +128,7 @@ def _space_finding(machine: str, disk: DiskSpace, enough: int) -> Finding:
     )
     message = f"the disk {disk.mount_point} of {machine} is nearly full: {free}"
     subject = f"{machine} {disk.mount_point}"
-    return Finding(CHECK, Severity.WRONG, message, remedy, code="disk-nearly-full", subject=subject)
+    return Finding(CHECK, Severity.WRONG, message, remedy, kind=_DISK_NEARLY_FULL, subject=subject)
 
 
 def _inode_finding(machine: str, disk: DiskSpace, enough: int) -> Finding:
@@ -137,4 +140,4 @@ def _inode_finding(machine: str, disk: DiskSpace, enough: int) -> Finding:
     )
     message = f"the disk {disk.mount_point} of {machine} has too many files: {free}"
     subject = f"{machine} {disk.mount_point}"
-    return Finding(CHECK, Severity.WRONG, message, remedy, code="disk-few-inodes", subject=subject)
+    return Finding(CHECK, Severity.WRONG, message, remedy, kind=_DISK_FEW_INODES, subject=subject)

@@ -15,7 +15,7 @@ from typing import Any
 
 from kairos_core.errors import KairosError
 from kairos_core.host.netlink import interface_addresses
-from kairos_core.model import Finding, Severity
+from kairos_core.model import Finding, FindingKind, Severity
 from kairos_core.net.guest_access import INTERNET, NODES, AccessRule, GuestAccess
 from kairos_core.net.prefixes import NEVER_ROUTED, Prefix
 from kairos_core.net.vpn_settings import VpnSettings
@@ -36,6 +36,8 @@ _CONTESTED = "another program keeps changing their nftables table"
 _PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "198.18.0.0/15")))
 _FAMILIES = {4: "ip", 6: "ip6"}
 _PING = {4: "icmp type echo-request", 6: "icmpv6 type echo-request"}
+
+_GUESTS_BLOCKED = FindingKind("guests-blocked", is_per_machine=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,7 +113,7 @@ class GuestFilter:
                 Severity.WRONG,
                 f"WireGuard guests with access rules are blocked: {self._error}",
                 remedy,
-                code="guests-blocked",
+                kind=_GUESTS_BLOCKED,
             )
 
     @staticmethod

@@ -14,7 +14,7 @@ from dataclasses import replace
 from kairos_core.errors import KairosError
 from kairos_core.host import netlink
 from kairos_core.host.lan_interfaces import is_lan_interface
-from kairos_core.model import Command, Finding, Remedy, Severity
+from kairos_core.model import Command, Finding, FindingKind, Remedy, Severity
 from kairos_core.net.prefixes import Prefix
 from kairos_sdk.kernel.contention import Contention
 from kairos_sdk.kernel.diff import Action, Change, History, describe, diff, updated_history
@@ -43,6 +43,11 @@ _CONFLICT_REMEDY = Remedy(
     Command("nft monitor"),
 )
 _log = logging.getLogger(__name__)
+
+_KERNEL_STATE_CONTESTED = FindingKind("kernel-state-contested", is_per_machine=True)
+_NFTABLES_FAILED = FindingKind("nftables-failed", is_per_machine=True)
+_ROUTE_TAKEN = FindingKind("route-taken", is_per_machine=True)
+_KERNEL_CHANGE_FAILED = FindingKind("kernel-change-failed", is_per_machine=True)
 
 
 class KernelReconciler:
@@ -123,7 +128,7 @@ class KernelReconciler:
                     Severity.WRONG,
                     f"another program keeps changing {subject}",
                     _CONFLICT_REMEDY,
-                    code="kernel-state-contested",
+                    kind=_KERNEL_STATE_CONTESTED,
                     subject=str(subject),
                 )
         for name, reason in self.table_failures.items():
@@ -134,7 +139,7 @@ class KernelReconciler:
                     Severity.WRONG,
                     message,
                     "install nftables, and use a kernel with nf_tables",
-                    code="nftables-failed",
+                    kind=_NFTABLES_FAILED,
                     subject=name,
                 )
         rejected: dict[str, list[str]] = {}
@@ -149,7 +154,7 @@ class KernelReconciler:
                     Severity.NOTE,
                     message,
                     "to use the VPN for this subnet, delete the conflicting route",
-                    code="route-taken",
+                    kind=_ROUTE_TAKEN,
                     subject=changes[0],
                 )
             else:
@@ -158,7 +163,7 @@ class KernelReconciler:
                     Severity.WRONG,
                     message,
                     "make this change on the host yourself, or run the agent as root on the host",
-                    code="kernel-change-failed",
+                    kind=_KERNEL_CHANGE_FAILED,
                     subject=changes[0],
                 )
 

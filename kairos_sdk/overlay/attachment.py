@@ -11,7 +11,7 @@ from kairos_core.errors import NetworkError
 from kairos_core.host import netlink
 from kairos_core.host.lan_interfaces import is_tunnel
 from kairos_core.interfaces import NetworkHost
-from kairos_core.model import Attachment, Finding, Severity
+from kairos_core.model import Attachment, Finding, FindingKind, Severity
 from kairos_core.net.prefixes import ConnectedNetwork, Prefix, is_almost_default, is_within
 from kairos_core.net.vpn_settings import VpnSettings
 from kairos_sdk.host.listening_ports import Port, check_ports
@@ -34,6 +34,11 @@ PSK_PURPOSE = "vpn psk"
 _CAP_NET_ADMIN = 12  # linux/capability.h
 
 _log = logging.getLogger(__name__)
+
+_NO_NET_ADMIN = FindingKind("no-net-admin", is_per_machine=True)
+_VPN_OVERLAPS_LAN = FindingKind("vpn-overlaps-lan", is_per_machine=True)
+_VPN_OVERLAPS_ROUTE = FindingKind("vpn-overlaps-route", is_per_machine=True)
+_VPN_HIDES_ROUTE = FindingKind("vpn-hides-route", is_per_machine=True)
 
 
 def preview_attachment(settings: VpnSettings) -> Attachment:
@@ -58,7 +63,7 @@ def check_net_admin(root: Path) -> Finding:
         Severity.WRONG,
         "this process lacks the capability to configure networks (CAP_NET_ADMIN)",
         remedy,
-        code="no-net-admin",
+        kind=_NO_NET_ADMIN,
     )
 
 
@@ -77,7 +82,7 @@ def check_pool(settings: VpnSettings, networks: Iterable[ConnectedNetwork]) -> I
             f"the VPN's addresses {settings.pool} overlap the network {network}, so part of one would be unreachable"
         )
         yield Finding(
-            "VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes", code="vpn-overlaps-lan"
+            "VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes", kind=_VPN_OVERLAPS_LAN
         )
 
 
@@ -106,7 +111,7 @@ def check_routes(settings: VpnSettings, routes: Iterable[netlink.Route]) -> Iter
             Severity.WRONG,
             message,
             "set another p2p.vpn.subnet on all nodes",
-            code="vpn-overlaps-route",
+            kind=_VPN_OVERLAPS_ROUTE,
         )
     else:
         message = f"the VPN's addresses {settings.pool} hide that part of the routed network {other}"
@@ -115,7 +120,7 @@ def check_routes(settings: VpnSettings, routes: Iterable[netlink.Route]) -> Iter
             Severity.NOTE,
             message,
             "if you use the overlapping addresses, set another p2p.vpn.subnet",
-            code="vpn-hides-route",
+            kind=_VPN_HIDES_ROUTE,
         )
 
 

@@ -8,7 +8,7 @@ from kairos_app.health.summary import LOOK_AT_CABLE, judge, left_out, machine_st
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.situation import Situation
-from kairos_core.model import Finding, PeerId, Severity
+from kairos_core.model import Cause, Finding, FindingKind, PeerId, Severity
 
 A, B, C, D, E, LAPTOP = (PeerId(bytes([number]) * 32) for number in range(1, 7))
 NAMES = {A: "a", B: "b", C: "c", D: "d", E: "e"}
@@ -77,7 +77,8 @@ def test_the_summary_shows_a_failed_doctor_check_with_its_fix() -> None:
 
 def test_the_summary_reports_the_root_cause_instead_of_the_kubernetes_failure() -> None:
     tunnel = Finding("VPN tunnel", Severity.WRONG, "the data plane has ended 9 times", "see the log")
-    engine = Finding("Kubernetes", Severity.WRONG, "CA certs: timed out", "kairos engine logs")
+    kind = FindingKind("kubernetes-failed", cause=Cause.ANY_PROBLEM)
+    engine = Finding("Kubernetes", Severity.WRONG, "CA certs: timed out", "kairos engine logs", kind=kind)
     assert judge(HEALTHY, (engine, tunnel)).message.startswith(tunnel.message)
 
 

@@ -24,7 +24,7 @@ groups:
 
       - alert: KairosMachineFailed
         expr: count by (job, machine) (kairos_machine_state{state="failed"})
-        for: 5m
+        for: 2m
         labels: {severity: critical}
         annotations:
           summary: "Kubernetes has failed on {{ $labels.machine }}."

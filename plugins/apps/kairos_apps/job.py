@@ -22,7 +22,18 @@ from kairos_apps.listing import (
     responsible_master,
 )
 from kairos_apps.settings import AppSettings
-from kairos_core import ControlError, EngineState, Finding, Job, JobHost, PeerService, Severity, Stream
+from kairos_core import (
+    Cause,
+    ControlError,
+    EngineState,
+    Finding,
+    FindingKind,
+    Job,
+    JobHost,
+    PeerService,
+    Severity,
+    Stream,
+)
 from kairos_core.host.lan_addresses import lan_addresses
 from kairos_core.model import Command
 from kairos_sdk.text import clean
@@ -33,6 +44,8 @@ if TYPE_CHECKING:
 
 _OUTAGES = "outages"
 """The check for a problem of one application. The health summary ignores it, even if it is wrong."""
+
+_CA_EXPIRING = FindingKind("https-ca-expiring", cause=Cause.NONE)
 
 
 class AppsJob(Job):
@@ -131,7 +144,8 @@ def _problems_in(entry: Mapping[str, Any]) -> Iterator[Finding]:
             is_wrong = isinstance(reported, dict) and reported.get("is_wrong") is True
             verdict = Severity.WRONG if is_wrong else Severity.NOTE
             check = _OUTAGES if is_wrong and details["subject"] else "applications"
-            yield Finding(check, verdict, clean(message, 400), remedy, **details)
+            kind = _CA_EXPIRING if details["code"] == _CA_EXPIRING.code else None
+            yield Finding(check, verdict, clean(message, 400), remedy, kind=kind, **details)
 
 
 def _count(entry: Mapping[str, Any], state: str) -> int:

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import Finding, JobHost, KairosError, Metric, Severity, Stream
+from kairos_core import Finding, FindingKind, JobHost, KairosError, Metric, Severity, Stream
 from kairos_core.model import Command, Remedy
 from kairos_images.catalog import CURRENT, Image, distinct, read_images
 from kairos_images.fetcher import Fetcher
@@ -40,6 +40,8 @@ MAX_PROBLEMS = 15
 
 MAX_TEXT = 250
 """Bytes of each problem."""
+
+_REGISTRY_FAILED = FindingKind("registry-failed", is_per_machine=True)
 
 
 class Library:
@@ -95,7 +97,7 @@ class Library:
     def findings(self) -> Iterator[Finding]:
         """Yield the problems of this node's registry, and of the cluster's tags."""
         if self._registry.problem:
-            yield Finding(NAME, Severity.WRONG, self._registry.problem, Command("ss -ltnp"), code="registry-failed")
+            yield Finding(NAME, Severity.WRONG, self._registry.problem, Command("ss -ltnp"), kind=_REGISTRY_FAILED)
         yield from pull_findings(self._host, self._images)
         placement = self._placement()
         yield from _limit_findings(placement)

@@ -17,6 +17,7 @@ from kairos_core import (
     Address,
     ClusterObjects,
     Finding,
+    FindingKind,
     JobHost,
     KairosError,
     Member,
@@ -49,6 +50,8 @@ repairs them sooner."""
 
 MAX_FAULTS = 3
 """Maximum number of ignored names that `kairos doctor` lists."""
+
+_NAMES_NOT_PUBLISHED = FindingKind("names-not-published", is_per_machine=True)
 
 
 class Publisher:
@@ -162,7 +165,7 @@ class Publisher:
                     logger.info("%s: %s", check, error)
                 advice = error.remedy if isinstance(error, ReadOnlyHostsError) else remedy
                 self._findings[check] = Finding(
-                    check, Severity.NOTE, str(error), advice, code="names-not-published", subject=check
+                    check, Severity.NOTE, str(error), advice, kind=_NAMES_NOT_PUBLISHED, subject=check
                 )
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPAIR_INTERVAL):

@@ -7,7 +7,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import Finding, Severity, VpnSettings, is_lan_interface, netlink
+from kairos_core import Finding, FindingKind, Severity, VpnSettings, is_lan_interface, netlink
 from kairos_core.model import Command, Remedy
 from kairos_net_vpn.wireguard.spec import OVERHEAD
 from kairos_sdk.overlay.attachment import check_net_admin, check_pool, check_vpn_port
@@ -16,6 +16,10 @@ from kairos_sdk.overlay.lan import Lan
 _MIN_MTU = 1280  # the IPv6 minimum (RFC 8200, section 5)
 _OWN_PROCESSES = frozenset(("kairos", "kairos_core.cli", "kairos_net_vpn.dataplane"))
 """Processes that may hold the VPN's port. A data plane outlives its agent, and the next agent takes it over."""
+
+_TUN_MISSING = FindingKind("tun-missing", is_per_machine=True)
+_TUN_DENIED = FindingKind("tun-denied", is_per_machine=True)
+_MTU_TOO_SMALL = FindingKind("mtu-too-small", is_per_machine=True)
 
 
 def examine(settings: VpnSettings, lan: Lan, root: Path = Path("/")) -> Iterator[Finding]:
@@ -36,14 +40,14 @@ def _device(clone: Path) -> Finding:
     if not is_device:
         message = "/dev/net/tun does not exist, so the tunnel cannot be created"
         remedy = Remedy(Command("modprobe tun"), " (in a container: pass the device in), or set p2p.vpn.create: false")
-        return Finding("tunnel device", Severity.WRONG, message, remedy, code="tun-missing")
+        return Finding("tunnel device", Severity.WRONG, message, remedy, kind=_TUN_MISSING)
     if not os.access(clone, os.R_OK | os.W_OK):
         return Finding(
             "tunnel device",
             Severity.WRONG,
             "/dev/net/tun cannot be opened for writing",
             "run as root",
-            code="tun-denied",
+            kind=_TUN_DENIED,
         )
     return Finding("tunnel device", Severity.OK, "/dev/net/tun exists")
 
@@ -55,6 +59,6 @@ def _mtu(lan: Lan) -> Finding:
         small = (each.name for each in netlink.interfaces() if each.mtu < needed and is_lan_interface(each.name))
         commands = "; ".join(f"ip link set dev {name} mtu {needed}" for name in list(small) or ["INTERFACE"])
         return Finding(
-            "MTU", Severity.WRONG, message, Remedy(Command(commands), "  # if the LAN allows it"), code="mtu-too-small"
+            "MTU", Severity.WRONG, message, Remedy(Command(commands), "  # if the LAN allows it"), kind=_MTU_TOO_SMALL
         )
     return Finding("MTU", Severity.OK, f"the MTU of the LAN is {lan.mtu}")

@@ -6,12 +6,14 @@ import platform
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import Finding, Severity, VpnSettings
+from kairos_core import Finding, FindingKind, Severity, VpnSettings
 from kairos_core.model import Command, Remedy
 from kairos_sdk.engine.kernel_checks import installed_modules
 from kairos_sdk.overlay.attachment import check_net_admin, check_vpn_port
 
 _MODULE = "wireguard"
+
+_WIREGUARD_MISSING = FindingKind("wireguard-missing", is_per_machine=True)
 
 
 def examine(settings: VpnSettings, root: Path = Path("/")) -> Iterator[Finding]:
@@ -41,5 +43,5 @@ def _module(root: Path) -> Finding:
             code="wireguard-unknown",
         )
     return Finding(
-        "WireGuard", Severity.WRONG, f"Linux {release} has no kernel module {_MODULE}", remedy, code="wireguard-missing"
+        "WireGuard", Severity.WRONG, f"Linux {release} has no kernel module {_MODULE}", remedy, kind=_WIREGUARD_MISSING
     )

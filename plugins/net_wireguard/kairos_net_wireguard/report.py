@@ -10,12 +10,16 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from kairos_core import Finding, Prefix, Severity
+from kairos_core import Finding, FindingKind, Prefix, Severity
 from kairos_net_wireguard.kernel_state import SILENT_AFTER, KernelPeer, KernelState
 from kairos_net_wireguard.roster import WantedPeer
 
 SESSION_GRACE = 30.0
 """Seconds that a live node may have no session before it is reported. Two endpoints are tried in that time."""
+
+_VPN_DOWN = FindingKind("vpn-down", is_per_machine=True)
+_VPN_PEERS_UNREACHABLE = FindingKind("vpn-peers-unreachable", is_per_machine=True)
+_PODS_NOT_ROUTED = FindingKind("pods-not-routed", is_per_machine=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +99,7 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
             Severity.WRONG,
             message,
             "the agent repairs the interface automatically; if the problem stays, see the agent's log",
-            code="vpn-down",
+            kind=_VPN_DOWN,
         )
         return
     yield Finding(
@@ -116,7 +120,7 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
             Severity.WRONG,
             message,
             f"allow {port} in the firewalls between the nodes",
-            code="vpn-peers-unreachable",
+            kind=_VPN_PEERS_UNREACHABLE,
         )
     else:
         yield Finding(
@@ -124,4 +128,4 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
         )
     if condition.trouble:
         verdict = Severity.NOTE if condition.has_fallback else Severity.WRONG
-        yield Finding("VPN", verdict, condition.trouble, "see the agent's log", code="pods-not-routed")
+        yield Finding("VPN", verdict, condition.trouble, "see the agent's log", kind=_PODS_NOT_ROUTED)

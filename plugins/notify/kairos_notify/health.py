@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kairos_core import Finding, JobHost, Severity
+from kairos_core import Cause, Finding, FindingKind, JobHost, Severity
 from kairos_core.model import Command, Remedy
 from kairos_notify.destinations import Destination, Format, destinations_of
 from kairos_notify.records import read_failure
 from kairos_notify.senders import Sender, name_of, nodes_of, senders_of
 
 CHECK = "notifications"
+
+_NOTIFY_FAILING = FindingKind("notify-failing", delay=900, cause=Cause.NONE)
 
 
 def examine(host: JobHost) -> Iterator[Finding]:
@@ -35,7 +37,7 @@ def _failures(host: JobHost, destination: Destination, senders: list[Sender]) ->
                 "check that server and the way to it; Kairos keeps trying. If its URL has changed: ",
                 _add_again(destination),
             )
-            yield Finding(CHECK, Severity.WRONG, message, remedy, code="notify-failing", subject=name)
+            yield Finding(CHECK, Severity.WRONG, message, remedy, kind=_NOTIFY_FAILING, subject=name)
             return
 
 

@@ -172,12 +172,14 @@ class VolumesJob(Job):
         if not entry.get("problems"):
             return
         from kairos_sdk.findings import read_details, with_details  # noqa: PLC0415 - most agents never need it
+        from kairos_volumes import finding_kinds  # noqa: PLC0415
 
         with suppress(TypeError, ValueError):
             for (claim, is_wrong, message, remedy), reported in with_details(entry["problems"], entry.get("details")):
-                details = read_details(reported, str(remedy), code="volume-problem", subject=str(claim))
+                details = read_details(reported, str(remedy), code=finding_kinds.PROBLEM.code, subject=str(claim))
                 severity = Severity.WRONG if is_wrong else Severity.NOTE
-                yield str(claim), Finding("volumes", severity, str(message), str(remedy), **details)
+                kind = finding_kinds.BY_CODE.get(details["code"])
+                yield str(claim), Finding("volumes", severity, str(message), str(remedy), kind=kind, **details)
 
 
 _LIST = Command("kairos volume list")

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-from kairos_core import Address, DiscoveryHost, Finding, NetworkError, PeerId, ProtocolError, Severity
+from kairos_core import Address, DiscoveryHost, Finding, FindingKind, NetworkError, PeerId, ProtocolError, Severity
 from kairos_discovery_relay.client.credentials import Credentials
 from kairos_discovery_relay.client.datagrams import DatagramForwarder, bind_to_loopback
 from kairos_discovery_relay.client.health_probes import HealthProbes, is_probe
@@ -37,6 +37,8 @@ RECENT = 60.0
 """Seconds after its last datagram for which a member counts as reached through a relay."""
 
 _ATTEMPTS = 32  # ports to try until one is free for UDP and TCP
+
+_RELAY_UNREACHABLE = FindingKind("relay-unreachable", is_per_machine=True)
 
 
 class RelayClient:
@@ -210,6 +212,6 @@ def _finding(link: RelayLink) -> Finding:
         Severity.NOTE,
         f"{link.relay} is unreachable: {link.error}",
         advice,
-        code="relay-unreachable",
+        kind=_RELAY_UNREACHABLE,
         subject=str(link.relay),
     )

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kairos_core import Finding, KairosError, PeerId, Severity, Stream, is_signed_by, safe_name
+from kairos_core import Finding, FindingKind, KairosError, PeerId, Severity, Stream, is_signed_by, safe_name
 from kairos_fleet.backup.health import GRACE, Health
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.record import Listed, Record, request_to_sign
@@ -40,6 +40,8 @@ COPY_TIMEOUT = 30.0
 
 CREATE_TIMEOUT = 1900.0
 """Seconds to wait for a master's answer to such a request: longer than the master's own limit."""
+
+_BACKUP_NO_ROOM = FindingKind("backup-no-room", is_per_machine=True)
 
 
 class Backups:
@@ -204,7 +206,7 @@ class Backups:
                 Severity.NOTE,
                 f"this machine cannot hold the newest backup: {reason}",
                 remedy,
-                code="backup-no-room",
+                kind=_BACKUP_NO_ROOM,
             )
         ]
 

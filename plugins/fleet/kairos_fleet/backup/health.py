@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from kairos_core import Finding, Metric, Severity
+from kairos_core import Finding, FindingKind, Metric, Severity
 from kairos_core.model import Command, Remedy
 from kairos_fleet.backup.record import Record
 from kairos_sdk.text import format_age
@@ -15,6 +15,9 @@ CHECK = "backup"
 
 GRACE = 120.0
 """Seconds that a new backup may lack a copy, and that a starting node tolerates an old backup, without a warning."""
+
+_BACKUP_FAILING = FindingKind("backup-failing", delay=600, notifies_as_note=True)
+_BACKUP_TOO_OLD = FindingKind("backup-too-old", delay=600)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,7 +93,7 @@ class Health:
                 severity,
                 f"backups fail on the master {self.error}",
                 Remedy("fix the cause of the failed backups, then run: ", Command("kairos backup create")),
-                code="backup-failing",
+                kind=_BACKUP_FAILING,
             )
         if newest is None:
             return
@@ -105,7 +108,7 @@ class Health:
             )
         if self.is_old and not self.is_starting:
             message = f"the newest backup is too old: it was taken {self._age(newest)}"
-            yield Finding(CHECK, Severity.WRONG, message, Command("kairos backup create"), code="backup-too-old")
+            yield Finding(CHECK, Severity.WRONG, message, Command("kairos backup create"), kind=_BACKUP_TOO_OLD)
         if self.copies or self.is_starting or (abs(self.now - newest.time) < GRACE and not self.copy_error):
             return
         message = "the newest backup has no copy off the master"

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from kairos_core import Certificates, EngineState, Finding, JobHost, KairosError, Metric, Severity
+from kairos_core import Certificates, EngineState, Finding, FindingKind, JobHost, KairosError, Metric, Severity
 from kairos_fleet.certificates import renewal_window
 from kairos_fleet.certificates.renewal_window import DAY, expiry_of
 from kairos_fleet.errors import FleetError, disk_errors
@@ -40,6 +40,8 @@ PATIENCE = 300.0
 
 READY_TIMEOUT = 300.0
 """Seconds that Kubernetes may take to become ready after a renewal."""
+
+_CERTIFICATE_RENEWAL_FAILED = FindingKind("certificate-renewal-failed", is_per_machine=True)
 
 
 class Renewal:
@@ -83,7 +85,7 @@ class Renewal:
         if self._error:
             message = f"cannot renew the certificates of Kubernetes: {self._error}"
             remedy = "fix the cause; Kairos tries again within a day, and when the agent restarts"
-            found.append(Finding("certificates", Severity.WRONG, message, remedy, code="certificate-renewal-failed"))
+            found.append(Finding("certificates", Severity.WRONG, message, remedy, kind=_CERTIFICATE_RENEWAL_FAILED))
         return found
 
     def metrics(self) -> Sequence[Metric]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 
-from kairos_core import Certificate, Finding, Metric, Severity, keep_old_names
+from kairos_core import Cause, Certificate, Finding, FindingKind, Metric, Severity, keep_old_names
 from kairos_core.model import Command, Remedy
 from kairos_fleet.inventory.certificate_expiry import LATEST, Expiry
 
@@ -22,6 +22,9 @@ AUTHORITY_WRONG = 90 * DAY
 
 MAX_MACHINES = 5
 """Machines whose expiring certificates get a finding each. With more, the cause is probably shared."""
+
+_CERTIFICATES_EXPIRING = FindingKind("certificates-expiring", delay=3600, cause=Cause.NONE)
+_CA_EXPIRING = FindingKind("ca-expiring", delay=3600, cause=Cause.NONE, notifies_as_note=True)
 
 
 def expiry_of(certificates: Sequence[Certificate], *, is_automatic: bool) -> Expiry:
@@ -48,7 +51,7 @@ def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
         others = f" (and {len(names) - MAX_MACHINES} more)" if is_last else ""
         message = f"the Kubernetes certificates of {name}{others} {_expire(machines[name].ends, now)}"
         remedy = _remedy(name, machines[name], now)
-        yield Finding("certificates", found[name], message, remedy, code="certificates-expiring", subject=name)
+        yield Finding("certificates", found[name], message, remedy, kind=_CERTIFICATES_EXPIRING, subject=name)
     authority = min((each.authority for each in machines.values() if each.authority), default=LATEST)
     if authority - now < AUTHORITY_NOTE:
         name = min(name for name, each in machines.items() if each.authority == authority)
@@ -57,7 +60,7 @@ def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
             Severity.WRONG if authority - now < AUTHORITY_WRONG else Severity.NOTE,
             f"the cluster's CA certificates on {name} {_expire(authority, now)}, and Kairos does not renew them",
             "back up the cluster, then replace them as the manual of your Kubernetes distribution describes",
-            code="ca-expiring",
+            kind=_CA_EXPIRING,
         )
 
 

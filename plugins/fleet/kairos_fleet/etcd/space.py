@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from kairos_core import Finding, Metric, Severity
+from kairos_core import Cause, Finding, FindingKind, Metric, Severity
 from kairos_core.model import Command
 from kairos_sdk.text import format_size
 
@@ -17,6 +17,8 @@ FULL = 0.95
 """The share of the quota at which ending the alarm would not last."""
 
 COMMAND = "kairos cluster defragment"
+
+_ETCD_FULL = FindingKind("etcd-full", cause=Cause.NONE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,4 +65,4 @@ def examine(masters: Mapping[str, Space]) -> Iterator[Finding]:
         message = f"etcd is full (NOSPACE), so Kubernetes refuses every change: on {name} it uses {masters[name]}"
     else:
         message = f"etcd on {name} uses {masters[name]}; at the quota, Kubernetes refuses every change"
-    yield Finding("etcd space", Severity.WRONG, message, Command(COMMAND), code="etcd-full")
+    yield Finding("etcd space", Severity.WRONG, message, Command(COMMAND), kind=_ETCD_FULL)

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
-from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity, safe_name
+from kairos_core import EngineState, Finding, FindingKind, KairosError, PeerId, Role, Severity, safe_name
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.masters import NEVER
 from kairos_fleet.restore_requests import PREFIX, Request, Task
@@ -16,6 +16,8 @@ logger = logging.getLogger(__name__)
 
 CHECK = "cluster keys"
 MASTER = "is a master"
+
+_OLD_DATA_NOT_ENCRYPTED = FindingKind("old-data-not-encrypted", is_per_machine=True)
 
 
 class KeyHolders:
@@ -65,7 +67,7 @@ class KeyHolders:
                     Severity.WRONG,
                     message,
                     "fix the cause, then restart the agent",
-                    code="old-data-not-encrypted",
+                    kind=_OLD_DATA_NOT_ENCRYPTED,
                 )
             )
         return findings

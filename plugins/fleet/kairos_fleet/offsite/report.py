@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from kairos_core import Finding, JobHost, Metric, Role, Severity, safe_name
+from kairos_core import Cause, Finding, FindingKind, JobHost, Metric, Role, Severity, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.mirror import has_mirror
@@ -34,6 +34,9 @@ FIRST_NOTE = 86400
 
 _SET_UP = Command("kairos backup mirror")
 _CHANGE = Command("kairos backup mirror DESTINATION")
+
+_BACKUP_OFFSITE_DAMAGED = FindingKind("backup-offsite-damaged", cause=Cause.NONE)
+_BACKUP_OFFSITE_FORMER_KEY = FindingKind("backup-offsite-former-key", cause=Cause.NONE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -208,7 +211,7 @@ def _problems(name: str, report: Report, *, is_urgent: bool) -> Iterator[Finding
     if report.damaged:
         message = f"the copy in {place} is damaged: {report.damaged}"
         remedy = Remedy("check that storage, and who can write to it. Then run: ", _SET_UP)
-        yield Finding(CHECK, Severity.WRONG, message, remedy, code="backup-offsite-damaged", subject=name)
+        yield Finding(CHECK, Severity.WRONG, message, remedy, kind=_BACKUP_OFFSITE_DAMAGED, subject=name)
     if report.undeleted and not report.error:
         message = f"{name} cannot delete expired backups: {report.undeleted}"
         remedy = Remedy("allow it to delete, or run: ", Command("kairos backup mirror --keep-all"))
@@ -225,7 +228,7 @@ FORMER_KEY = Finding(
         "`, with a file of those that you still need. Then set up the copy again: ",
         _CHANGE,
     ),
-    code="backup-offsite-former-key",
+    kind=_BACKUP_OFFSITE_FORMER_KEY,
 )
 
 NO_COPY = Finding(

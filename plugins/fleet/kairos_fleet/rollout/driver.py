@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity, safe_name
+from kairos_core import Cause, EngineState, Finding, FindingKind, JobHost, KairosError, PeerId, Severity, safe_name
 from kairos_core.interfaces.job import Activity
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_padded
@@ -56,6 +56,8 @@ DOWN_AFTER = 60.0
 
 CORDON_CHECK_DELAY = 10.0
 """Seconds after a turn at which a master looks for nodes that are still cordoned, and between two tries."""
+
+_ROLLOUT_STATE_NOT_SAVED = FindingKind("rollout-state-not-saved", cause=Cause.NONE, is_per_machine=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,7 +155,7 @@ class Rollouts:
         """Return a finding for each rollout that needs the operator."""
         remedy = "free space on that disk, or repair the disk. Until then, this machine takes no part in rollouts"
         unsaved = (
-            [Finding("rollout", Severity.WRONG, self._save_error, remedy, code="rollout-state-not-saved")]
+            [Finding("rollout", Severity.WRONG, self._save_error, remedy, kind=_ROLLOUT_STATE_NOT_SAVED)]
             if self._save_error
             else []
         )

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
-from kairos_core import Finding, PeerId, Severity
+from kairos_core import Cause, Finding, FindingKind, PeerId, Severity
 from kairos_core.model import Command, Remedy
 from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import Phase, Progress, Step, Turn
@@ -23,6 +23,8 @@ from kairos_fleet.rollout.view import (
 
 SHOWN = 5
 """Machines that a message names."""
+
+_ROLLOUT_HALTED = FindingKind("rollout-halted", delay=300, cause=Cause.NONE)
 
 
 class Status(StrEnum):
@@ -106,7 +108,7 @@ def findings(summaries: Sequence[Summary]) -> Iterator[Finding]:
                 Severity.WRONG,
                 f"the rollout '{each.title}' has halted: {each.message}",
                 advice,
-                code="rollout-halted",
+                kind=_ROLLOUT_HALTED,
                 subject=each.kind,
             )
         elif failed and each.status is not Status.ABORTED:

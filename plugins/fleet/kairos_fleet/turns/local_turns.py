@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity
+from kairos_core import EngineState, Finding, FindingKind, JobHost, KairosError, PeerId, Severity
 from kairos_core.interfaces.job import Activity, ActivityState
 from kairos_core.model import Command, Remedy
 from kairos_fleet.inventory.publisher import Inventory
@@ -44,6 +44,8 @@ MAX_ERROR = 400
 
 MAX_FINDINGS = 3
 """Machines whose errors the status shows."""
+
+_RESTART_WAITING = FindingKind("restart-waiting", is_per_machine=True)
 
 
 class LocalTurns:
@@ -159,7 +161,7 @@ class LocalTurns:
         )
         long = {purpose: text for purpose, (began, text) in self._waits.items() if time.monotonic() - began > LONG_WAIT}
         waits = (
-            Finding("restart", Severity.WRONG, text, remedy, code="restart-waiting", subject=purpose)
+            Finding("restart", Severity.WRONG, text, remedy, kind=_RESTART_WAITING, subject=purpose)
             for purpose, text in long.items()
         )
         return [*waits, *(_rejection(*each) for each in sorted(self._errors().values())[:MAX_FINDINGS])]

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
-from kairos_core import Finding, Severity
+from kairos_core import Finding, FindingKind, Severity
 from kairos_core.model import Command, Remedy
 from kairos_net_vpn.records.drops import VpnDrop
 
@@ -46,6 +46,13 @@ ACTIONABLE_DROPS: Mapping[str, tuple[str, str]] = MappingProxyType(
     }
 )
 """The drops that an administrator can fix, each with its meaning and the fix."""
+
+_VPN_DOWN = FindingKind("vpn-down", is_per_machine=True)
+_VPN_CRASHING = FindingKind("vpn-crashing", is_per_machine=True)
+_VPN_HUNG = FindingKind("vpn-hung", is_per_machine=True)
+_VPN_PEERS_UNREACHABLE = FindingKind("vpn-peers-unreachable", is_per_machine=True)
+_PODS_NOT_ROUTED = FindingKind("pods-not-routed", is_per_machine=True)
+_PODS_UNREACHABLE = FindingKind("pods-unreachable", is_per_machine=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +98,7 @@ def _tunnel(condition: Condition) -> Finding:
             Severity.WRONG,
             message,
             Remedy(Command(f"ip link set dev {interface} up"), "; if that fails, restart the agent"),
-            code="vpn-down",
+            kind=_VPN_DOWN,
         )
     if condition.ends > 1:  # a single exit is not reported: the supervisor has restarted the data plane
         message = f"the VPN's data plane has exited {condition.ends} times within a minute, so traffic is interrupted"
@@ -100,12 +107,12 @@ def _tunnel(condition: Condition) -> Finding:
             Severity.WRONG,
             message,
             Remedy("see the agent's log: ", Command("journalctl -u kairos")),
-            code="vpn-crashing",
+            kind=_VPN_CRASHING,
         )
     if condition.age is not None and condition.age > STATISTICS_OVERDUE:
         message = f"the data plane has not responded for {condition.age:.0f} s"
         return Finding(
-            "VPN tunnel", Severity.WRONG, message, "see the agent's log, and restart the agent", code="vpn-hung"
+            "VPN tunnel", Severity.WRONG, message, "see the agent's log, and restart the agent", kind=_VPN_HUNG
         )
     return Finding("VPN tunnel", Severity.OK, f"the interface {interface} is up with the address {address}")
 
@@ -127,7 +134,7 @@ def _peers(condition: Condition) -> Finding:
         message = f"{names}, the only other live node, cannot be reached through the VPN"
     elif len(missing) < len(awaited):
         message = f"{names} cannot be reached through the VPN, {len(awaited) - len(missing)} others can"
-    return Finding("VPN peers", Severity.WRONG, message, _firewall_advice(condition), code="vpn-peers-unreachable")
+    return Finding("VPN peers", Severity.WRONG, message, _firewall_advice(condition), kind=_VPN_PEERS_UNREACHABLE)
 
 
 def _relayed(condition: Condition) -> Iterator[Finding]:
@@ -144,14 +151,14 @@ def _pods(condition: Condition) -> Iterator[Finding]:
     slow = sorted(name for name, path in paths.items() if path == "flannel")
     lost = sorted(name for name, path in paths.items() if path == "unreachable")
     if condition.pods_trouble and condition.has_fallback:
-        yield Finding("VPN pods", Severity.NOTE, condition.pods_trouble, code="pods-not-routed")
+        yield Finding("VPN pods", Severity.NOTE, condition.pods_trouble, kind=_PODS_NOT_ROUTED)
     elif condition.pods_trouble:
         yield Finding(
             "VPN pods",
             Severity.WRONG,
             condition.pods_trouble,
             "give the cluster another pod CIDR",
-            code="pods-not-routed",
+            kind=_PODS_NOT_ROUTED,
         )
     elif lost:
         message = f"the pods on {', '.join(lost)} are unreachable: no matching pod network was announced"
@@ -160,7 +167,7 @@ def _pods(condition: Condition) -> Iterator[Finding]:
             Severity.WRONG,
             message,
             Remedy("check the Kubernetes engine and the Kairos version on those nodes: ", Command("kairos status")),
-            code="pods-unreachable",
+            kind=_PODS_UNREACHABLE,
         )
     elif slow and "vpn" in paths.values():
         message = f"the pods on {', '.join(slow)} are reached through flannel, which is slower"

@@ -15,6 +15,7 @@ from typing import Any
 from kairos_core import (
     DEFAULT_ROUTES,
     Finding,
+    FindingKind,
     NetworkError,
     NetworkHost,
     PeerId,
@@ -41,6 +42,11 @@ OFFER_FILE = "vpn-exit-offered"
 
 _CHECK = "exit node"
 _INTERNET = IPv4Address("203.0.113.1")  # only for a route lookup; nothing is sent to it (RFC 5737)
+
+_EXIT_NOT_OFFERED = FindingKind("exit-not-offered", is_per_machine=True)
+_EXIT_UNUSABLE = FindingKind("exit-unusable", is_per_machine=True)
+_EXIT_NOT_ROUTED = FindingKind("exit-not-routed", is_per_machine=True)
+_EXIT_BYPASSED = FindingKind("exit-bypassed", is_per_machine=True)
 
 
 def remove_leftovers(state_directory: Path) -> None:
@@ -173,7 +179,7 @@ class Exits:
                 Severity.WRONG,
                 f"this node cannot act as an exit node: {reason}",
                 "install nftables",
-                code="exit-not-offered",
+                kind=_EXIT_NOT_OFFERED,
             )
         if self._chosen is None:
             return
@@ -185,11 +191,11 @@ class Exits:
                 Severity.WRONG,
                 f"this machine {effect}: {name} {fault}",
                 Command("kairos vpn exit off"),
-                code="exit-unusable",
+                kind=_EXIT_UNUSABLE,
             )
         elif self._route_error:
             yield Finding(
-                _CHECK, Severity.WRONG, self._route_error, Command("kairos vpn exit off"), code="exit-not-routed"
+                _CHECK, Severity.WRONG, self._route_error, Command("kairos vpn exit off"), kind=_EXIT_NOT_ROUTED
             )
         elif self._is_routed:
             route = netlink.route_to(_INTERNET)
@@ -208,7 +214,7 @@ class Exits:
                     Severity.WRONG,
                     f"internet traffic does not use the exit node {name}: the traffic {way}",
                     remedy,
-                    code="exit-bypassed",
+                    kind=_EXIT_BYPASSED,
                 )
 
     def _unroute(self) -> None:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from kairos_core import Member, safe_name
 from kairos_core.model import Command, Remedy
+from kairos_volumes import finding_kinds
 from kairos_volumes.claims import BACKUP, MACHINES
 from kairos_volumes.topics import MAX_ENTRY
 from kairos_volumes.volume import Report, Volume
@@ -94,7 +95,7 @@ def problem_of(it: Facts) -> Problem | None:
     if volume.is_lost:
         advice = "Create that again. Or delete the claim and create it again, start its pod, and then run: "
         reason = f"is Lost: its PersistentVolume {volume.name} was deleted"
-        return Problem(True, reason, Remedy(advice, _restore(volume)), code="volume-lost")
+        return Problem(True, reason, Remedy(advice, _restore(volume)), code=finding_kinds.LOST.code)
     if volume.mode == "no":
         return None
     if problem := _of_setup(it):
@@ -110,7 +111,7 @@ def _of_switching(it: Facts) -> Problem:
         return Problem(False, reason, Command("kairos volume list"), code="volume-switching")
     reason = "is left from a restore or a move that no master continues, so its pods cannot start"
     remedy = _restore(volume) if it.has_key else Remedy(_NO_KEY.remedy, "; then: ", _restore(volume))
-    return Problem(True, reason, remedy, code="volume-switch-abandoned")
+    return Problem(True, reason, remedy, code=finding_kinds.SWITCH_ABANDONED.code)
 
 
 def _of_stranded(it: Facts) -> Problem:
@@ -118,13 +119,15 @@ def _of_stranded(it: Facts) -> Problem:
     cause = f"its data was on a machine that is no longer {volume.node}, or that has been offline for a day"
     if volume.mode == "no":
         remedy = Remedy("to go on with an empty directory: ", _restore(volume))
-        return Problem(False, f"is stranded, and is excluded from backups: {cause}", remedy, code="volume-stranded")
+        return Problem(
+            False, f"is stranded, and is excluded from backups: {cause}", remedy, code=finding_kinds.STRANDED.code
+        )
     if not it.has_key:
         return _NO_KEY
     keep = Command(f"kubectl annotate pv {volume.name} {MACHINES}-")
     condition = "to go on with the directory that the node has now"
     remedy = _either(condition, keep, "to get the data back: ", _restore(volume))
-    return Problem(it.is_enabled, f"is stranded: {cause}", remedy, code="volume-stranded")
+    return Problem(it.is_enabled, f"is stranded: {cause}", remedy, code=finding_kinds.STRANDED.code)
 
 
 def _of_setup(it: Facts) -> Problem | None:
@@ -164,10 +167,14 @@ def _of_data(it: Facts) -> Problem | None:
         accept = Command(f"kairos volume backup {volume.claim} --accept")
         restore = Command(f"{_restore(volume)} {report.before_break}".strip())
         remedy = _either("if the present data is right", accept, "to get the earlier data back: ", restore)
-        return Problem(True, f"has a break in its data: {report.break_reason}", remedy, code="volume-data-break")
+        return Problem(
+            True, f"has a break in its data: {report.break_reason}", remedy, code=finding_kinds.DATA_BREAK.code
+        )
     if report.missing:
         remedy = _either("if its disk is failing", _restore(volume), _back_up_again(volume))
-        return Problem(True, f"has an incomplete backup: {report.missing}", remedy, code="volume-backup-incomplete")
+        return Problem(
+            True, f"has an incomplete backup: {report.missing}", remedy, code=finding_kinds.BACKUP_INCOMPLETE.code
+        )
     return None
 
 
@@ -175,7 +182,7 @@ def _without_owner(it: Facts) -> Problem | None:
     if not it.volume.node or it.known_for <= FIRST_REPORT:
         return None  # no pod has used it yet, or its Node is too new to have a record
     reason = f"has no backup, because no machine of Kairos is the Node {it.volume.node}"
-    return Problem(True, reason, Command("kairos doctor"), code="volume-no-machine")
+    return Problem(True, reason, Command("kairos doctor"), code=finding_kinds.NO_MACHINE.code)
 
 
 def _of_backups(it: Facts) -> Problem | None:
@@ -198,10 +205,14 @@ def _of_backups(it: Facts) -> Problem | None:
         elif it.report and it.unix_now > report.deadline:
             reason = f"{it.owner} is late, or has p2p.volumes.enable off"
             remedy = Command(f"kairos logs {it.owner}")
-        return Problem(True, f"has no backup {since}: {reason}", remedy, code="volume-backup-late") if reason else None
+        return (
+            Problem(True, f"has no backup {since}: {reason}", remedy, code=finding_kinds.BACKUP_LATE.code)
+            if reason
+            else None
+        )
     if report.error:
         reason = f"has a backup, but the last attempt had a problem: {report.error}"
-        return Problem(False, reason, again, code="volume-backup-failed")
+        return Problem(False, reason, again, code=finding_kinds.BACKUP_FAILED.code)
     if report.live and it.volume.mode != "live":
         reason = f"has a backup that may be inconsistent, because {report.live}"
         return Problem(False, reason, again, code="volume-backup-inconsistent")

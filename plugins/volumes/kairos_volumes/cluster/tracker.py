@@ -18,6 +18,7 @@ from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.machines import NodeMachines, NodeTables, follow_nodes
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.text import clean
+from kairos_volumes import finding_kinds
 from kairos_volumes.claims import MACHINES, Object, annotations_of
 from kairos_volumes.cluster.discovery import LOST_AFTER, Inventory, Sources
 from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
@@ -85,8 +86,8 @@ class Tracker:
     def findings(self) -> list[Finding]:
         """Report the volumes that cannot be fully described, or recorded."""
         kinds = (
-            (Severity.WRONG, "volume-unreadable", "describe", self.inventory.problems),
-            (Severity.WRONG, "volume-not-recorded", "record the machine of", self._refusals),
+            (Severity.WRONG, finding_kinds.UNREADABLE.code, "describe", self.inventory.problems),
+            (Severity.WRONG, finding_kinds.NOT_RECORDED.code, "record the machine of", self._refusals),
             (Severity.NOTE, "volume-crowded", "follow the workloads of", self.inventory.crowded),
         )
         return [

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-from kairos_core import Finding, JobHost, Member, Severity, safe_name
+from kairos_core import Finding, FindingKind, JobHost, Member, Severity, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_sdk.text import clean
 from kairos_volumes.outside_claims import current_claims
@@ -14,6 +14,8 @@ from kairos_volumes.topics import COPYING, DAMAGED, FEW, HOLDERS, OWN_MACHINE, i
 
 MAX_SHOWN = 20
 """Claims whose shortages are shown. Many claims usually have the same cause."""
+
+_VOLUME_COPY_FAILED = FindingKind("volume-copy-failed", delay=900)
 
 
 def shortages(host: JobHost, mentioned: Collection[str]) -> list[Finding]:
@@ -40,7 +42,7 @@ def _finding(claim: str, kind: str, reason: str, holder: str) -> Finding | None:
         remedy = f"keep {holder} running until the copy is complete"
     if kind in (OWN_MACHINE, COPYING) and reason:
         message = f"the volume {claim} has backups that are only on its own machine, {holder}. {reason}"
-        return Finding("volumes", Severity.WRONG, message, remedy, code="volume-copy-failed", subject=claim)
+        return Finding("volumes", Severity.WRONG, message, remedy, kind=_VOLUME_COPY_FAILED, subject=claim)
     if kind == OWN_MACHINE:  # the cluster has no other machine
         message = f"the volume {claim} has backups only on its own machine"
         remedy = Remedy("add a machine, or run: ", Command("kairos backup mirror DESTINATION"))

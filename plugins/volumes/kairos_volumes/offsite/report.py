@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kairos_core import Finding, JobHost, Metric, PeerId, Severity, safe_name
+from kairos_core import Finding, FindingKind, JobHost, Metric, PeerId, Severity, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_sdk.text import clean, format_age
 from kairos_volumes.record import CLAIM
@@ -36,6 +36,10 @@ _AHEAD = 1800
 
 _CHECK = "outside copy"
 _CHANGE = Command("kairos backup mirror DESTINATION")
+
+_VOLUME_OFFSITE_FAILING = FindingKind("volume-offsite-failing", delay=900)
+_VOLUME_OFFSITE_LATE = FindingKind("volume-offsite-late", delay=900)
+_VOLUME_OFFSITE_DAMAGED = FindingKind("volume-offsite-damaged", delay=900)
 
 
 def candidates(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
@@ -108,17 +112,17 @@ def findings_of(
     if error := clean(entry.get("error"), MAX_TEXT):
         message = f"{writer} cannot copy the volumes out of the cluster: {error}"
         remedy = Remedy(f"fix the cause; {writer} keeps trying. To change the access key or the place: ", _CHANGE)
-        yield Finding(_CHECK, _severity(complete, now), message, remedy, code="volume-offsite-failing", subject=writer)
+        yield Finding(_CHECK, _severity(complete, now), message, remedy, kind=_VOLUME_OFFSITE_FAILING, subject=writer)
     elif now - (complete or _number(entry.get("since")) or now) > LATE and not is_catching_up:
         message = f"the copy of the volumes outside the cluster is late: {_last_copy(complete, now)}"
         remedy = Remedy(f"check that {writer} is online, and how fast it can upload: ", Command("kairos status"))
-        yield Finding(_CHECK, Severity.WRONG, message, remedy, code="volume-offsite-late")
+        yield Finding(_CHECK, Severity.WRONG, message, remedy, kind=_VOLUME_OFFSITE_LATE)
     for claim, copied, reason in _rows(entry.get("failed"), 3):
         last = _last_copy(_number(copied), now)
         message = f"the copy outside the cluster lacks a backup of {claim} ({last}): {clean(reason, MAX_TEXT)}"
         remedy = Remedy(f"fix the cause; {writer} keeps trying. See: ", Command(f"kairos volume list {claim}"))
         severity = _severity(_number(copied), now)
-        yield Finding(_CHECK, severity, message, remedy, code="volume-offsite-late", subject=claim)
+        yield Finding(_CHECK, severity, message, remedy, kind=_VOLUME_OFFSITE_LATE, subject=claim)
     yield from _damage(entry)
     if reason := clean(entry.get("undeleted"), MAX_TEXT):
         message = f"{writer} cannot delete expired backups of volumes from the copy outside the cluster: {reason}"
@@ -137,15 +141,15 @@ def _damage(entry: Mapping[str, Any]) -> Iterator[Finding]:
             f"replace: {_number(count)}"
         )
         remedy = "check that storage, and who can write to it. This ends when the backups with those files expire"
-        yield Finding(_CHECK, Severity.WRONG, message, remedy, code="volume-offsite-damaged", subject=claim)
+        yield Finding(_CHECK, Severity.WRONG, message, remedy, kind=_VOLUME_OFFSITE_DAMAGED, subject=claim)
     if reason := clean(entry.get("unreadable"), MAX_TEXT):
         message = f"a restore from the copy outside the cluster may fail: {reason}"
         remedy = "fix the cause; the next run downloads a file again"
-        yield Finding(_CHECK, Severity.WRONG, message, remedy, code="volume-offsite-damaged")
+        yield Finding(_CHECK, Severity.WRONG, message, remedy, kind=_VOLUME_OFFSITE_DAMAGED)
     if name := clean(entry.get("invalid_index"), MAX_TEXT):
         message = f"the copy outside the cluster has an index that is damaged or forged: {name}"
         remedy = "check who can write to that storage, and delete the file. Until then, no backup of a volume expires"
-        yield Finding(_CHECK, Severity.WRONG, message, remedy, code="volume-offsite-damaged")
+        yield Finding(_CHECK, Severity.WRONG, message, remedy, kind=_VOLUME_OFFSITE_DAMAGED)
 
 
 def _severity(copied: int, now: float) -> Severity:

@@ -12,7 +12,7 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import Finding, PeerId, Severity, sync_to_disk
+from kairos_core import Finding, FindingKind, PeerId, Severity, sync_to_disk
 from kairos_core.model import Command, Remedy
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory
@@ -29,6 +29,8 @@ CHECK_INTERVAL = 10.0
 """Seconds between two checks of the mode of ROOT. A disk can be mounted there at any time."""
 
 _NAME = re.compile(r"pvc-[-0-9a-f]{36}")
+
+_VOLUMES_NOT_PRIVATE = FindingKind("volumes-not-private", is_per_machine=True)
 
 
 class Directories:
@@ -54,7 +56,7 @@ class Directories:
                 Command(f"chown 0 {ROOT} && chmod 700 {ROOT}"),
             )
             self._parts.findings["directories"] = Finding(
-                "volumes", Severity.WRONG, message, remedy, code="volumes-not-private"
+                "volumes", Severity.WRONG, message, remedy, kind=_VOLUMES_NOT_PRIVATE
             )
         else:
             self._parts.findings.pop("directories", None)
