@@ -167,6 +167,7 @@ class Process:
         self.stderr = io.TextIOWrapper(_Output(stderr), "utf-8", write_through=True)  # type: ignore[type-var]
         self.code: int | None = None
         self.sees_skips = True  # False: its monotonic clock omits the skipped time
+        self.stopped: list[Thread] | None = None  # after SIGSTOP: the threads that are due
         self.on_exit: list[Callable[[], object]] = []
         self.alarm: object = None
         self.log_handlers: list[Any] = []
@@ -218,7 +219,13 @@ class Process:
     def kill(self, number: int) -> None:
         """Send the process a signal."""
         handler = self.handler_of(number)
-        if number == signal.SIGKILL or handler is signal.SIG_DFL:
+        if number == signal.SIGSTOP:
+            self.stopped = self.stopped or []
+        elif number == signal.SIGCONT:
+            for thread in self.stopped or ():
+                kernel.at(0.0, thread.resume, thread.turn)
+            self.stopped = None
+        elif number == signal.SIGKILL or handler is signal.SIG_DFL:
             kernel.soon(0.0, self.end, -number)
         elif handler is not signal.SIG_IGN and self.threads:
             main = next(iter(self.threads))
@@ -247,9 +254,10 @@ class Thread:
     def resume(self, turn: int) -> None:
         if turn != self.turn or not self.is_alive:
             return
-        if (stopped := self.process.computer.stopped) is not None:
-            stopped.append(self)
-            return
+        for stopped in (self.process.computer.stopped, self.process.stopped):
+            if stopped is not None:
+                stopped.append(self)
+                return
         self.turn += 1
         kernel.switches += 1
         kernel.thread = self
