@@ -1,7 +1,7 @@
 """Downloads files from https, http and file URLs, within limits on size and time. All calls block.
 
-Import this module only when needed, so that an agent does not otherwise load an HTTP client. urllib honours
-HTTPS_PROXY, HTTP_PROXY and NO_PROXY. Redirects are followed only to HTTPS, or from HTTP to HTTP.
+Import this module only when needed, so that an agent does not otherwise load an HTTP client. `proxy_for` selects
+the proxy. Redirects are followed only to HTTPS, or from HTTP to HTTP.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 from urllib.error import HTTPError, URLError
 from urllib.parse import urlsplit
-from urllib.request import HTTPRedirectHandler, HTTPSHandler, Request, build_opener
+from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
 from kairos_core.errors import EngineError
 from kairos_core.host.redaction import without_logins
@@ -31,6 +31,7 @@ from kairos_sdk.host.partial_download import (
     check_disk_space,
     open_partial_download,
 )
+from kairos_sdk.host.proxy import proxy_for
 from kairos_sdk.text import has_login
 
 __all__ = ["DownloadError", "Downloader", "Progress", "Timeouts", "TooLargeError", "tls_context"]
@@ -193,7 +194,8 @@ class Downloader:
         request = Request(url, headers={"User-Agent": "kairos", **(headers or {})})  # noqa: S310 - callers check it
         try:
             with _reading():
-                response = build_opener(redirects, _TrustingHandler()).open(request, timeout=self.timeouts.silence)
+                opener = build_opener(redirects, _Proxies(), _TrustingHandler())
+                response = opener.open(request, timeout=self.timeouts.silence)
         except HTTPError as error:
             if not redirects.target and not (error.code == 416 and headers):
                 error.close()  # it holds the connection
@@ -258,6 +260,16 @@ class _Redirects(HTTPRedirectHandler):
                 f"the server redirects from {req.type} to {scheme}, and Kairos does not follow such redirects"
             )
         return super().redirect_request(req, fp, code, msg, headers, newurl)
+
+
+class _Proxies(ProxyHandler):
+    """Selects the proxy for each request, since a redirect may lead to another host."""
+
+    def proxy_open(self, req: Request, proxy: str, type: str) -> Any:
+        if selected := proxy_for(req.full_url):
+            return super().proxy_open(req, selected, type)
+        req.remove_header("Proxy-authorization")  # a redirect has copied it
+        return None
 
 
 class _TrustingHandler(HTTPSHandler):

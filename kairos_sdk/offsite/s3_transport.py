@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import ipaddress
 import ssl
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote, urlsplit
-from urllib.request import getproxies, proxy_bypass
 
 import urllib3
 from urllib3 import exceptions
 
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.download import tls_context
+from kairos_sdk.host.proxy import proxy_for
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3_refusals import Refusal
@@ -124,12 +122,11 @@ def _connections(destination: Destination) -> urllib3.PoolManager:
     if endpoint.scheme == "https":  # the certificate authorities take time to load
         options["ssl_context"] = _private_context(destination.ca) if destination.ca else tls_context()
         options["ssl_context"].sslsocket_class = _Socket
-    proxies = getproxies()
-    proxy = proxies.get(endpoint.scheme)
-    if not proxy or proxy_bypass(endpoint.netloc) or _is_in_networks(endpoint.hostname or "", proxies.get("no", "")):
+    proxy = proxy_for(destination.endpoint)
+    if proxy is None:
         return urllib3.PoolManager(**options)
     try:
-        url = urllib3.util.parse_url(proxy if "://" in proxy else f"http://{proxy}")
+        url = urllib3.util.parse_url(proxy)
         login = urllib3.make_headers(proxy_basic_auth=unquote(url.auth)) if url.auth else {}
         return urllib3.ProxyManager(url._replace(auth=None).url, proxy_headers=login, **options)
     except ValueError:
@@ -145,12 +142,3 @@ def _private_context(ca: str) -> ssl.SSLContext:
     except (ssl.SSLError, ValueError):
         raise OperationError("the certificate of the private CA is damaged. Give its PEM file again") from None
     return context
-
-
-def _is_in_networks(host: str, no_proxy: str) -> bool:
-    """Unlike Go and curl, Python does not understand networks in NO_PROXY."""
-    for entry in no_proxy.split(","):
-        with suppress(ValueError):
-            if ipaddress.ip_address(host) in ipaddress.ip_network(entry.strip(), strict=False):
-                return True
-    return False

@@ -24,7 +24,6 @@ from typing import Any, Self
 
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.processes import child_process
-from kairos_sdk.host.proxy import proxy_variables
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.text import clean
 
@@ -170,8 +169,7 @@ class Store:
 
     async def _start(self) -> Process:
         command = (sys.executable, "-P", "-m", "kairos_sdk.offsite.worker")
-        environment = {**os.environ, **proxy_variables({}, os.environ, ())}
-        child = child_process(*command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, env=environment)
+        child = child_process(*command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL)
         self._process = await self._cleanup.enter_async_context(child)
         await _send(self._process, {"destination": asdict(self.destination), "rate": self._rate}, b"")
         return self._process

@@ -69,5 +69,5 @@ def test_an_error_shows_neither_a_proxys_password_nor_a_token_in_the_query(proxy
     monkeypatch.setenv("https_proxy", proxy)
     monkeypatch.setenv("no_proxy", "unused.invalid")
     with pytest.raises(DownloadError) as caught:
-        Downloader("tool", timeouts=Timeouts(pauses=())).read("https://127.0.0.1:1/a?token=hunter2", ADVICE)
+        Downloader("tool", timeouts=Timeouts(pauses=())).read("https://mirror.invalid/a?token=hunter2", ADVICE)
     assert "hunter2" not in str(caught.value)

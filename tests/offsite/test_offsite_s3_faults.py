@@ -295,17 +295,16 @@ def test_a_closed_port_and_a_silent_server_are_told_apart(service, monkeypatch):
             bucket.delete("a")
 
 
-def test_a_proxy_gets_its_login_and_is_bypassed_for_the_networks_in_no_proxy(service, monkeypatch):
+def test_a_proxy_gets_its_login_and_is_bypassed_for_a_private_address(service, monkeypatch):
     for name in ("HTTP_PROXY", "HTTPS_PROXY"):
         monkeypatch.setenv(name, f"http://me:p%40ss@{service.address}")
-    service.bucket(OK).delete("a")
+    service.bucket(OK, endpoint="http://s3.invalid").delete("a")
     with pytest.raises(OperationError, match="the proxy does not connect") as error:
-        service.bucket((407, b"", {}), endpoint=f"https://{service.address}").delete("a")
+        service.bucket((407, b"", {}), endpoint="https://s3.invalid").delete("a")
     assert "me:p" not in str(error.value)
-    monkeypatch.setenv("NO_PROXY", "localhost, 127.0.0.0/8")
     service.bucket(OK).delete("a")
     proxied, tunnel, direct = service.requests
-    assert proxied.target == f"http://{service.address}/bucket/home/a"
+    assert proxied.target == "http://s3.invalid/bucket/home/a"
     assert tunnel.method == "CONNECT"
     for each in (proxied, tunnel):
         assert base64.b64decode(each.headers["proxy-authorization"].split()[1]) == b"me:p@ss"

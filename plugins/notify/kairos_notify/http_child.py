@@ -23,6 +23,7 @@ from urllib.request import HTTPHandler, HTTPSHandler, OpenerDirector, ProxyHandl
 
 from kairos_core import __version__
 from kairos_sdk.host.download import tls_context
+from kairos_sdk.host.proxy import proxy_for
 
 MAX_ANSWER = 1 << 16
 """Bytes of an answer that are read."""
@@ -42,7 +43,8 @@ def perform(request: Mapping[str, Any]) -> dict[str, Any]:
         headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
     url = parts._replace(netloc=address).geturl()
     opener = OpenerDirector()
-    opener.add_handler(ProxyHandler())
+    if proxy := proxy_for(url):
+        opener.add_handler(ProxyHandler({parts.scheme: proxy}))
     opener.add_handler(HTTPHandler())
     if parts.scheme == "https":  # the certificate authorities take time to load
         opener.add_handler(HTTPSHandler(context=tls_context()))

@@ -64,6 +64,13 @@ async def test_a_request_goes_through_the_proxy_with_its_login_as_a_header(monke
     assert f"Authorization: Basic {b64encode(b'me:a@b#').decode()}\r\n" in heads[0]
 
 
+async def test_a_server_at_a_private_address_is_reached_without_the_proxy(monkeypatch):
+    async with server(ok()) as (address, heads):
+        monkeypatch.setenv("http_proxy", f"http://{address}")
+        await perform(Request(url=f"http://{address}/topic", body="text"))
+    assert heads[0].startswith("POST /topic ")
+
+
 async def test_an_answer_that_repeats_the_url_is_not_quoted():
     async with server("POST /s3cr3t is not known\r\n\r\n") as (address, _):
         answer = await perform(Request(url=f"http://{address}/s3cr3t"))
