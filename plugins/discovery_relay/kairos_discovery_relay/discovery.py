@@ -72,6 +72,7 @@ class RelayDiscovery(Discovery):
         """Stay connected to these relays until a different set of relays is selected."""
         from kairos_discovery_relay.client.client import RelayClient  # noqa: PLC0415 - saves 1 MB
 
+        beacon.has_other_sites = True
         self._client = RelayClient(relays, beacon, is_configured=bool(self._relays))
         task = asyncio.create_task(self._client.run(), name="relay: member")
         task.add_done_callback(lambda _: self._wake.set())

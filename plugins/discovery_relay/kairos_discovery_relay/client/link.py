@@ -16,9 +16,11 @@ from typing import TypeAlias
 from kairos_core import TCP_NOTSENT_LOWAT, Address, ProtocolError
 from kairos_discovery_relay.client.credentials import Credentials
 from kairos_discovery_relay.client.hosts import MAX_MEMBERS
+from kairos_discovery_relay.client.http_proxy import open_tunnel
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CHALLENGE_SIZE, MAGIC, Frame, FrameReader, Kind, Purpose, encode_frame
 from kairos_discovery_relay.relay_selection import is_local
+from kairos_sdk.host.proxy import proxy_for
 
 log = logging.getLogger("kairos.discovery.relay")
 
@@ -63,7 +65,8 @@ CHUNK = 1 << 18
 class RelayLink:
     """The connection to one relay. It passes each frame to the callback `receive`, which may raise ProtocolError.
 
-    Only a relay that `is_configured` on this machine may resolve to a local address.
+    Only a relay that `is_configured` on this machine may resolve to a local address, or be reached through the
+    proxy in HTTPS_PROXY.
     """
 
     def __init__(
@@ -89,6 +92,9 @@ class RelayLink:
         self._transport: asyncio.WriteTransport | None = None
         self._pinged = self._last_received = 0.0
         self._tls: ssl.SSLContext | None = None
+        self._proxy = proxy_for(f"https://{self._address}") if is_configured else None
+        self._uses_proxy = self._proxy is not None
+        self._errors: dict[str, str] = {}  # by route
 
     @property
     def is_up(self) -> bool:
@@ -105,6 +111,8 @@ class RelayLink:
         """Stay connected to the relay until cancelled."""
         up_at = time.monotonic()
         while True:
+            began = time.monotonic()
+            had_tls = self._tls is not None
             try:
                 await self._run_connection()
                 self.error = "it closed the connection"
@@ -115,10 +123,20 @@ class RelayLink:
                 self.error = "the connection timed out"
             except OSError as error:
                 self.error = error.strerror or str(error)
+            if self._proxy is not None and self._last_received < began:
+                self._switch_route(had_tls=had_tls)
             log.info("not connected to the relay %s: %s", self.relay, self.error)
             up_at = max(up_at, self._last_received)
             pause = min(max(RETRY_SHARE * (time.monotonic() - up_at), MIN_RETRY), MAX_RETRY)
             await asyncio.sleep(pause * random.uniform(1, 2))  # noqa: S311 - jitter, not a secret
+
+    def _switch_route(self, *, had_tls: bool) -> None:
+        """Alternate between the proxy and a direct connection after a failure. Many proxies allow only port 443."""
+        self._errors["through HTTPS_PROXY" if self._uses_proxy else "directly"] = self.error
+        self.error = "; ".join(f"{route}, {error}" for route, error in self._errors.items())
+        if had_tls or self._tls is None:  # otherwise, TLS has yet to be tried on this route
+            self._uses_proxy = not self._uses_proxy
+            self._tls = None
 
     async def _run_connection(self) -> None:
         reader, writer = await self.connect(Purpose.MEMBER)
@@ -126,6 +144,7 @@ class RelayLink:
         try:
             self._transport = writer.transport
             self._last_received = time.monotonic()
+            self._errors.clear()
             log.info("connected to the relay %s", self.relay)
             frames = FrameReader()
             while data := await reader.read(CHUNK):
@@ -143,7 +162,10 @@ class RelayLink:
     async def connect(self, purpose: Purpose, receiver: bytes = bytes(8), call: bytes = bytes(16)) -> Streams:
         """Connect to the relay and send the handshake message. Raises OSError or ProtocolError (relay_malformed)."""
         async with asyncio.timeout(CONNECT_TIMEOUT):
-            reader, writer = await self._open()
+            if self._proxy is not None and self._uses_proxy:
+                reader, writer = await self._open_through(self._proxy)
+            else:
+                reader, writer = await self._open()
             try:
                 _tune(writer.get_extra_info("socket"))
                 challenge = await self._challenge(reader)
@@ -151,6 +173,13 @@ class RelayLink:
             except BaseException:
                 writer.transport.abort()
                 raise
+        return reader, writer
+
+    async def _open_through(self, proxy: str) -> Streams:
+        """Connect to the relay through an HTTP proxy. Raises OSError."""
+        reader, writer = await open_tunnel(proxy, self._address, CHUNK)
+        if self._tls is not None:  # a failed handshake closes the connection
+            await writer.start_tls(self._tls, server_hostname=self._address.host)
         return reader, writer
 
     async def _open(self) -> Streams:
