@@ -236,7 +236,7 @@ class NodeReport:
         paths = find_paths(self._node, map(self.state, self.networks))
         named = ((facts.view.nodes[peer].name, path) for peer, path in paths.items())
         ways = (*_findings_of(self._node.parts.discoveries), *examine_paths(named))
-        return tuple(map(self._named, (verdict, *findings, *rest, *ways)))
+        return tuple(map(self._named, (verdict, *findings, *rest, *ways, *self._failover.examine())))
 
     def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
         """Return the results of the network health checks. They are fast enough to run for every status request."""

@@ -26,11 +26,11 @@ from kairos_core.agent.agent import Node
 from kairos_core.agent.assembly import network_block
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import ApiServer, View
-from kairos_core.model import Address
+from kairos_core.model import Address, Finding, Severity
 from kairos_core.runtime.clock import wait_until_set
 from kairos_core.runtime.peer_services import FORWARD_SERVICE
 from kairos_core.system.files import lock, make_private_directory
-from kairos_sdk.host.connections import close_connections, has_connections
+from kairos_sdk.host.connections import close_connections, has_connections, kernel_lacks_closing
 from kairos_sdk.system.directories import runtime_directory
 
 logger = logging.getLogger(__name__)
@@ -167,6 +167,17 @@ class Failover:
     def error(self) -> str:
         """The reason why the required load balancer is not running, or "" if there is no problem."""
         return self._port.error if self._port else ""
+
+    def examine(self) -> list[Finding]:
+        """Report a node whose kernel cannot close the connections to a lost master, if there is another master."""
+        decision = self._read_view()[1]
+        if not self._closes_all or decision is None or not decision.masters or not kernel_lacks_closing():
+            return []
+        message = (
+            "this kernel cannot close the connections to a lost master, so applications recover later after such a loss"
+        )
+        remedy = "if that matters, use a kernel with CONFIG_INET_DIAG_DESTROY"
+        return [Finding("kernel", Severity.NOTE, message, remedy, code="cannot-close-connections")]
 
     def readiness(self) -> PortReadiness:
         """Open the local port if the cluster is known, and return whether kubectl on this bridge can connect now."""

@@ -36,6 +36,8 @@ DUMP = 0x300
 
 _IN_USE = 1 << 1 | 1 << 2 | 1 << 8  # ESTABLISHED, SYN_SENT, CLOSE_WAIT: a process may be waiting on these
 
+_UNSUPPORTED = (errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.ENOENT)
+
 _HEADER = struct.Struct("=IHHII")  # nlmsghdr: length, type, flags, sequence number, port id
 _QUERY = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, socket id
 _SOCKET_ID = struct.Struct("!2xH16x16s12x")  # inet_diag_sockid: remote port, remote address
@@ -64,9 +66,26 @@ def close_from(sources: Container[Address] | None, address: Address) -> int:
     except ValueError:
         _warn_once(f"{address.host[:64]!a} is not an IP address")
     except OSError as error:
-        is_unsupported = error.errno in (errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.ENOENT)
+        is_unsupported = error.errno in _UNSUPPORTED
         _warn_once("the kernel was built without CONFIG_INET_DIAG_DESTROY" if is_unsupported else str(error))
     return closed
+
+
+def kernel_lacks_closing() -> bool:
+    """Return True if the kernel is known to be unable to close connections. This closes none, and needs no privileges.
+
+    It asks to close a socket with the port 0, which cannot exist. Only a kernel with the option looks for that socket.
+    """
+    nothing = _SOCKET_ID.pack(0, b"")
+    try:
+        with _open() as kernel:
+            # A missing module tcp_diag gives the same error as a missing socket, but also fails this empty list.
+            query = _QUERY.pack(socket.AF_INET, socket.IPPROTO_TCP, 0, nothing)
+            list(exchange(kernel, _SOCK_DIAG_BY_FAMILY, DUMP, query))
+            _destroy(kernel, socket.AF_INET, nothing)
+    except OSError as error:
+        return error.errno in _UNSUPPORTED
+    return False
 
 
 def has_connections(address: Address) -> bool:

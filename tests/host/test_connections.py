@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from kairos_core import Address
-from kairos_sdk.host.connections import close_connections
+from kairos_sdk.host.connections import close_connections, kernel_lacks_closing
 
 
 @pytest.mark.system
@@ -26,6 +26,7 @@ def test_only_connections_to_the_given_host_and_port_are_closed(host: str, diale
         port, other_port = server.getsockname()[1], other_server.getsockname()[1]
         targets = [(dialed, port), (dialed, port), ("127.0.0.2", port), (dialed, other_port)]
         clients = [stack.enter_context(socket.create_connection(target, timeout=5)) for target in targets]
+        assert not kernel_lacks_closing()
         assert close_connections(Address(host, port)) == 2
         for client in clients[:2]:
             with pytest.raises(ConnectionAbortedError):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import socket
 import uuid
@@ -254,3 +255,23 @@ def test_a_second_load_balancer_process_can_take_over_the_port() -> None:
         first.close()
         second.open()
         assert second.listener is not None
+
+
+@pytest.mark.parametrize(
+    ("masters", "is_node", "error", "codes"),
+    [
+        ((B,), True, errno.EOPNOTSUPP, ["cannot-close-connections"]),
+        ((B,), True, errno.EPERM, []),
+        ((B,), False, errno.EOPNOTSUPP, []),
+        ((), True, errno.EOPNOTSUPP, []),
+    ],
+)
+def test_a_kernel_that_cannot_close_connections_matters_only_with_several_masters(
+    monkeypatch, masters, is_node, error, codes
+):
+    def refuse(*_):
+        raise OSError(error, "refused by the kernel")
+
+    monkeypatch.setattr("kairos_sdk.host.connections.exchange", refuse)
+    failover = Failover(lambda: (View(WORKER), Decision("k", A, "disk", masters, len(masters))), closes_all=is_node)
+    assert [each.code for each in failover.examine()] == codes
