@@ -11,9 +11,9 @@ from typing import Any
 from kairos_core.kubernetes.api_requests import NAMES, exchange, read_response, request_server, silence
 from kairos_core.kubernetes.connections import Server, reconnect
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig, with_server
-from kairos_core.model import Address
+from kairos_core.model import Address, EngineState
 
-__all__ = ["ElasticIp", "ask_kubelet", "ask_server", "server_health"]
+__all__ = ["ElasticIp", "FailureTimer", "ask_kubelet", "ask_server", "server_health"]
 
 TRUSTED = 10.0
 """Seconds between a successful check of the elastic IP and the next check."""
@@ -21,6 +21,10 @@ TRUSTED = 10.0
 GRACE = 40.0
 """Seconds for which the elastic IP may be unreachable. When its holder dies, another master takes over once kube-vip's
 15-second lease expires, and neighbours need a few more seconds to notice."""
+
+FAILED_AFTER = 60.0
+"""Seconds after which a node that is no longer ready has failed. The agent may have missed a quick restart of the
+service, and a lower value would report the following start as a failure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +106,39 @@ async def node_names(credentials: Credentials) -> tuple[str, ...]:
 
 def _name_of(node: Mapping[str, Any]) -> str:
     return str(node["metadata"]["name"])
+
+
+class FailureTimer:
+    """Distinguishes a node that is still starting from one that was ready and has failed.
+
+    Use it only for faults of this machine. A worker that cannot reach a master has not failed.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._failing_since: float | None = None
+        self.was_ready = False
+
+    @property
+    def has_failed(self) -> bool:
+        """True if the node was ready, and a fault has lasted for `FAILED_AFTER` seconds."""
+        return self._failing_since is not None and self._clock() - self._failing_since >= FAILED_AFTER
+
+    def note_ready(self) -> None:
+        """Record that the node is ready."""
+        self.was_ready = True
+        self._failing_since = None
+
+    def note_fault(self) -> EngineState:
+        """Record that the service runs while its node is not ready, and return the state to report."""
+        if self.was_ready and self._failing_since is None:
+            self._failing_since = self._clock()
+        return EngineState.FAILED if self.has_failed else EngineState.STARTING
+
+    def forget(self) -> None:
+        """Call this when the service has ended or was restarted."""
+        self.was_ready = False
+        self._failing_since = None
 
 
 class ElasticIp:

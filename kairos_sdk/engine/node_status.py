@@ -70,12 +70,14 @@ class NodeHealth:
 
     `pod_networks` are the prefixes that Kubernetes has assigned to its pods (`spec.podCIDRs`), as last seen.
     `has_stale_proxy` means that `trouble` is about kube-proxy and ends with the fix, so do not append log lines to it.
+    `is_unready` means that an API server has answered with a Node that is not Ready.
     """
 
     trouble: str = ""
     is_deleted: bool = False
     pod_networks: tuple[str, ...] = field(default=(), kw_only=True)
     has_stale_proxy: bool = field(default=False, kw_only=True)
+    is_unready: bool = field(default=False, kw_only=True, compare=False)
 
 
 class OwnNode:
@@ -170,7 +172,7 @@ class OwnNode:
         if not trouble and await self._services.is_stale(credentials):
             trouble = f"kube-proxy does not see new Services. Restart it: {self._restart_proxy.replace('{node}', name)}"
             return NodeHealth(trouble, pod_networks=pod_networks, has_stale_proxy=True)
-        return NodeHealth(trouble, pod_networks=pod_networks)
+        return NodeHealth(trouble, pod_networks=pod_networks, is_unready=bool(trouble) and status == 200)
 
     async def _read_node(self, credentials: Credentials, name: str, is_watchable: bool) -> tuple[int, str]:
         """Return a status code and the Node, from the watch if that can be trusted. Raises OSError."""

@@ -105,6 +105,7 @@ class K0sEngine(Engine):
 
     async def _apply(self, plan: NodePlan) -> None:
         lasting, launch = await asyncio.to_thread(self._checked_launches, plan)
+        self._health.failure.forget()  # k0s may restart
         self._program = await asyncio.to_thread(self._find_or_install)
         state = await asyncio.to_thread(self._disk.state)
         if state.service and state.service != launch.service:

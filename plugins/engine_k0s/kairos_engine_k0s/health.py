@@ -9,7 +9,7 @@ from pathlib import Path
 from kairos_core import EngineState, EngineStatus, ask_kubelet, keep_old_names, server_health
 from kairos_engine_k0s.launch import ADMIN, KUBELET_CONFIG, Launch
 from kairos_engine_k0s.log_patterns import JOURNAL
-from kairos_sdk.engine.health import ElasticIp
+from kairos_sdk.engine.health import ElasticIp, FailureTimer
 from kairos_sdk.engine.node_status import OwnNode
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.log_parser import is_same_message
@@ -41,6 +41,7 @@ class HealthChecker:
         self._supervisor = supervisor
         self._disk = disk
         self.node = OwnNode()
+        self.failure = FailureTimer()
         self._elastic_ip = ElasticIp()
         self._message = ""
 
@@ -48,6 +49,7 @@ class HealthChecker:
         """Return the health of k0s; `endpoint` is the elastic IP, if any. Raises EngineError."""
         if not await self._supervisor.is_running(launch.service):
             self.node.forget()
+            self.failure.forget()
             if await self._supervisor.is_stopped(launch.service):
                 message = "k0s was stopped here. To start it: kairos engine start"
                 return Health(status=EngineStatus(EngineState.STOPPED, message))
@@ -75,15 +77,19 @@ class HealthChecker:
         if not launch.runs_pods:
             return Health(status=ready)
         if is_kubelet_down:
-            return await self._not_ready(launch, "the kubelet has not started yet")
+            message = "the kubelet does not answer" if self.failure.was_ready else "the kubelet has not started yet"
+            return await self._not_ready(launch, message, self.failure.note_fault())
         node = await self.node.health(self._kubeconfig(launch))
         if node.is_deleted:
             message = f"{node.trouble}. To let it join again: kairos engine restart"
             return Health(status=EngineStatus(EngineState.FAILED, message))
         if node.has_stale_proxy:  # the message ends with a command
             return Health(status=EngineStatus(EngineState.STARTING, node.trouble), pod_networks=node.pod_networks)
-        health = await self._not_ready(launch, node.trouble) if node.trouble else Health(status=ready)
-        return replace(health, pod_networks=node.pod_networks)
+        if not node.trouble:
+            self.failure.note_ready()
+            return Health(status=ready, pod_networks=node.pod_networks)
+        state = self.failure.note_fault() if node.is_unready else EngineState.STARTING
+        return replace(await self._not_ready(launch, node.trouble, state), pod_networks=node.pod_networks)
 
     def _kubeconfig(self, launch: Launch) -> Path:
         in_use = self._disk.path(_IN_USE[launch.role])

@@ -166,7 +166,8 @@ class K3sEngine(Engine):
             status = await self._health.status(launch)
             if self._launch is not None:  # the saved state does not include flannel's flags
                 status = replace(status, pods=await asyncio.to_thread(pod_networks, self._disk, launch))
-            is_down = status.state in (EngineState.FAILED, EngineState.STOPPED)
+            # If only its node has failed, a master may still serve the API.
+            is_down = status.state in (EngineState.FAILED, EngineState.STOPPED) and not self._health.failure.has_failed
             return status if is_down else await self._with_credentials(status, launch)
         except EngineError as error:
             return EngineStatus(EngineState.FAILED, str(error))

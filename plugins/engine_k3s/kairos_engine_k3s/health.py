@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from kairos_core import EngineState, EngineStatus, ask_kubelet, keep_old_names, server_health
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.log_patterns import JOURNAL
-from kairos_sdk.engine.health import ElasticIp
+from kairos_sdk.engine.health import ElasticIp, FailureTimer
 from kairos_sdk.engine.node_status import OwnNode
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.installed_files import Disk
@@ -93,6 +93,7 @@ class HealthChecker:
         self._disk = disk
         self._clock = clock
         self.node = OwnNode(clock, restart_proxy="kairos engine restart")
+        self.failure = FailureTimer(clock)
         self._elastic = ElasticIp()
         self._loop = CrashLoop()
         self._log_at_ready = ""
@@ -101,6 +102,7 @@ class HealthChecker:
 
     def forget_exits(self) -> None:
         """Call this after a restart with another configuration or version, which is not a crash."""
+        self.failure.forget()
         self._loop = CrashLoop()
 
     async def status(self, launch: Launch) -> EngineStatus:
@@ -116,18 +118,21 @@ class HealthChecker:
     async def _check(self, launch: Launch) -> EngineStatus:
         if not await self._supervisor.is_running(launch.service):
             self.node.forget()
+            self.failure.forget()
             return await self._not_running(launch)
         self._loop.note_running(self._clock())
         if self._loop.is_on:
             return await self._not_ready(launch, EngineState.FAILED, _LOOPS)
-        return await self._readiness(launch)
-
-    async def _readiness(self, launch: Launch) -> EngineStatus:
-        """Return the status of a running k3s: ready, or the reason why it is not."""
-        nodes: tuple[str, ...] = ()
         port = launch.health_port if launch.runs_node else 0  # port 0 disables the check
         if is_kubelet_down := bool(port) and not await ask_kubelet(port):
             self.node.forget()  # also while the API server is starting, or a restart of k3s could go unnoticed
+            if self.failure.was_ready:
+                return await self._not_ready(launch, self.failure.note_fault(), "the kubelet of k3s does not answer")
+        return await self._readiness(launch, is_kubelet_down=is_kubelet_down)
+
+    async def _readiness(self, launch: Launch, *, is_kubelet_down: bool) -> EngineStatus:
+        """Return the status of a running k3s: ready, or the reason why it is not."""
+        nodes: tuple[str, ...] = ()
         if launch.is_server:
             kubeconfig = await self._credentials(launch)
             if not kubeconfig:
@@ -142,6 +147,7 @@ class HealthChecker:
             return await self._not_ready(launch, EngineState.STARTING, "k3s is joining the cluster")
         if launch.runs_node and (status := await self._node_error(launch)):
             return status
+        self.failure.note_ready()
         message = "k3s serves the cluster" if launch.is_server else "k3s runs as an agent of the cluster"
         return EngineStatus(EngineState.READY, message, nodes=nodes)
 
@@ -166,7 +172,8 @@ class HealthChecker:
             return None
         if node.has_stale_proxy:
             return EngineStatus(EngineState.STARTING, node.trouble)
-        status = await self._not_ready(launch, EngineState.STARTING, node.trouble)
+        state = self.failure.note_fault() if node.is_unready else EngineState.STARTING
+        status = await self._not_ready(launch, state, node.trouble)
         if node.is_deleted and status.state is not EngineState.FAILED:  # else the log says why it cannot join
             return EngineStatus(EngineState.FAILED, f"{node.trouble}. {_REJOIN_HINT}")
         return status

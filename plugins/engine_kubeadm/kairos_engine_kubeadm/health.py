@@ -10,7 +10,7 @@ from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE
 from kairos_engine_kubeadm.membership import Membership
 from kairos_engine_kubeadm.reconciler import Reconciler
 from kairos_engine_kubeadm.tokens import JoinSecrets
-from kairos_sdk.engine.health import ElasticIp
+from kairos_sdk.engine.health import ElasticIp, FailureTimer
 from kairos_sdk.engine.node_status import OwnNode
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.log_parser import is_same_message
@@ -24,6 +24,7 @@ class Health:
         self._disk = disk
         self._supervisor = supervisor
         self.node = OwnNode()
+        self.failure = FailureTimer()
         self._elastic_ip = ElasticIp()
         self._message = ""
 
@@ -36,6 +37,7 @@ class Health:
             status = await self._member_status(record, work)
         else:
             self.node.forget()
+            self.failure.forget()
             error = work.errors.get("kubeadm") if work else None
             message = error or (work.activity if work else "") or "kubeadm has not finished"
             status = await self._explained(EngineState.FAILED if error else EngineState.STARTING, message)
@@ -46,6 +48,7 @@ class Health:
     async def _member_status(self, record: Membership, work: Reconciler | None) -> EngineStatus:
         if not await self._supervisor.is_running(SERVICE):
             self.node.forget()
+            self.failure.forget()
             if await self._supervisor.is_stopped(SERVICE):
                 return EngineStatus(EngineState.STOPPED, "the kubelet was stopped. To start it: kairos engine start")
             return await self._explained(EngineState.FAILED, "the kubelet has exited")
@@ -86,7 +89,9 @@ class Health:
         if node.has_stale_proxy:  # the message ends with a command
             return EngineStatus(EngineState.STARTING, node.trouble)
         if node.trouble:
-            return await self._explained(EngineState.STARTING, "; ".join(filter(None, (warning, node.trouble))))
+            state = self.failure.note_fault() if node.is_unready else EngineState.STARTING
+            return await self._explained(state, "; ".join(filter(None, (warning, node.trouble))))
+        self.failure.note_ready()
         return EngineStatus(EngineState.READY, f"{ready}, but {warning}" if warning else ready)
 
     async def _explained(self, state: EngineState, message: str) -> EngineStatus:
