@@ -9,12 +9,21 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection
+from functools import partial
 
 from kairos_core import EngineError, JobHost
 from kairos_failover.enabling import connect
 from kairos_failover.events import Event, record
-from kairos_failover.replaceable import controller_of, is_active, objection_of_owners, objection_of_pod
-from kairos_failover.taints import change_taint, read_renewals, taint_of
+from kairos_failover.losses import NOT_READY
+from kairos_failover.replaceable import (
+    UNREACHABLE,
+    UNREADY,
+    controller_of,
+    is_active,
+    objection_of_owners,
+    objection_of_pod,
+)
+from kairos_failover.taints import change_taint, read_renewals, readiness_of, taint_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.tables import key_of
 from kairos_sdk.text import clean
@@ -39,13 +48,22 @@ logger = logging.getLogger(__name__)
 class Evacuation:
     """The work on a node whose Lease has stopped at `renewal`. `error` is not empty while the work keeps failing.
 
-    `live_nodes` returns the names of the Nodes that are alive.
+    `live_nodes` returns the names of the Nodes that are alive and Ready. `client` connects to the API server.
+    If `renewal` is NOT_READY, the work lasts for as long as the kubelet reports a failure.
     """
 
-    def __init__(self, host: JobHost, node: str, renewal: str, live_nodes: Callable[[], Collection[str]]) -> None:
+    def __init__(
+        self,
+        host: JobHost,
+        node: str,
+        renewal: str,
+        live_nodes: Callable[[], Collection[str]],
+        *,
+        client: Callable[[], KubernetesClient] | None = None,
+    ) -> None:
         self.renewal = renewal
         self.error = ""
-        self._host = host
+        self._client = client or partial(connect, host)
         self._node = node
         self._live_nodes = live_nodes
         self._explained: set[str] = set()  # the UIDs of the pods that stay
@@ -61,7 +79,7 @@ class Evacuation:
         failures = 0
         while True:
             try:
-                await self._pass(connect(self._host), is_retry=failures > 0)
+                await self._pass(self._client(), is_retry=failures > 0)
             except EngineError as error:
                 failures += 1
                 if failures == LASTING_FAILURES:
@@ -102,10 +120,12 @@ class Evacuation:
             raise failures[0]
 
     async def _taint(self, api: KubernetesClient, node: Object) -> None:
+        if self.renewal == NOT_READY:  # Kubernetes has set a taint of its own
+            return
         taint = taint_of(node)
         if taint != self.renewal and await change_taint(api, self._node, taint, self.renewal):
-            logger.warning("the node %s is lost: neither its agent nor its kubelet answers", self._node)
-            message = "Neither the agent nor the kubelet answers. Pods without volumes are replaced on other nodes"
+            logger.warning("the node %s is lost: its kubelet does not answer", self._node)
+            message = "The kubelet does not answer. Pods without volumes are replaced on other nodes"
             await record(api, node, Event("NodeLost", message, self.renewal, "Warning"))
 
     async def _replace(self, api: KubernetesClient, pod: Object) -> None:
@@ -127,13 +147,15 @@ class Evacuation:
                 continue
             if others is None:
                 others = [_node_outline(each) async for each in api.scan("Node") if each["metadata"]["name"] in live]
-            if why := objection_of_pod(pod, others):
+            if why := objection_of_pod(pod, others, UNREADY if self.renewal == NOT_READY else UNREACHABLE):
                 self._explain(pod, why)
             else:
                 found.append(_pod_outline(pod))
         return sorted(found, key=lambda pod: -pod["spec"]["priority"])
 
     async def _is_still_silent(self, api: KubernetesClient) -> bool:
+        if self.renewal == NOT_READY:
+            return readiness_of(await api.get("Node", "", self._node) or {}) == "False"
         renewals = await read_renewals(api, [self._node])
         return renewals[self._node] == self.renewal and self._node not in self._live_nodes()
 

@@ -2,6 +2,7 @@
 
 Gossip notices a silent agent within seconds, but cannot tell a stopped agent from a dead machine. The kubelet's Lease
 can: it is renewed every 10 s while the machine runs. Its date comes from the kubelet's clock, so only a change counts.
+If only Kubernetes fails on a machine, gossip notices nothing, but the Node stops being Ready.
 
 Source: kubernetes.io, reference/node/node-status; k8s.io/component-helpers, apimachinery/lease.
 """
@@ -22,35 +23,50 @@ OUTAGE = 10.0
 RECOVERY = 15.0
 """Seconds that a kubelet gets after such an outage. It repeats a failed request within 7 s, or in its next turn."""
 
+NOT_READY = "NotReady"
+"""Takes the place of the renewal while a kubelet reports a failure itself, since it then keeps renewing its Lease."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeView:
-    """A Node, and its machine. It has none if it was joined by hand, or has been offline for a day."""
+    """A Node, and its machine. It has none if it was joined by hand, or has been offline for a day.
+
+    It `reports_failure` if its condition Ready is False, and not Unknown. It `is_tainted` once it was declared lost.
+    """
 
     name: str
     is_ready: bool
     machine: Member | None
+    reports_failure: bool = False
+    is_tainted: bool = False
 
     @property
     def is_alive(self) -> bool:
         """True if gossip reaches its machine. Without a machine, Kubernetes' opinion counts."""
         return self.machine.alive if self.machine else self.is_ready
 
+    @property
+    def is_healthy(self) -> bool:
+        """True if neither gossip nor Kubernetes has noticed a fault."""
+        return self.is_alive and self.is_ready
+
 
 def suspects(nodes: Collection[NodeView]) -> set[str]:
     """Return the Nodes that are lost unless their Leases change.
 
-    If half of the nodes or a whole site are silent, a link has probably failed, and the pods still run behind it.
+    If a whole site is silent, or several nodes that make up half of the cluster, a link has probably failed, and the
+    pods still run behind it. Nodes that were lost earlier say nothing about that.
     """
-    alive = [each for each in nodes if each.is_alive]
-    if 2 * len(alive) <= len(nodes):
+    answering = sum(each.is_healthy or each.reports_failure for each in nodes)
+    silent = sum(not (each.is_healthy or each.reports_failure or each.is_tainted) for each in nodes)
+    if silent > 1 and silent >= answering:
         return set()
-    sites = {each.machine.site for each in alive if each.machine}
-    return {
-        each.name
-        for each in nodes
-        if each.machine and not each.machine.alive and not each.machine.is_in_maintenance and each.machine.site in sites
-    }
+    sites = {each.machine.site for each in nodes if each.machine and each.machine.alive}
+
+    def is_excused(machine: Member | None) -> bool:
+        return machine is not None and (machine.is_in_maintenance or machine.site not in sites)
+
+    return {each.name for each in nodes if not each.is_healthy and not is_excused(each.machine)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

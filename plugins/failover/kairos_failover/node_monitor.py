@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from kairos_core import EngineError, Finding, JobHost, Severity
 from kairos_core.model import Command, Remedy
-from kairos_failover.enabling import Switch, connect
-from kairos_failover.losses import NodeView, Silence, observe, suspects
-from kairos_failover.taints import LOST, change_taint, read_renewals, taint_of
+from kairos_failover.enabling import OWNER, Switch, connect
+from kairos_failover.losses import NOT_READY, NodeView, Silence, observe, suspects
+from kairos_failover.taints import LOST, change_taint, read_renewals, readiness_of, taint_of
 from kairos_sdk.kubernetes.cache import Query, cache_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.machines import follow_nodes
@@ -33,27 +33,27 @@ logger = logging.getLogger(__name__)
 
 class _NodeState(NamedTuple):
     is_ready: bool
+    reports_failure: bool
     taint: str | None
 
 
 def _state_of(node: Object) -> _NodeState:
-    conditions = node.get("status", {}).get("conditions") or ()
-    is_ready = any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
-    return _NodeState(is_ready, taint_of(node))
+    readiness = readiness_of(node)
+    return _NodeState(readiness == "True", readiness == "False", taint_of(node))
 
 
 _STATES = Query("Node", _state_of)
 
 
 class NodeMonitor:
-    """Declares a node lost when it has been silent for `after` seconds."""
+    """Declares a node lost when it has been silent or not Ready for `after` seconds."""
 
     def __init__(self, host: JobHost, switch: Switch, after: float) -> None:
         self._host = host
         self._switch = switch
         self._after = after
         self._changed = asyncio.Event()
-        self._api: KubernetesClient | None = None
+        self._kubeconfig = host.kubeconfig  # the latest one
         self._nodes: Sequence[NodeView] = ()
         self._silences: dict[str, Silence] = {}
         self._evacuations: dict[str, tuple[Evacuation, asyncio.Task[None]]] = {}
@@ -74,7 +74,13 @@ class NodeMonitor:
                 # The tables keep their content while the API server is down, which is when a master may be lost.
                 machines = records.machines(self._host.members())
                 self._nodes = [
-                    NodeView(name=name, is_ready=state.is_ready, machine=machines.machine_of(name))
+                    NodeView(
+                        name=name,
+                        is_ready=state.is_ready,
+                        machine=machines.machine_of(name),
+                        reports_failure=state.reports_failure,
+                        is_tainted=state.taint is not None,
+                    )
                     for name, state in states.objects.items()
                 ]
                 is_in_doubt = await self._look(dict(states.objects), tasks)
@@ -101,6 +107,7 @@ class NodeMonitor:
             state = (self._host.members(), self._host.kubeconfig)
             if state != before:
                 before = state
+                self._kubeconfig = self._host.kubeconfig or self._kubeconfig
                 self._changed.set()
 
     async def _look(self, states: Mapping[str, _NodeState], tasks: asyncio.TaskGroup) -> bool:
@@ -109,7 +116,7 @@ class NodeMonitor:
         for name in self._evacuations.keys() - suspected:
             self._stop_evacuation(name)
         # If another node is suspected for a moment and the majority is missing, the count only pauses.
-        silent = {each.name for each in self._nodes if not each.is_alive}
+        silent = {each.name for each in self._nodes if not each.is_healthy}
         self._silences = {name: each for name, each in self._silences.items() if name in silent}
         taints = {name: state.taint for name, state in states.items() if state.taint is not None}
         if not suspected and not taints:
@@ -118,7 +125,7 @@ class NodeMonitor:
             renewals = await read_renewals(self._client(), suspected | taints.keys())
             now = time.monotonic()
             for name in sorted(suspected):
-                self._count(name, renewals[name], now, tasks)
+                self._count(name, NOT_READY if states[name].reports_failure else renewals[name], now, tasks)
             for name, taint in taints.items():
                 await self._remove_if_stale(name, taint, renewals[name])
         except EngineError as error:
@@ -129,10 +136,10 @@ class NodeMonitor:
         return is_counting or any(states[name].is_ready for name in (*suspected, *taints))
 
     def _client(self) -> KubernetesClient:
-        """Return a client for reading. After the loss of a master, the API answers before this one is ready again."""
-        if self._api is None or self._host.kubeconfig is not None:
-            self._api = connect(self._host)
-        return self._api
+        """Return a client, even while this master is not ready: its own Node may be the one that has failed."""
+        if self._kubeconfig is None:
+            return connect(self._host)
+        return KubernetesClient(self._kubeconfig.get_secret_value(), OWNER)
 
     def _count(self, name: str, renewal: str, now: float, tasks: asyncio.TaskGroup) -> None:
         if name in self._evacuations and self._evacuations[name][0].renewal != renewal:
@@ -142,7 +149,7 @@ class NodeMonitor:
         if silence.seconds >= self._after and name not in self._evacuations:
             from kairos_failover.evacuation import Evacuation  # noqa: PLC0415 - most masters never need it
 
-            evacuation = Evacuation(self._host, name, renewal, self._live_nodes)
+            evacuation = Evacuation(self._host, name, renewal, self._live_nodes, client=self._client)
             self._evacuations[name] = (evacuation, tasks.create_task(evacuation.run()))
 
     def _stop_evacuation(self, name: str) -> None:
@@ -151,7 +158,7 @@ class NodeMonitor:
 
     def _live_nodes(self) -> set[str]:
         """Ask gossip again, since `_nodes` is as old as the last request that hangs."""
-        return {each.name for each in self._nodes if self._is_alive(each)}
+        return {each.name for each in self._nodes if each.is_ready and self._is_alive(each)}
 
     def _is_alive(self, node: NodeView) -> bool:
         if node.machine is None:

@@ -14,6 +14,7 @@ from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.kubernetes.scheduling import may_run
 
 UNREACHABLE = "node.kubernetes.io/unreachable"
+UNREADY = "node.kubernetes.io/not-ready"
 
 DEFAULT_TOLERATION = 300
 """Seconds for which a pod stays on an unreachable node. The API server adds that to each pod without its own time."""
@@ -39,8 +40,11 @@ def is_active(pod: Object) -> bool:
     return not has_ended and "deletionTimestamp" not in pod["metadata"]
 
 
-def objection_of_pod(pod: Object, other_nodes: Iterable[Object]) -> str:
-    """Return why a pod must stay on its lost node, or "". `other_nodes` are the Nodes that are alive."""
+def objection_of_pod(pod: Object, other_nodes: Iterable[Object], taint: str = UNREACHABLE) -> str:
+    """Return why a pod must stay on its lost node, or "". `other_nodes` are the Nodes that are alive.
+
+    `taint` is the one for which Kubernetes would evict the pod.
+    """
     spec = pod["spec"]
     if controller_of(pod, "ReplicaSet") is None:
         return "it belongs to no ReplicaSet"
@@ -48,8 +52,9 @@ def objection_of_pod(pod: Object, other_nodes: Iterable[Object]) -> str:
         return "it has a volume"
     if spec.get("resourceClaims"):
         return "it has claimed a device"
-    if not all(_allows_replacement(each.get("tolerationSeconds")) for each in _tolerations_of_loss(spec)):
-        return "it has its own toleration for an unreachable node"
+    if not all(_allows_replacement(each.get("tolerationSeconds")) for each in _tolerations_of_loss(spec, taint)):
+        node = "an unreachable node" if taint == UNREACHABLE else "a node that is not Ready"
+        return f"it has its own toleration for {node}"
     unscheduled = {**spec, "nodeName": ""}
     if not any(may_run(unscheduled, node) for node in other_nodes):
         return "no other node may run it"
@@ -71,9 +76,9 @@ def _allows_replacement(seconds: int | None) -> bool:
     return seconds is not None and (seconds == DEFAULT_TOLERATION or seconds <= SHORT_TOLERATION)
 
 
-def _tolerations_of_loss(spec: Object) -> list[Object]:
+def _tolerations_of_loss(spec: Object, taint: str) -> list[Object]:
     return [
         each
         for each in spec.get("tolerations") or ()
-        if each.get("key") in (None, "", UNREACHABLE) and each.get("effect") in (None, "", "NoExecute")
+        if each.get("key") in (None, "", taint) and each.get("effect") in (None, "", "NoExecute")
     ]

@@ -69,6 +69,15 @@ class Volume(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Service:
+    """A Service that balances requests. `machines` have its ready pods."""
+
+    key: str
+    selector: Mapping[str, str]
+    machines: set[str] = field(default_factory=set)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
     """A cluster, with the names of its machines. `masters` says for each master whether it is up.
 
@@ -82,6 +91,7 @@ class Cluster:
     has_external_datastore: bool = False
     workloads: Sequence[Workload] = ()
     volumes: Sequence[Volume] = ()
+    services: Sequence[Service] = ()
 
 
 class Risk(NamedTuple):
@@ -103,9 +113,10 @@ def risks_of(cluster: Cluster) -> list[Risk]:
     return [
         *(() if cluster.is_on else [Risk(machines, _failover_off())]),
         *_of_masters(cluster),
-        *(_of_shared_service(each, is_on=cluster.is_on) for each in confined if each.purpose),
+        *(_of_shared_service(each, cluster) for each in confined if each.purpose),
         *_of_only_open_machine(cluster, ordinary),
         *_of_volumes(cluster.volumes, confined),
+        *_of_services(cluster),
         *(risk for each in ordinary if (risk := _of_workload(each, cluster))),
     ]
 
@@ -165,13 +176,30 @@ def _of_masters(cluster: Cluster) -> Iterator[Risk]:
     yield Risk(tuple(up), Finding(CHECK, Severity.NOTE, message, remedy, code="loss-of-quorum"))
 
 
-def _of_shared_service(it: Workload, *, is_on: bool) -> Risk:
+def _of_services(cluster: Cluster) -> Iterator[Risk]:
+    if len(cluster.masters) != 1:
+        return
+    [master] = cluster.masters
+    for it in sorted(cluster.services, key=lambda each: each.key):
+        if master in it.machines and len(it.machines) > 1:
+            effect = (
+                f"some requests to the Service {it.key} fail, although it has pods on other machines: "
+                f"without a master, nothing removes the pods on {master} from it"
+            )
+            remedy = "keep its pods on the workers with a node affinity, or run three masters"
+            yield _risk(master, effect, remedy, code="loss-breaks-service", subject=it.key)
+
+
+def _of_shared_service(it: Workload, cluster: Cluster) -> Risk:
     [machine] = it.machines
     title = it.purpose.value if it.purpose else ""
     effect = f"{title} stops until the {it} has a new pod"
     if it.obstacle:
         effect += f". Kairos does not spread its pods: {it.obstacle}"
-    remedy = _advice_for_spreading(it, is_on=is_on)
+    remedy = _advice_for_spreading(it, is_on=cluster.is_on)
+    if len(cluster.masters) == 1 and cluster.open_machines - cluster.masters.keys() == {machine}:
+        # A second pod would run on the master, and make the master's loss worse.
+        remedy = Remedy("let a second worker take pods, or add a machine. See: ", Command("kubectl get nodes"))
     if it.purpose is Purpose.DNS:
         return _risk(machine, effect, remedy, code="loss-stops-dns", subject=str(it))
     return _risk(machine, effect, remedy, code="loss-stops-ingress", subject=str(it))

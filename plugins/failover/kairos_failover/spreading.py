@@ -6,6 +6,7 @@ Source: kubernetes.io, reference/using-api/server-side-apply; k3s, manifests/cor
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
@@ -102,10 +103,23 @@ def wanted_replicas(deployment: Object, *, is_on: bool, nodes: int, places: int)
     replicas = replicas_of(deployment)
     if not is_count_ours(deployment):
         return replicas
-    if not is_on or nodes == 1 or has_state(deployment):
+    if not is_on or nodes == 1 or objection_of_template(deployment):
         return 1
     # A drain or an outage ends, so it does not lower the count.
     return 2 if places > 1 else replicas
+
+
+def objection_of_template(deployment: Object) -> str:
+    """Return why a Deployment's pods must be neither multiplied nor moved, or ""."""
+    if has_state(deployment):
+        return "it has a volume, or gets certificates with ACME"
+    pod = deployment["spec"]["template"]["spec"]
+    ports = [it for each in pod.get("containers") or () for it in each.get("ports") or ()]
+    if pod.get("hostNetwork") or any(each.get("hostPort") for each in ports):
+        return "it listens on the ports of its node"
+    if deployment["spec"].get("strategy", {}).get("type") == "Recreate":
+        return "it has the strategy Recreate"
+    return ""
 
 
 def has_state(deployment: Object) -> bool:
@@ -122,8 +136,13 @@ def has_state(deployment: Object) -> bool:
 
 
 def is_as_packaged(chart: Object | None, config: Object | None) -> bool:
-    """Return True if Traefik is that of k3s, given its HelmChart and its HelmChartConfig."""
-    return chart is not None and config is None and "replicas" not in json.dumps(chart.get("spec"))
+    """Return True if Traefik has a HelmChart, and neither that nor its HelmChartConfig sets the replicas."""
+    return chart is not None and not any(_sets_replicas(each.get("spec") or {}) for each in (chart, config) if each)
+
+
+def _sets_replicas(spec: Object) -> bool:
+    values = re.sub(r"(?m)(^|\s)#.*", "", spec.get("valuesContent") or "")
+    return "replicas" in json.dumps({**spec, "valuesContent": values})
 
 
 def is_settled(deployment: Object) -> bool:

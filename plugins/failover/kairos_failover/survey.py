@@ -13,7 +13,18 @@ from kairos_core import EngineError, Finding, JobHost, Severity, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_failover import replaceable
 from kairos_failover.enabling import NAMESPACE, Switch, connect
-from kairos_failover.risks import CHECK, Backup, Cluster, Purpose, Risk, Volume, Workload, findings_of, risks_of
+from kairos_failover.risks import (
+    CHECK,
+    Backup,
+    Cluster,
+    Purpose,
+    Risk,
+    Service,
+    Volume,
+    Workload,
+    findings_of,
+    risks_of,
+)
 from kairos_failover.spreader import outline_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.local_volumes import nodes_of
@@ -125,6 +136,8 @@ async def read_cluster(host: JobHost, obstacles: Mapping[str, str], *, is_on: bo
     everyone = frozenset(machines.values() if len(nodes) == len(masters) == 1 else (*machines.values(), *masters))
     survey = _Survey(api, nodes, {node: machines[node] for node in ready})
     if len(everyone) > 1:
+        if len(masters) == 1:
+            await survey.read_services()
         await survey.read(host, obstacles)
     return Cluster(
         is_on=is_on,
@@ -134,6 +147,7 @@ async def read_cluster(host: JobHost, obstacles: Mapping[str, str], *, is_on: bo
         has_external_datastore=host.master_plan.datastore is not None,
         workloads=list(survey.workloads.values()),
         volumes=survey.volumes,
+        services=[each for services in survey.services.values() for each in services],
     )
 
 
@@ -143,11 +157,21 @@ class _Survey:
     def __init__(self, api: KubernetesClient, nodes: Mapping[str, Object], machines: Mapping[str, str]) -> None:
         self.workloads: dict[tuple[str, str, str], Workload] = {}
         self.volumes: list[Volume] = []
+        self.services: dict[str, list[Service]] = {}  # by namespace
         self._api = api
         self._nodes = nodes
         self._machines = machines
         self._places: dict[str, list[Object]] = {}  # up to two Nodes for each set of rules
         self._used_on: dict[str, set[str]] = {}  # the Nodes of each claim's pods
+
+    async def read_services(self) -> None:
+        """Read the Services that send requests to other nodes. `read` then finds their pods."""
+        async for item in self._api.scan("Service"):
+            spec = item["spec"]
+            is_balanced = spec.get("clusterIP") != "None" and spec.get("internalTrafficPolicy") != "Local"
+            if is_balanced and spec.get("selector"):
+                service = Service(key=key_of(item), selector=spec["selector"])
+                self.services.setdefault(item["metadata"]["namespace"], []).append(service)
 
     async def read(self, host: JobHost, obstacles: Mapping[str, str]) -> None:
         async for item in self._api.scan("Pod", fields="status.phase=Running"):
@@ -172,6 +196,9 @@ class _Survey:
             return
         for claim in pod.template.claims:
             self._used_on.setdefault(claim, set()).add(pod.node)
+        for service in self.services.get(pod.namespace, ()):
+            if not pod.trouble and service.selector.items() <= pod.template.labels.items():
+                service.machines.add(self._machines[pod.node])
         # Nothing is known about the controllers of other pods, such as an operator's. A Job's pod is replaced.
         kind, name = pod.owner or ("Pod", pod.name)
         if pod.trouble or kind == "CronJob" or (kind == "Pod" and pod.has_controller):

@@ -36,6 +36,12 @@ def _renewal_of(lease: Object) -> str:
     return re.sub("[^0-9TZ]", "", lease.get("spec", {}).get("renewTime") or "")
 
 
+def readiness_of(node: Object) -> str:
+    """Return the status of a Node's condition Ready: "True", "False" or "Unknown"."""
+    conditions = node.get("status", {}).get("conditions") or ()
+    return next((each["status"] for each in conditions if each["type"] == "Ready"), "Unknown")
+
+
 def taint_of(node: Object) -> str | None:
     """Return the value of a Node's taint, or None if it has none."""
     taints = node.get("spec", {}).get("taints") or ()

@@ -159,6 +159,32 @@ async def test_the_note_on_dns_says_why_its_pods_are_not_spread(host, objects):
     assert found.message.endswith("Kairos does not spread its pods: somebody has set its replicas to 1")
 
 
+async def test_a_service_with_pods_on_the_only_master_and_elsewhere_is_named(host, objects):
+    services = {
+        "split": (["n1", "n2"], {}),
+        "workers": (["n2", "n3"], {}),
+        "master": (["n1"], {}),
+        "headless": (["n1", "n2"], {"clusterIP": "None"}),
+        "local": (["n1", "n2"], {"internalTrafficPolicy": "Local"}),
+    }
+    for name, (nodes, spec) in services.items():
+        objects.items += [pod(f"shop/{name}-{on}", on, labels={"app": name}) for on in nodes]
+        objects.items += [
+            item("Service", f"{it}/{name}", spec={"selector": {"app": name}, **spec}) for it in ("shop", "other")
+        ]
+    assert [each.verdict for each in await notes(host)] == [Severity.OK]
+    host.cluster = replace(host.cluster, masters=frozenset([host.me.peer]))
+    found = [(each.code, each.subject) for each in await notes(host, "n1")]
+    assert found == [("loss-of-only-master", "n1"), ("loss-breaks-service", "shop/split")]
+
+
+async def test_no_advice_puts_dns_on_the_only_master(host, objects):
+    host.cluster = replace(host.cluster, masters=frozenset([host.me.peer]))
+    objects.items = [node("n1"), node("n2"), dns("a")]
+    [found] = await notes(host, "n2")
+    assert (found.code, found.commands) == ("loss-stops-dns", ("kubectl get nodes",))
+
+
 async def test_cordoned_nodes_give_one_note_and_not_one_for_each_workload(host, objects):
     objects.items = [node("n1", unschedulable=True), node("n2"), node("n3", unschedulable=True)]
     objects.items += [pod("shop/web-a"), pod("shop/api-a")]

@@ -24,16 +24,31 @@ def test_a_dead_machine_among_three_is_a_suspect():
     assert suspects([node("a"), node("b"), dead("c")]) == {"c"}
 
 
-def test_a_machine_that_gossip_reaches_is_no_suspect_even_if_its_node_is_not_ready():
-    assert suspects([node("a"), node("b"), replace(node("c"), is_ready=False)]) == set()
+def hung(name, **fields):
+    return replace(node(name, **fields), is_ready=False)
+
+
+def test_a_node_that_is_not_ready_is_a_suspect_outside_maintenance_although_its_agent_answers():
+    assert suspects([node("a"), node("b"), hung("c", site="shed")]) == {"c"}
+    assert suspects([node("a"), node("b"), hung("c", is_in_maintenance=True)]) == set()
+
+
+def test_only_silent_kubelets_suggest_a_failed_link():
+    assert suspects([node("a"), hung("b"), dead("c")]) == set()
+    assert suspects([node("a"), replace(hung("b"), reports_failure=True), dead("c")]) == {"b", "c"}
+
+
+def test_nodes_that_were_lost_earlier_do_not_count():
+    earlier = [replace(dead(name), is_tainted=True) for name in "bc"]
+    assert suspects([node("a"), *earlier, dead("d")]) == {"b", "c", "d"}
 
 
 def test_a_machine_in_maintenance_is_no_suspect():
     assert suspects([node("a"), node("b"), dead("c", is_in_maintenance=True)]) == set()
 
 
-@pytest.mark.parametrize(("alive", "silent", "expected"), [(1, 1, 0), (1, 2, 0), (2, 2, 0), (3, 2, 2), (0, 0, 0)])
-def test_more_than_half_of_the_nodes_must_be_alive(alive, silent, expected):
+@pytest.mark.parametrize(("alive", "silent", "expected"), [(1, 1, 1), (1, 2, 0), (2, 2, 0), (3, 2, 2), (0, 0, 0)])
+def test_several_silent_nodes_must_be_fewer_than_the_others(alive, silent, expected):
     nodes = [*(node(f"a{n}") for n in range(alive)), *(dead(f"d{n}") for n in range(silent))]
     assert len(suspects(nodes)) == expected
 
@@ -45,11 +60,11 @@ def test_a_site_in_which_all_machines_are_silent_has_no_suspects(site):
     assert suspects([*home, dead("d", site=site), node("e", site=site)]) == {"d"}
 
 
-def test_a_node_without_a_machine_counts_by_its_condition_and_is_never_a_suspect():
+def test_a_node_without_a_machine_counts_by_its_condition():
     by_hand = NodeView(name="b", is_ready=True, machine=None)
     assert suspects([node("a"), by_hand, dead("c")]) == {"c"}
     assert suspects([node("a"), replace(by_hand, is_ready=False), dead("c")]) == set()
-    assert suspects([node("a"), replace(by_hand, is_ready=False), node("c")]) == set()
+    assert suspects([node("a"), replace(by_hand, is_ready=False), node("c")]) == {"b"}
 
 
 def lost_at(readings):

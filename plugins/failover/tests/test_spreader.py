@@ -8,10 +8,11 @@ from types import SimpleNamespace
 import pytest
 from kairos_failover import spreader
 from kairos_failover.enabling import OWNER
+from kairos_failover.placement import preference_patch, prefers_workers
 from kairos_failover.spreader import DEPLOYMENT, Spreader, outline_of
 from kairos_failover.spreading import LASTING, MAX_ATTEMPTS, RECORD, has_state, is_count_ours
 
-from kairos_core import EngineError, Member, PeerId, SecretStr
+from kairos_core import ClusterInfo, EngineError, Member, PeerId, SecretStr
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.k3s.in_process import api_server
@@ -78,6 +79,12 @@ class Cluster:
     async def set_count(self, replicas, *managers):
         fields = {"metadata": {"managedFields": managed_by(*managers)}, "spec": {"replicas": replicas}}
         await self.api.patch(DEPLOYMENT, SYSTEM, "coredns", fields)
+
+    def set_masters(self, *members):
+        self.host.cluster = ClusterInfo(id="k", generation=1, masters=frozenset(each.peer for each in members))
+
+    async def prefers_workers(self, name="coredns"):
+        return prefers_workers(await self.api.get(DEPLOYMENT, SYSTEM, name))
 
     async def pods(self):
         return sorted(each["metadata"]["name"] for each in await self.api.list("Pod"))
@@ -192,13 +199,15 @@ AUTOSCALER = item(
     ("others", "replicas", "obstacle"),
     [
         ([chart()], 2, ""),
-        ([chart(), chart("HelmChartConfig")], 1, "it has a HelmChartConfig"),
-        ([chart(values="deployment: {replicas: 1}")], 1, "it is not the Traefik that k3s includes"),
+        ([chart(), chart("HelmChartConfig", "providers: {kubernetesGateway: {enabled: true}}")], 2, ""),
+        ([chart(), chart("HelmChartConfig", "deployment:\n  # replicas: 1")], 2, ""),
+        ([chart(), chart("HelmChartConfig", "deployment: {replicas: 1}")], 1, "its Helm values set the replicas"),
+        ([chart(values="deployment: {replicas: 1}")], 1, "its Helm values set the replicas"),
         ([], 1, "it is not the Traefik that k3s includes"),
         ([chart(), AUTOSCALER], 1, "the HorizontalPodAutoscaler web sets its replicas"),
     ],
 )
-async def test_only_the_unchanged_traefik_of_k3s_is_scaled(cluster, others, replicas, obstacle):
+async def test_the_traefik_of_k3s_is_scaled_unless_a_user_sets_its_count(cluster, others, replicas, obstacle):
     await cluster.create(deployment("traefik", managers=["helm"]), *others)
     assert await cluster.settle("traefik") == replicas
     assert cluster.spreader.obstacles["traefik"] == obstacle
@@ -270,3 +279,90 @@ async def test_a_refused_eviction_counts_as_an_attempt_and_is_the_obstacle(clust
         await cluster.settle()
     assert refused == ["b"] * MAX_ATTEMPTS
     assert "disruption budget" in cluster.spreader.obstacles["coredns"]
+
+
+@pytest.mark.parametrize("spec", [{"hostNetwork": True}, {"containers": [{"ports": [{"hostPort": 80}]}]}])
+async def test_a_traefik_on_the_ports_of_its_node_is_left_alone(cluster, spec):
+    await cluster.create(deployment("traefik", managers=["helm"], **spec), chart())
+    assert await cluster.settle("traefik") == 1
+    assert cluster.spreader.obstacles["traefik"] == "it listens on the ports of its node"
+
+
+@pytest.fixture
+def home(cluster):
+    """The only master n1, and two workers."""
+    cluster.set_masters(ONE)
+    cluster.nodes.append(node("n3"))
+    return cluster
+
+
+@pytest.mark.parametrize("end", ["more masters", "failover off"])
+async def test_pods_leave_the_only_master_and_prefer_workers_while_that_is_needed(home, end):
+    await home.create(deployment(replicas=2, managers=["kubeadm"]), pod("a"), pod("b", "n2"))
+    await home.settle()
+    assert await home.prefers_workers()
+    await home.settle()
+    assert await home.pods() == ["b"]
+    home.set_masters(*([ONE, TWO] if end == "more masters" else [ONE]))
+    home.switch.is_on = end != "failover off"
+    await home.settle()
+    assert not await home.prefers_workers()
+
+
+async def test_a_users_own_preference_for_workers_stays(cluster):
+    spec = preference_patch(deployment(), is_wanted=True)["spec"]["template"]["spec"]
+    await cluster.create(deployment(replicas=2, **spec))
+    await cluster.settle()
+    assert await cluster.prefers_workers()
+
+
+@pytest.mark.parametrize(("choice", "moves"), [("replicas", True), ("affinity", False), ("local traffic", False)])
+async def test_traefik_stays_on_the_master_only_if_a_user_may_depend_on_that(home, choice, moves):
+    own = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1}]}}
+    policy = {"externalTrafficPolicy": "Local" if choice == "local traffic" else "Cluster"}
+    await home.create(deployment("traefik", 2, ["helm"], affinity=own if choice == "affinity" else {}))
+    await home.create(chart(), chart("HelmChartConfig", "deployment: {replicas: 2}"))
+    await home.create(item("v1", "Service", "traefik", spec=policy))
+    await home.create(pod("a", owner="traefik"), pod("b", "n2", owner="traefik"))
+    await home.settle("traefik")
+    await home.settle("traefik")
+    assert await home.prefers_workers("traefik") == moves
+    assert await home.pods() == (["b"] if moves else ["a", "b"])
+
+
+async def test_the_only_worker_gets_the_only_pod_without_a_gap(home):
+    home.nodes.pop()
+    await home.create(deployment(), pod("a"))
+    assert await home.settle() == 2
+    await home.settle()
+    assert await home.pods() == ["a"]
+    await home.create(pod("b", "n2"))
+    await home.api.patch_status(DEPLOYMENT, SYSTEM, "coredns", deployment(replicas=2)["status"])
+    assert [await home.settle(), await home.settle()] == [1, 1]
+    assert await home.pods() == ["b"]
+    home.nodes.append(node("n3"))
+    assert await home.settle() == 2
+
+
+async def test_the_master_keeps_a_pod_during_each_drain_and_loses_it_afterwards(home):
+    await home.create(deployment(replicas=2, record="2"), pod("b", "n2"))
+    await home.api.patch(DEPLOYMENT, SYSTEM, "coredns", preference_patch(deployment(), is_wanted=True))
+    for _ in range(MAX_ATTEMPTS + 1):
+        home.nodes[2] = node("n3", unschedulable=True)
+        await home.create(pod("a"))
+        assert (await home.settle(), await home.pods()) == (2, ["a", "b"])
+        home.nodes[2] = node("n3")
+        await home.settle(seconds=spreader.EVICTION_DELAY)
+        assert await home.pods() == ["b"]
+
+
+async def test_a_pod_returns_to_the_master_when_no_worker_is_ready(home):
+    await home.create(deployment(replicas=2), pod("a", "n2"), pod("b", "n3"))
+    home.nodes[1] = node("n2", "Unknown")
+    await home.settle()
+    assert await home.pods() == ["a", "b"]
+    home.nodes[2] = node("n3", "Unknown")
+    await home.spreader.reconcile("coredns", {each["metadata"]["name"]: each for each in home.nodes})
+    await home.create(pod("c"))
+    await home.settle()
+    assert await home.pods() == ["b", "c"]

@@ -145,6 +145,50 @@ def test_a_pod_is_replaced_if_only_the_master_may_run_it(runner):
     runner.run(lose_the_only_worker_that_takes_pods)
 
 
+async def lose_one_worker_after_another(lab):
+    cluster = Cluster(lab)
+    _, *workers = await cluster.form([""] * 4)
+    for worker in workers:
+        await worker.machine.power_off()
+        assert await cluster.seconds_until_replaced(worker) <= 30
+
+
+def test_each_further_lost_worker_gets_failover(runner):
+    runner.run(lose_one_worker_after_another)
+
+
+async def leave_a_worker_off(lab):
+    cluster = Cluster(lab)
+    *others, worker = await cluster.form([""] * 3)
+    for agent in cluster.agents:
+        await agent.machine.power_off()
+    await lab.skip(30 * 3600)
+    for agent in others:
+        await cluster.boot(agent)
+    await until(others, lambda seen: all(each["me"]["engine"] == "ready" for each in seen), 120, "a cluster")
+    assert await cluster.seconds_until_replaced(worker) <= LONG
+    assert await cluster.pods() == {"node-1", "node-2"}
+
+
+def test_a_machine_that_stays_off_after_a_long_power_cut_loses_its_pods(runner):
+    runner.run(leave_a_worker_off)
+
+
+async def stop_kubernetes_on_a_worker(lab):
+    cluster = Cluster(lab)
+    _, _, worker = await cluster.form([""] * 3)
+    await worker.machine.run("kairos", "engine", "stop")
+    assert 20 <= await cluster.seconds_until_replaced(worker) <= LONG
+    await worker.machine.run("kairos", "engine", "start")
+    await cluster.wait_until_ready()
+    await asyncio.sleep(3)
+    assert await cluster.taints() == []
+
+
+def test_a_node_that_is_not_ready_loses_its_pods_although_its_agent_answers(runner):
+    runner.run(stop_kubernetes_on_a_worker)
+
+
 async def stop_an_agent_and_cut_the_power_briefly(lab):
     cluster = Cluster(lab)
     _, _, worker = await cluster.form([""] * 3)

@@ -1,0 +1,124 @@
+"""Decides how CoreDNS and Traefik stay off the only master. No I/O.
+
+Without an API server, nothing takes the pods of a dead master out of their Services, so they keep getting their share
+of the requests. The loss of a worker does no such harm, because the master repairs it.
+
+The pods only prefer workers. A requirement would leave the cluster without DNS when no worker can run them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kairos_failover import spreading
+from kairos_sdk.kubernetes.client import Object
+from kairos_sdk.kubernetes.pods import Pod
+
+PREFERS_WORKERS = "kairos.io/prefers-workers"
+"""The annotation of a Deployment to which Kairos has added the preference. A user may have written the same one."""
+
+_PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
+_IS_WORKER = {"key": "node-role.kubernetes.io/control-plane", "operator": "DoesNotExist"}
+_PREFERENCE = {"weight": 100, "preference": {"matchExpressions": [_IS_WORKER]}}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Layout:
+    """A Deployment, its active pods, and the `places` that can take one now. They should avoid `master`, if set."""
+
+    deployment: Object
+    pods: list[Pod]
+    places: set[str]
+    cordoned: set[str]
+    master: str
+
+    @property
+    def name(self) -> str:
+        return str(self.deployment["metadata"]["name"])
+
+    @property
+    def good_places(self) -> set[str]:
+        return self.places - {self.master}
+
+    @property
+    def pod_on_master(self) -> Pod | None:
+        return next((pod for pod in self.pods if self.master and pod.node == self.master), None)
+
+    @property
+    def room(self) -> int:
+        """The number of nodes to spread over. A pod on the master counts, since it can only go once there are two."""
+        return len(self.good_places) + bool(self.pod_on_master)
+
+    @property
+    def fits_workers(self) -> bool:
+        """True if each pod can have its own worker. Otherwise CoreDNS' own rules put one on the master."""
+        return len(self.good_places) >= spreading.replicas_of(self.deployment)
+
+
+def _preferences(deployment: Object) -> list[Object]:
+    affinity = deployment["spec"]["template"]["spec"].get("affinity") or {}
+    return list((affinity.get("nodeAffinity") or {}).get(_PREFERRED) or ())
+
+
+def prefers_workers(deployment: Object) -> bool:
+    """Return True if a Deployment has the preference for workers, whoever has added it."""
+    return _PREFERENCE in _preferences(deployment)
+
+
+def is_preference_ours(deployment: Object) -> bool:
+    """Return True if Kairos has added the preference for workers."""
+    return prefers_workers(deployment) and PREFERS_WORKERS in (deployment["metadata"].get("annotations") or {})
+
+
+def has_other_preference(deployment: Object) -> bool:
+    """Return True if a user has said which nodes a Deployment's pods prefer."""
+    return any(each != _PREFERENCE for each in _preferences(deployment))
+
+
+def preference_patch(deployment: Object, *, is_wanted: bool) -> Object:
+    """Return the merge patch that adds or removes the preference. Kubernetes then replaces the pods one by one."""
+    terms = [each for each in _preferences(deployment) if each != _PREFERENCE]
+    if is_wanted:
+        terms.append(_PREFERENCE)
+    pod = {"affinity": {"nodeAffinity": {_PREFERRED: terms or None}}}
+    annotations = {PREFERS_WORKERS: "true" if is_wanted else None}
+    return {"metadata": {"annotations": annotations}, "spec": {"template": {"spec": pod}}}
+
+
+def needs_other_preference(layout: Layout) -> bool:
+    """Return True if the preference for workers should be added or removed now."""
+    deployment = layout.deployment
+    if not spreading.is_settled(deployment):
+        return False
+    if not layout.master:
+        return is_preference_ours(deployment)
+    # CoreDNS stops an old pod before its new one is ready, so there must be a second one.
+    return len(layout.pods) > 1 and layout.fits_workers and not prefers_workers(deployment)
+
+
+def has_surplus_pod(layout: Layout) -> bool:
+    """Return True if the only worker has one of Kairos' two pods, and the master the other. A drain ends by itself."""
+    if len(layout.good_places) != 1 or layout.cordoned - {layout.master}:
+        return False
+    nodes = {pod.node for pod in layout.pods}
+    return nodes == {layout.master, *layout.good_places} and spreading.is_count_ours(layout.deployment)
+
+
+def obstacle_to_moves(layout: Layout) -> str:
+    """Return why no eviction could spread the pods, or ""."""
+    replicas = spreading.replicas_of(layout.deployment)
+    if obstacle := spreading.objection_of_template(layout.deployment):
+        return obstacle
+    if layout.room < 2:
+        is_master_free = layout.master in layout.places and not layout.pod_on_master
+        return "it keeps them off the only master" if is_master_free else "no other node can run its pods"
+    return f"somebody has set its replicas to {replicas}" if replicas < 2 else ""
+
+
+def pod_to_move(layout: Layout) -> Pod | None:
+    """Return the pod that would start in a better place after an eviction. All pods must be ready."""
+    if layout.pod_on_master is None:
+        return spreading.pod_to_evict(layout.pods, layout.good_places)
+    if layout.fits_workers and len(layout.pods) > 1:
+        return layout.pod_on_master
+    return spreading.pod_to_evict(layout.pods, layout.places)
