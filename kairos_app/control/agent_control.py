@@ -296,6 +296,7 @@ class AgentControl(Control):
         view = self._reconciler.look()
         decision = self._reconciler.actions.decision
         names = dict.fromkeys(roles.masters(view, decision) if decision else (), "")
+        names.update(read_master_reports(self._driver, Situation(view, decision)).expired)
         for row in self._node.enrollment.describe()["members"] if self._node.enrollment else ():
             if self._driver.get(PEERS, row["peer"]) is None:  # a present member may belong to another cluster
                 names[PeerId.parse(row["peer"])] = row["name"]

@@ -31,6 +31,7 @@ class MachineTable:
         self._details = details
         self._reconciler = node.reconciler
         self._view = situation.view
+        self._expired = situation.expired
         self._decision = situation.decision
         self._names = driver.replica.names
         self._members = driver.gossip.membership.members
@@ -40,13 +41,13 @@ class MachineTable:
 
     def rows(self) -> tuple[MachineStatus, ...]:
         """Return all machines, sorted by name."""
-        return tuple(sorted(map(self.row, self._view.nodes), key=lambda machine: (machine.name, machine.peer)))
+        return tuple(sorted(map(self.row, self._states), key=lambda machine: (machine.name, machine.peer)))
 
     def row(self, peer: PeerId) -> MachineStatus:
         """Return the status of one machine, even if it has no `peers` entry in the ledger yet."""
         view = self._view
         path = self._paths.get(peer, PeerPath())
-        node = view.nodes.get(peer) or NodeEntry(peer)
+        node = view.nodes.get(peer) or NodeEntry(peer, self._expired.get(peer, ""))
         member = self._members.get(peer)
         vote = view.registers.get(peer)
         report = self._reconciler.report if peer == view.me else view.reports.get(peer, Report())

@@ -22,6 +22,7 @@ from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, left_ou
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
 from kairos_core.cluster.election import guarantee, largest_needed_to_start
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.gossip.wire import Life
 from kairos_core.health.connectivity import examine_reach
 from kairos_core.health.master_reports import examine_cordons
@@ -29,7 +30,7 @@ from kairos_core.health.situation import Situation
 from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network
 from kairos_core.interfaces.job import Activity, Job, Metric
-from kairos_core.model import Cause, Finding, FindingKind, Severity
+from kairos_core.model import Cause, Finding, FindingKind, PeerId, Severity
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
 
@@ -259,6 +260,8 @@ class NodeReport:
         members = self._driver.gossip.membership.members
         view = reconciler.look()
         unheard = (peer for peer in view.nodes if peer not in members or members[peer].life is Life.UNKNOWN)
+        situation = Situation(view, reconciler.actions.decision)
+        reported = read_master_reports(self._driver, situation)
         return ClusterFacts(
             view=view,
             spec=reconciler.spec,
@@ -270,8 +273,22 @@ class NodeReport:
             advice=self._node.parts.warnings,
             arriving=frozenset(unheard) - {view.me},
             is_linked=is_linked(),
-            deleted=read_master_reports(self._driver, Situation(view, reconciler.actions.decision)).deleted,
+            deleted=reported.deleted,
+            expired=self._expired(situation, reported.expired),
         )
+
+    def _expired(self, it: Situation, reported: Mapping[PeerId, str]) -> dict[PeerId, str]:
+        """Return the names of the machines that have been offline for more than a day, and that nobody has removed."""
+        view = it.view
+        # No master can report the last one. A laptop that reaches no node at all cannot judge it either.
+        names = dict.fromkeys(it.masters, "") if it.lacks_master and it.nodes & view.alive else {}
+        names.update(reported)
+        accounted_for = (view.nodes, view.alive, view.removed, view.revoked, view.leave_requests)
+        peers = [peer for peer in names if not any(peer in each for each in accounted_for)]
+        if peers and self._node.enrollment:  # a machine's own name may differ from that of its Node
+            members = self._node.enrollment.describe()["members"]
+            names |= {PeerId.parse(each["peer"]): each["name"] for each in members if each["name"]}
+        return {peer: safe_name(names[peer], peer) for peer in peers}
 
     @property
     def _pending_approval(self) -> Finding | None:

@@ -54,11 +54,14 @@ class ClusterFacts:
     is_linked: bool = True
     deleted: frozenset[PeerId] = field(default=frozenset(), kw_only=True)  # from Kubernetes
     agreeing_clocks: int = field(default=0, kw_only=True)  # of other machines that are online
+    expired: Mapping[PeerId, str] = field(default_factory=dict, kw_only=True)  # see `Situation`
 
     @property
     def situation(self) -> Situation:
         """The facts that the status summary needs, such as which machines are responding."""
-        return Situation(self.view, self.actions.decision, self.arriving, self.is_linked, deleted=self.deleted)
+        return Situation(
+            self.view, self.actions.decision, self.arriving, self.is_linked, deleted=self.deleted, expired=self.expired
+        )
 
     def name_of(self, peer: PeerId) -> str:
         return self.situation.name_of(peer)

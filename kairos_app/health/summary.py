@@ -121,6 +121,7 @@ def machine_states(it: Situation) -> dict[PeerId, MachineState]:
     unserved = MachineState.UNKNOWN if is_cut_off else MachineState.NO_MASTER
     running = unserved if it.lacks_master else MachineState.READY
     states = {peer: absent if it.is_silent(peer) else _state(it.view, peer, running) for peer in it.view.nodes}
+    states |= dict.fromkeys(it.expired, absent)
     if it.lacks_master and _has_lost_master(it, states):
         # A worker's Kubernetes reports that it is starting for as long as it cannot reach an API server.
         starting = (peer for peer, state in states.items() if state is MachineState.STARTING)
@@ -211,10 +212,11 @@ def _remedy_for_silence(it: Situation, findings: Sequence[Finding]) -> str:
 def _if_gone(it: Situation) -> str:
     """Return advice on how to remove the one unresponsive worker, or "" in any other case."""
     peer, *others = it.silent
-    if others or it.view.reports.get(peer, Report()).role != Role.WORKER:
+    is_expired_worker = peer in it.expired and peer not in it.masters
+    if others or not (is_expired_worker or it.view.reports.get(peer, Report()).role == Role.WORKER):
         return ""
     name = it.name_of(peer)
-    if sum(node.name == name for node in it.view.nodes.values()) != 1:
+    if [*(node.name for node in it.view.nodes.values()), *it.expired.values()].count(name) != 1:
         name = peer.short
     return Remedy("; if it is permanently lost: ", Command(f"kairos node remove {name}"))
 

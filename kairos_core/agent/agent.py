@@ -333,7 +333,7 @@ class Node:
             works.append(self.enrollment.run())
         if self.kind == "node":
             works.append(publish_reach(self.driver, [each for each, _ in self.parts.networks], self.reconciler.look))
-            works.append(publish_master_report(self.driver, self.reconciler, self._stale_cordons))
+            works.append(publish_master_report(self.driver, self.reconciler, self._stale_cordons, self._expired))
         works += [each.run() for each in (self.reconciler.engine, self.reconciler.expeller) if each is not None]
         shared = SharedResources(
             self._host, self.parts.transport.send, sessions.knock, self._state.path, self._set_external_address
@@ -361,6 +361,9 @@ class Node:
 
     def _stale_cordons(self) -> frozenset[str]:
         return self._node_sync.stale_cordons if self._node_sync else frozenset()
+
+    def _expired(self) -> dict[PeerId, str]:
+        return self._node_sync.expired if self._node_sync else {}
 
     async def _run_if_not_clone(self, work: Callable[[], Work]) -> None:
         """Run a task only after confirming that this machine is not a disk clone with another node's identity."""

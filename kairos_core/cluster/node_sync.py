@@ -7,7 +7,7 @@ A Node is deleted only if its machine is known to be gone. That spares offline m
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import cached_property
@@ -175,6 +175,18 @@ def decide(it: Machines, node: Node, record: Record | None, *, is_settled: bool)
         # Without the saved fields, a later cordon counts as the user's.
         verdict = replace(verdict, record=Record(uid=node.uid, machine=record.machine, cluster=record.cluster))
     return replace(verdict, patch={"spec": {"unschedulable": None}})
+
+
+def expired_machines(it: Machines, nodes: Iterable[Node], records: Mapping[str, Record | None]) -> dict[PeerId, str]:
+    """Return the machines that have a Node, but whose ledger entries have expired, each with the name of its Node."""
+    expired = {}
+    for node in nodes:
+        record = records.get(node.name)
+        if record is None or record.machine is None or record.uid != node.uid or node.name in it.by_name:
+            continue
+        if record.machine not in it.view.nodes and not _is_gone(it, record):
+            expired[record.machine] = node.name
+    return expired
 
 
 def has_stale_cordon(it: Machines, node: Node, record: Record | None) -> bool:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any
 
 from kairos_core.cluster.machine_names import is_safe_name
@@ -15,6 +16,9 @@ from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Rol
 MAX_DELETED = 256
 """Maximum deleted machines in one ledger entry, which holds 16 KiB. Further ones are reported as unresponsive."""
 
+MAX_EXPIRED = 8
+"""Maximum expired machines in that entry. Further ones appear when these are back or removed."""
+
 MAX_CORDONS = 4
 """Maximum stale cordons in that entry, and in the status. Further ones appear when these are gone."""
 
@@ -24,12 +28,14 @@ class MasterReport:
     """The facts that a master publishes for the health checks of other members.
 
     `deleted` lists the offline machines whose Kubernetes Node was deleted. `stale_cordons` names the Nodes that a
-    removal has cordoned, if that removal does not continue.
+    removal has cordoned, if that removal does not continue. `expired` has the machines that still have a Node, but
+    have been offline for so long that their ledger entries have expired, each with the name of that Node.
     """
 
     deleted: frozenset[PeerId] = frozenset()
     has_external_datastore: bool = False
     stale_cordons: frozenset[str] = frozenset()
+    expired: Mapping[PeerId, str] = field(default_factory=dict, hash=False)
 
     @classmethod
     def decode(cls, content: object) -> MasterReport:
@@ -46,6 +52,7 @@ class MasterReport:
             deleted=frozenset(deleted),
             has_external_datastore=fields.get("external_datastore") is True,
             stale_cordons=frozenset(filter(is_safe_name, cordons)),
+            expired=_read_names(fields.get("expired")),
         )
 
     def encode(self) -> dict[str, Any] | None:
@@ -54,8 +61,18 @@ class MasterReport:
             "deleted": sorted(map(str, self.deleted))[:MAX_DELETED],
             "external_datastore": self.has_external_datastore,
             "stale_cordons": sorted(self.stale_cordons)[:MAX_CORDONS],
+            "expired": {str(peer): name[:63] for peer, name in sorted(self.expired.items())[:MAX_EXPIRED]},
         }
         return {name: value for name, value in fields.items() if value} or None
+
+
+def _read_names(content: object) -> dict[PeerId, str]:
+    names = {}
+    for text, name in islice(content.items(), MAX_EXPIRED) if isinstance(content, Mapping) else ():
+        if is_safe_name(name):
+            with suppress(ValueError):
+                names[PeerId.parse(str(text)[:64])] = name
+    return names
 
 
 def examine_cordons(report: MasterReport) -> Iterator[Finding]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from kairos_core.cluster import roles
@@ -27,11 +27,13 @@ class Situation:
     arriving: frozenset[PeerId] = frozenset()  # nodes in the ledger that have not had time to answer yet
     is_linked: bool = True  # a cable or Wi-Fi is connected
     deleted: frozenset[PeerId] = field(default=frozenset(), kw_only=True)  # from Kubernetes, according to the masters
+    # The names of the machines that the cluster expects, although their ledger entries have expired.
+    expired: Mapping[PeerId, str] = field(default_factory=dict, kw_only=True)
 
     def name_of(self, peer: PeerId) -> str:
         """Return a machine's name, or its short peer id if the name is not a valid host name."""
         node = self.view.nodes.get(peer)
-        return safe_name(node.name if node else "", peer)
+        return safe_name(node.name if node else self.expired.get(peer, ""), peer)
 
     def names_of(self, peers: Collection[PeerId]) -> str:
         """Return the sorted names of machines as a phrase. A long list is shortened to its first names and a count."""
@@ -80,7 +82,8 @@ class Situation:
     @property
     def nodes(self) -> frozenset[PeerId]:
         """The machines of the network, excluding removed ones and the temporary `kairos bridge` peers."""
-        return frozenset(peer for peer, node in self.view.nodes.items() if node.kind == "node") - self.removed
+        listed = frozenset(peer for peer, node in self.view.nodes.items() if node.kind == "node")
+        return listed.union(self.expired) - self.removed
 
     @property
     def removed(self) -> frozenset[PeerId]:

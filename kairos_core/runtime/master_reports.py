@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from kairos_core.cluster.continuation import has_current_data
 from kairos_core.health.master_reports import DeletedNodes, MasterReport
@@ -21,7 +21,10 @@ REPORT_INTERVAL = 5.0
 
 
 async def publish_master_report(
-    driver: GossipDriver, reconciler: ReconcilerDriver, stale_cordons: Callable[[], frozenset[str]] = frozenset
+    driver: GossipDriver,
+    reconciler: ReconcilerDriver,
+    stale_cordons: Callable[[], frozenset[str]] = frozenset,
+    expired: Callable[[], Mapping[PeerId, str]] = dict,
 ) -> None:
     """Keep this node's entry in the ledger bucket `master-reports` up to date while it is a ready master."""
     deleted: DeletedNodes | None = None
@@ -39,6 +42,7 @@ async def publish_master_report(
             deleted=deleted.find(reconciler.look(), status.nodes, decision),
             has_external_datastore=reconciler.spec.datastore is not None,
             stale_cordons=stale_cordons(),
+            expired=expired(),
         )
         try:
             driver.publish(MASTER_REPORTS, str(driver.me), report.encode())
@@ -53,6 +57,7 @@ def read_master_reports(driver: GossipDriver, it: Situation) -> MasterReport:
         deleted=frozenset().union(*(each.deleted for each in reports)),
         has_external_datastore=any(each.has_external_datastore for each in reports),
         stale_cordons=frozenset().union(*(each.stale_cordons for each in reports)),
+        expired={peer: name for each in reports for peer, name in each.expired.items()},
     )
 
 

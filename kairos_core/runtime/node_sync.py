@@ -70,6 +70,8 @@ class NodeSync:
         self._revoked_since: float | None = None
         self.stale_cordons: frozenset[str] = frozenset()
         """The Nodes that keep the cordon of an abandoned removal after the last check."""
+        self.expired: dict[PeerId, str] = {}
+        """The machines that had a Node but no ledger entries at the last check."""
 
     async def run(self, driver: GossipDriver, book: OrderBook | None) -> None:
         """Check the Nodes after every relevant change, until cancelled."""
@@ -92,6 +94,7 @@ class NodeSync:
                 checked = None
                 self._seen = {}
                 self.stale_cordons = frozenset()
+                self.expired = {}
                 _publish_saved_labels(driver, Machines(view=self._reconciler.view, decision=None), ())
             await asyncio.sleep(PAUSE)
 
@@ -145,6 +148,7 @@ class NodeSync:
             verdicts, errors = await self._check_each(api, it, {name: records.get(name) for name in names})
             changes = {name: each.record for name, each in verdicts.items() if each.record != records.get(name)}
             changes |= {name: None for name in records.keys() - it.node_names if not is_needed(it, records[name])}
+            self.expired = node_sync.expired_machines(it, open_nodes, records | changes)
             if it.decision is not None:
                 await api.store(changes, origin if it.is_just_restored and not errors else "")
             if driver is not None:

@@ -123,3 +123,10 @@ def test_a_stale_cordon_reaches_the_status_with_commands_that_end_it() -> None:
 @pytest.mark.parametrize("names", [5, "two", [5, {}, "x; reboot", ""]])
 def test_a_malformed_list_of_stale_cordons_is_ignored(names: object) -> None:
     assert MasterReport.decode({"stale_cordons": names}) == MasterReport()
+
+
+def test_expired_machines_need_a_valid_peer_id_and_a_safe_name() -> None:
+    report = MasterReport(expired={C: "c"})
+    assert MasterReport.decode(report.encode()) == report
+    assert MasterReport.decode({"expired": {str(A): "a; reboot", str(B): 7, "nobody": "d", str(C): "c"}}) == report
+    assert MasterReport.decode({"expired": [str(C)]}) == MasterReport()

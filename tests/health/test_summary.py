@@ -206,3 +206,11 @@ def test_an_application_that_is_down_changes_neither_the_summary_nor_the_warning
     outage = Finding("outages", Severity.WRONG, "shop.kairos is down", code="application-outage", subject="shop.kairos")
     assert judge(HEALTHY, (outage,)).verdict is Severity.OK
     assert left_out(replace(HEALTHY, view=replace(VIEW, alive=frozenset((A, B, C, D)))), (outage,)) == []
+
+
+def test_a_machine_whose_entries_have_expired_is_still_expected() -> None:
+    nodes = {peer: node for peer, node in NODES.items() if peer != E}
+    it = replace(HEALTHY, view=replace(VIEW, nodes=nodes, alive=frozenset(nodes)), expired={E: "e"})
+    assert machine_states(it)[E] == "silent"
+    assert judge(it, ()).message == "e does not answer; the other 4 are ready"
+    assert judge(it, ()).commands == ("kairos node remove e",)

@@ -173,7 +173,7 @@ async def _shared_name(machine: Machine, bridge: Bridge) -> str | None:
         if own := next((row for row in listed if row["peer"] == machine.status.peer and row["alive"]), None):
             namesakes = [row for row in listed if row["name"] == own["name"] and not row["alive"]]
             if not any(row["state"] == "arriving" for row in namesakes):
-                # The status omits a machine that has been offline for a day.
+                # The status can omit a machine that has been offline for a day.
                 known = (await bridge.get("members")).get("members", [])
                 is_known = any(row["name"] == own["name"] and not row["is_alive"] for row in known)
                 return str(own["name"]) if namesakes or is_known else None

@@ -27,7 +27,7 @@ class Tags:
     def nodes(self) -> dict[str, str]:
         """Return the CPU of each node, by name."""
         machines = (each for each in self.status["machines"] if each["kind"] == "node" and each["state"] != "removed")
-        nodes = {each["name"]: each["arch"] for each in machines}
+        nodes = {each["name"]: each["arch"] for each in machines if each["arch"]}  # unknown after a day offline
         if not nodes:
             raise ControlError("no node of the cluster is known yet. See: kairos status")
         return nodes
