@@ -2,7 +2,7 @@
 site_name: Kairos in Python
 site_dir: build/manual
 strict: true
-hooks: [scripts/manual.py, scripts/reference.py]
+hooks: [scripts/manual.py, scripts/reference.py, scripts/finding_kinds.py]
 watch: [README.md]
 
 validation:

@@ -2,9 +2,12 @@
 
 import ast
 import re
+import runpy
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+
+import pytest
 
 ROOT = Path(__file__).parent.parent
 SOURCES = [*ROOT.glob("kairos_*/**/*.py"), *ROOT.glob("plugins/*/kairos_*/**/*.py")]
@@ -66,6 +69,14 @@ def test_the_manual_lists_each_code_once() -> None:
     used = {value.value for value in values if isinstance(value, ast.Constant) and isinstance(value.value, str)}
     assert used - {"", *documented()} == set(), f"add these codes to {PAGE.name}"
     assert len(documented()) == len(set(documented()))
+
+
+def test_the_manual_has_a_row_for_each_kind_and_gets_its_delay() -> None:
+    hook = runpy.run_path(str(ROOT / "scripts/finding_kinds.py"))
+    page = hook["with_kinds"](PAGE.read_text(), hook["declared_kinds"]())
+    assert "cannot take a backup. A notification is sent after 10 min, even for a note |" in page
+    with pytest.raises(ValueError, match="0 rows for the kind fan-stopped"):
+        hook["with_kinds"](page, {"fan-stopped": {}})
 
 
 def test_no_documented_code_has_disappeared() -> None:
