@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from kairos_testing.agents import CONFIG
+from kairos_testing.kubernetes.ingress import ingress_object
 from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.runner import form_cluster, play_move
 from kairos_testing.lifecycle.sequence import Move
@@ -125,6 +126,84 @@ async def three_masters(lab):
 @pytest.mark.thorough
 def test_the_power_cut_of_each_of_three_masters_gives_two_messages(runner):
     runner.run(three_masters)
+
+
+async def second_faults(lab):
+    story = await Story.begin(lab, workers=2)
+    _, other, lost = story.hosts
+    await lost.power_off()
+    await story.one(6)
+    await story.kairos("notify", "mute", lost.name)
+    path = "/apis/networking.k8s.io/v1/namespaces/default/ingresses"
+    await story.world.api.ask("POST", path, ingress_object("shop", "shop.kairos"))
+    assert states(await story.one(19)) == [("application-outage", "shop.kairos", "open")]
+    await other.fill_disk()
+    await story.wait(2 * MINUTE)
+    findings = (await story.world.laptop.get("status"))["findings"]
+    assert ("machine-reports-problem", other.name) in [(each["code"], each["subject"]) for each in findings]
+    codes = {code for each in await story.news(4) for code, _, _ in states(each)}
+    assert "disk-nearly-full" in codes
+    assert "machine-reports-problem" not in codes
+
+
+@pytest.mark.thorough
+def test_a_lost_and_muted_worker_hides_neither_an_outage_nor_the_disk_of_another_worker(runner):
+    runner.run(second_faults)
+
+
+async def lost_quorum(lab):
+    story = await Story.begin(lab, moves=("grow",))
+    first, second, _ = await story.world.masters()
+    await first.power_off()
+    await story.one(4)
+    await second.power_off()
+    rows = [row for each in await story.news(5) for row in each["problems"]]
+    [text] = [row["text"] for row in rows if (row["code"], row["subject"]) == ("machine-offline", second.name)]
+    assert "the cluster has no master" in text
+
+
+@pytest.mark.thorough
+def test_the_loss_of_the_second_of_three_masters_says_that_the_cluster_has_stopped(runner):
+    runner.run(lost_quorum)
+
+
+async def long_power_cut(story, lost):
+    """Switch all machines off until their ledger entries have expired, and require a message about the one left off."""
+    hosts = (story.world.laptop, *story.hosts)
+    await story.wait(3 * MINUTE)
+    for host in hosts:
+        await host.power_off()
+    await story.world.lab.skip(1.25 * DAY)
+    for host in hosts:
+        if host is not lost:
+            await host.power_on()
+    assert states(await story.one(6))[0] == ("machine-offline", lost.name, "open")
+    summary = (await story.world.laptop.get("status"))["verdict"]
+    assert summary["message"].startswith(f"{lost.name} does not answer"), summary
+    return summary
+
+
+async def worker_stays_off(lab):
+    story = await Story.begin(lab, workers=2)
+    lost = story.hosts[2]
+    [advice] = (await long_power_cut(story, lost))["commands"]
+    await story.kairos(*advice.split()[1:], "--yes")
+    assert ("machine-offline", lost.name, "resolved") in states(await story.one(7))
+    assert "all 2 machines are ready" in await story.kairos("status")
+
+
+async def master_stays_off(lab):
+    story = await Story.begin(lab, workers=2)
+    lost = story.hosts[0]
+    assert (await long_power_cut(story, lost))["commands"] == ["kairos restore"]
+    await lost.power_on()
+    assert ("machine-offline", lost.name, "resolved") in states(await story.one(9))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("story", [worker_stays_off, master_stays_off])
+def test_a_machine_that_stays_off_after_a_long_power_cut_is_expected_until_it_is_back_or_removed(runner, story):
+    runner.run(story)
 
 
 async def planned_work(lab):
@@ -251,7 +330,7 @@ async def changing_senders(lab):
     await lab.pass_time(DAY + 3600, jump=DAY / 4)
     reminder = await story.one(13)
     assert ("machine-offline", master.name, "ongoing") in states(reminder), reminder
-    assert master.name not in [each["name"] for each in await new.get("machines")]
+    assert (master.name, "silent") in [(each["name"], each["state"]) for each in await new.get("machines")]
     await story.kairos("node", "remove", master.name, "--yes")
     ended = await story.one(7)
     assert f"{master.name} was removed from the cluster" in ended["text"], ended
@@ -259,7 +338,7 @@ async def changing_senders(lab):
 
 
 @pytest.mark.thorough
-def test_a_new_master_gets_the_url_and_a_machine_that_the_status_forgets_stays_a_problem_until_its_removal(runner):
+def test_a_new_master_gets_the_url_and_a_machine_that_is_off_for_a_day_stays_a_problem_until_its_removal(runner):
     runner.run(changing_senders)
 
 

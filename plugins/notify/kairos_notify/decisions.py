@@ -1,13 +1,12 @@
 """Decides what the next message says, from the tracks and from what the owner already knows. No I/O.
 
-A lost machine causes further problems, which begin and end at other times. They get no message of their own: they are
-part of the machine's two messages, or of the daily reminder.
+Problems that a lost machine may have caused share its messages where they can. That delays them by at most `SETTLE`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from kairos_notify.problems import MINUTE, Key, Problem
 from kairos_notify.records import Told
@@ -52,26 +51,19 @@ def decide(tracks: Mapping[Key, Track], known: Knowledge) -> Update | None:
     reported = [each for key, each in tracks.items() if key in known.told or key in known.missed]
     ended = [each for each in reported if each.problem.is_loss and _has_recovered(each, tracks.values())]
     returned = {each.problem.peer for each in ended}
-    lost = [each for each in tracks.values() if each.problem.is_loss and (each.is_present or each in reported)]
-    away = {each.problem.peer for each in lost} - returned
 
     new = [each for key, each in tracks.items() if each.is_present and key not in known.told]
     new = [each for each in new if not known.is_muted(each.problem)]
-    free = [each for each in new if each.cause not in away]
-    gone = [each for each in reported if not each.is_present and each.good > 0 and each.cause not in away]
+    gone = [each for each in reported if not each.is_present and each.good > 0]
 
-    opening = [each for each in free if each.bad >= each.open_after]
+    opening = [each for each in new if each.overdue >= 0]
     closing = [each for each in gone if not each.problem.is_loss and _has_ended(each, returned)] + ended
-    overdue = [each.bad - each.open_after for each in free] + [each.good - each.close_after for each in gone]
-    ongoing = [each for each in reported if each.problem.key in known.told and each not in closing]
+    overdue = [each.overdue for each in new] + [each.good - each.close_after for each in gone]
+    ongoing = [each for each in reported if known.wants_reminder and each.problem.key in known.told]
     ongoing = [each for each in ongoing if each.good == 0 and not known.is_muted(each.problem)]
 
-    if known.wants_reminder and ongoing:
-        opening += [each for each in new if each not in free and each.bad >= each.open_after]
-    elif not (opening or closing) or _should_gather(overdue):
+    if not ongoing and (not (opening or closing) or _should_gather(overdue)):
         return None
-    else:
-        ongoing = []
     newly_lost = {each.problem.peer for each in opening if each.problem.is_loss}
     opening += [each for each in new if each.cause in newly_lost and each not in opening]
     missed = frozenset(each.problem.key for each in closing if each.problem.key not in known.told)
@@ -98,4 +90,10 @@ def _should_gather(overdue: Collection[float]) -> bool:
 def _rows(tracks: Iterable[Track]) -> tuple[Told, ...]:
     """Return the problems of tracks, with the lost machines first."""
     ordered = sorted(tracks, key=lambda each: (not each.problem.is_loss, each.problem.key))
-    return tuple(Told(each.problem, each.cause) for each in ordered)
+    return tuple(Told(_described(each), each.cause, int(each.close_after)) for each in ordered)
+
+
+def _described(track: Track) -> Problem:
+    if track.is_present and track.is_flapping and track.bad < track.open_after:
+        return replace(track.problem, message=f"{track.problem.message}; this problem keeps coming back")
+    return track.problem

@@ -3,24 +3,46 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 
 from kairos_core import Cause, Finding, FindingKind, JobHost, Severity
 from kairos_core.model import Command, Remedy
 from kairos_notify.destinations import Destination, Format, destinations_of
+from kairos_notify.naming import NAME
+from kairos_notify.problems import REPORTED
 from kairos_notify.records import read_failure
+from kairos_notify.reports import problems_in
+from kairos_notify.samples import MAX_REPORTERS
 from kairos_notify.senders import Sender, name_of, nodes_of, senders_of
 
 CHECK = "notifications"
+
+MAX_MACHINES = 3
+"""Other machines whose problems get a finding."""
 
 _NOTIFY_FAILING = FindingKind("notify-failing", delay=900, cause=Cause.NONE)
 
 
 def examine(host: JobHost) -> Iterator[Finding]:
-    """Yield the destinations that fail, and those that have too few senders."""
+    """Yield the destinations that fail, those that have too few senders, and the problems of other machines."""
     for destination in destinations_of(host):
         senders = senders_of(host, destination)
         yield from _failures(host, destination, senders)
         yield from _shortage(host, destination, senders)
+    yield from islice(_of_other_machines(host), MAX_MACHINES)
+
+
+def _of_other_machines(host: JobHost) -> Iterator[Finding]:
+    """Yield a finding for each machine that answers, but reports a fault of its own, such as a read-only disk."""
+    entries = host.published(NAME)
+    reporters = (peer for peer, entry in entries.items() if entry.get("problems") and peer != host.me.peer)
+    for peer in sorted(filter(host.is_alive, reporters))[:MAX_REPORTERS]:
+        own = (each for each in problems_in(entries[peer]) if each.is_of_one_machine and not each.may_be_effect)
+        if problem := next((each for each in own if not each.kind.notifies_as_note), None):
+            name = name_of(host, peer)
+            message = f"{name} reports: {problem.message}"
+            remedy = Remedy(f"on {name}: ", Command("kairos doctor"))
+            yield Finding("other nodes", Severity.WRONG, message, remedy, code=REPORTED, subject=name)
 
 
 def _add_again(destination: Destination) -> Command:

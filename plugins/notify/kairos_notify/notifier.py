@@ -134,7 +134,7 @@ class Notifier:
 
     async def _check(self) -> None:
         channels = [channel for channel, _ in self._channels.values()]
-        told = {each.problem.peer: each.problem for channel in channels for each in channel.told}
+        told = {each.problem.key: each.problem for channel in channels for each in channel.told}
         try:
             summary, problems = await self._observer.check()
             senders = self._live_senders()

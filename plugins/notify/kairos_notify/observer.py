@@ -16,8 +16,12 @@ from kairos_notify.senders import masters_of, nodes_of
 
 Document = Mapping[str, Any]
 
-_DISTURBING = ("running", "waiting")
-"""The states of an operation in which it explains a problem. A paused or halted one can last for weeks."""
+
+def _is_disturbing(activity: Document, lost: Collection[str]) -> bool:
+    """Return True if an operation explains a problem. One that waits for a lost machine may never end."""
+    if activity["state"] == "waiting":
+        return not any(peer in lost for peer in activity["machines"])
+    return bool(activity["state"] == "running")
 
 
 class Observer:
@@ -25,31 +29,38 @@ class Observer:
 
     def __init__(self, host: JobHost) -> None:
         self._host = host
+        self._has_problems = False
 
     async def check(self) -> tuple[Document, list[Problem]]:
         """Return the doctor's summary, and the problems among its other findings."""
         summary, *findings = await self._get("doctor")
         me = self._host.me
         name = safe_name(me.name, me.peer)
-        problems = (problem_of(each, name) for each in findings)
-        return summary, [each for each in problems if each is not None]
+        problems = [problem for each in findings if (problem := problem_of(each, name))]
+        self._has_problems = bool(problems)
+        return summary, problems
 
     async def view(self, summary: Document, senders: Collection[PeerId], told: Iterable[Problem]) -> View:
         """Return what a sender knows about the machines. `told` are the open problems."""
         host = self._host
-        # The status grows with the cluster, and adds nothing while all machines are ready.
-        status = await self._get("status") if summary["verdict"] != "ok" else None
+        # The status grows with the cluster, and adds nothing while there is no problem.
+        status = await self._get("status") if summary["verdict"] != "ok" or self._has_problems else None
         machines = self._listed_in(status) if status else self._all_ready()
         for problem in told:
-            if problem.machine and problem.peer not in machines and await self._is_still_expected(problem):
-                machines[problem.peer] = Machine(peer=problem.peer, name=problem.machine, state="silent")
+            peer = problem.peer
+            if peer in machines and machines[peer].state == "silent" and problem.is_loss:
+                # A planned restart that has overrun explains nothing any more.
+                machines[peer] = replace(machines[peer], is_in_maintenance=False)
+            elif problem.machine and peer not in machines and await self._is_still_expected(problem):
+                machines[peer] = Machine(peer=peer, name=problem.machine, state="silent", is_in_summary=False)
+        lost = {peer for peer, each in machines.items() if each.state == "silent" and not each.is_in_maintenance}
         return View(
             me=str(host.me.peer),
             summary=summary,
             machines=machines,
             reports={str(peer): entry for peer, entry in host.published(NAME).items()},
             senders=[str(peer) for peer in senders],
-            is_busy=bool(status and any(each["state"] in _DISTURBING for each in status["activities"])),
+            is_busy=bool(status and any(_is_disturbing(each, lost) for each in status["activities"])),
         )
 
     def _all_ready(self) -> dict[str, Machine]:
@@ -88,8 +99,8 @@ class Observer:
     async def _is_still_expected(self, problem: Problem) -> bool:
         """Return True if the owner has not given up a machine that the status omits, or calls removed.
 
-        The status forgets a machine after a day, and the cluster replaces a lost master by itself. Neither ends the
-        problem.
+        The cluster replaces a lost master by itself, and a master of 0.4.0 forgets a machine after a day. Neither ends
+        the problem.
         """
         try:
             peer = PeerId.parse(problem.peer)

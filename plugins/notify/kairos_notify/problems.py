@@ -1,13 +1,15 @@
-"""Says which findings are worth a message, how long they must last, and which of them a lost machine causes. No I/O."""
+"""Turns the findings that are worth a message into problems, according to their kinds. No I/O."""
 
 from __future__ import annotations
 
 import hashlib
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any
 
+from kairos_core import Cause, FindingKind
+from kairos_notify import older_agents
 from kairos_sdk.text import clean
 
 OFFLINE = "machine-offline"
@@ -15,64 +17,12 @@ NOT_READY = "machine-not-ready"
 CUT_OFF = "cut-off"
 MORE = "more-problems"
 FAILING = "notify-failing"
+REPORTED = "machine-reports-problem"
 
 MINUTE = 60.0
 
-OPEN_AFTER = 2 * MINUTE
-"""Seconds for which a problem must last. A reboot usually takes less."""
-
-_DELAYS = {
-    "kubernetes-failed": 5 * MINUTE,
-    "more-kubernetes-failed": 5 * MINUTE,
-    "rollout-halted": 5 * MINUTE,
-    "backup-too-old": 10 * MINUTE,
-    "backup-failing": 10 * MINUTE,
-    NOT_READY: 15 * MINUTE,
-    FAILING: 15 * MINUTE,
-    "certificates-expiring": 60 * MINUTE,
-    "ca-expiring": 60 * MINUTE,
-}
-"""The longer delays of the rules for Prometheus, in alerts.yml."""
-
-_VOLUME_DELAY = 15 * MINUTE
-
-_NOTES = frozenset(("backup-failing", "ca-expiring", "volume-backup-failed"))
-"""Findings that are sent even as a note. All others must be wrong."""
-
-_FROM_THE_STATUS = frozenset(("first-master-offline", "masters-offline"))
-"""Findings that only repeat that a machine does not answer."""
-
-_NAMED_BY_OTHERS = frozenset(("kubernetes-failed", "arguments-rejected"))
-"""Findings whose message has the machine's name only if another machine reports them."""
-
-_OF_ONE_MACHINE = frozenset(
-    """
-    api-balancer-failed backup-no-room certificate-renewal-failed check-failed clock-skew discovery-failed
-    disk-few-inodes disk-nearly-full election-state-lost entry-not-published exit-bypassed exit-not-offered
-    exit-not-routed exit-unusable fenced-off guests-blocked job-failed kernel-change-failed kernel-state-contested
-    ledger-damaged ledger-not-saved mtu-too-small names-not-published network-failed network-overlap nftables-failed
-    no-net-admin no-service-route node-ip-missing old-control-plane old-data-not-encrypted orders-not-saved
-    plugins-broken pods-not-routed pods-unreachable registry-failed relay-unreachable restart-waiting
-    rollout-state-not-saved route-taken state-not-saved tun-denied tun-missing volumes-not-private vpn-crashing
-    vpn-down vpn-hides-route vpn-hung vpn-overlaps-lan vpn-overlaps-route vpn-peers-unreachable wireguard-missing
-    """.split()  # noqa: SIM905 - a list would take 50 lines
-)
-"""Findings that are separate problems on each machine. A code that is missing here is still reported, but the same
-finding on several senders then counts as one problem."""
-
-_INDEPENDENT = frozenset(
-    """
-    backup-offsite-damaged backup-offsite-former-key ca-expiring certificates-expiring clock-skew disk-few-inodes
-    disk-nearly-full etcd-full https-ca-expiring ledger-not-saved notify-failing orders-not-saved rollout-halted
-    state-not-saved
-    """.split()  # noqa: SIM905 - as above
-)
-"""Findings that neither a lost machine nor maintenance explains."""
-
-_LATE_EFFECTS = frozenset(
-    ("backup-no-copy", "backup-too-old", "volume-backup-late", "volume-copy-failed", "volume-one-copy")
-)
-"""Findings that a lost machine can cause hours after its loss."""
+MAX_DELAY = 60 * MINUTE
+"""Seconds of the longest delay that a kind can ask for."""
 
 MAX_SUBJECT = 200
 MAX_MESSAGE = 400
@@ -94,6 +44,7 @@ class Problem:
     machine: str = ""
     message: str = ""
     remedy: str = ""
+    declared: FindingKind | None = field(default=None, compare=False, repr=False)
 
     @property
     def key(self) -> Key:
@@ -106,11 +57,14 @@ class Problem:
         return hashlib.sha256(f"{self.code} {self.subject}".encode()).hexdigest()[:8]
 
     @property
+    def kind(self) -> FindingKind:
+        """The kind that its check has declared, or else the one that an older agent means by its code."""
+        return self.declared or older_agents.kind_of(self.code)
+
+    @property
     def delay(self) -> float:
         """The seconds for which it must last before it is sent."""
-        if self.code.startswith("volume-"):
-            return _VOLUME_DELAY
-        return _DELAYS.get(self.code, OPEN_AFTER)
+        return self.kind.delay
 
     @property
     def is_loss(self) -> bool:
@@ -120,17 +74,12 @@ class Problem:
     @property
     def is_of_one_machine(self) -> bool:
         """True if the same finding on another machine is another problem."""
-        return self.code in _OF_ONE_MACHINE
+        return self.kind.is_per_machine
 
     @property
     def may_be_effect(self) -> bool:
         """True if the loss of a machine, or maintenance, can cause it."""
-        return not self.is_loss and self.code not in _INDEPENDENT
-
-    @property
-    def may_be_late_effect(self) -> bool:
-        """True if a machine that was lost long ago can cause it."""
-        return self.code in _LATE_EFFECTS
+        return not self.is_loss and self.kind.cause is not Cause.NONE
 
 
 def shortened(value: object, limit: int) -> str:
@@ -141,27 +90,44 @@ def shortened(value: object, limit: int) -> str:
     return encoded[: limit - 3].decode(errors="ignore") + "..."
 
 
-def read_problem(code: object, subject: object, message: object, remedy: object) -> Problem:
-    """Return a problem with valid and bounded texts."""
+def read_problem(code: object, subject: object, message: object, remedy: object, kind: object = None) -> Problem:
+    """Return a problem with valid and bounded texts. `kind` has the fields of a `FindingKind`."""
+    valid_code = code if isinstance(code, str) and _CODE.fullmatch(code) else "unknown"
     return Problem(
-        code=code if isinstance(code, str) and _CODE.fullmatch(code) else "unknown",
+        code=valid_code,
         subject=shortened(subject, MAX_SUBJECT),
         message=shortened(message, MAX_MESSAGE),
         remedy=shortened(remedy, MAX_REMEDY),
+        declared=_read_kind(valid_code, kind) if isinstance(kind, Mapping) else None,
+    )
+
+
+def _read_kind(code: str, fields: Mapping[str, Any]) -> FindingKind:
+    """Parse a kind. An invalid field gets its default, and so does a cause that a later version has added."""
+    default = FindingKind(code)
+    delay = fields.get("delay")
+    return FindingKind(
+        code,
+        delay=min(delay, MAX_DELAY) if isinstance(delay, int | float) and delay >= 0 else default.delay,
+        cause=next((each for each in Cause if each == fields.get("cause")), default.cause),
+        is_per_machine=fields.get("is_per_machine") is True,
+        notifies_as_note=fields.get("notifies_as_note") is True,
     )
 
 
 def problem_of(finding: Mapping[str, Any], machine: str) -> Problem | None:
     """Return the problem for a finding of the doctor on `machine`, or None if it is not worth a message."""
     code = finding["code"]
-    is_serious = finding["verdict"] == "wrong" or (finding["verdict"] == "note" and code in _NOTES)
-    if not is_serious or code in _FROM_THE_STATUS:
+    if finding["verdict"] == "ok" or code == REPORTED:
         return None
     subject = finding["subject"]
-    message = finding["message"]
     if not code:  # from an older plugin
         subject = subject or finding["check"]
-    if code in _NAMED_BY_OTHERS and subject in ("", machine):
-        subject = machine
-        message = f"{machine}: {message}"
-    return read_problem(code, subject, message, finding["remedy"])
+    problem = read_problem(code, subject, finding["message"], finding["remedy"], finding.get("kind") or {})
+    kind = problem.kind
+    if kind.cause is Cause.OFFLINE_MASTER or not (finding["verdict"] == "wrong" or kind.notifies_as_note):
+        return None
+    # A machine's doctor does not name that machine, but a message must.
+    if subject == machine and not kind.is_per_machine and machine not in problem.message.replace(":", " ").split():
+        return replace(problem, message=shortened(f"{machine}: {problem.message}", MAX_MESSAGE))
+    return problem

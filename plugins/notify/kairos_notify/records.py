@@ -2,6 +2,7 @@
 
     versions    {peer ID: a number that grows with each delivery of that sender}
     open        [[code, subject, peer ID, machine, message, the peer ID of its cause], ...]
+    waits       in the same order, the seconds for which each must be gone before its end is sent; absent in 0.4.0
     delivered   the Unix time of the last message; `reminded`: of the last one with all open problems
     tested      the destination's `test` that was delivered; `has_silence`: ntfy can report a silent cluster
     failure     only about the author: [reason, the destination's `test`, the Unix time before which nobody may retry]
@@ -17,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from kairos_notify.problems import Problem, read_problem, shortened
+from kairos_sdk.findings import with_details
 from kairos_sdk.text import clean
 
 MAX_OPEN = 22
@@ -34,6 +36,7 @@ class Told(NamedTuple):
 
     problem: Problem
     cause: str = ""
+    close_after: int = 0  # seconds for which it must be gone, or 0 if that is not known
 
 
 class Failure(NamedTuple):
@@ -71,6 +74,7 @@ class Record:
         return {
             "versions": dict(self.versions),
             "open": [_row(each) for each in self.open[:MAX_OPEN]],
+            "waits": [each.close_after for each in self.open[:MAX_OPEN]],
             "delivered": self.delivered,
             "reminded": self.reminded,
             "tested": self.tested,
@@ -100,10 +104,10 @@ def read_record(entry: Mapping[str, Any]) -> Record:
     if not isinstance(versions, dict) or len(versions) > MAX_VERSIONS:
         versions = {}
     rows = entry.get("open")
-    rows = rows[:MAX_OPEN] if isinstance(rows, list) else []
+    paired = with_details(rows[:MAX_OPEN] if isinstance(rows, list) else [], entry.get("waits"))
     return Record(
         versions={shortened(peer, 52): whole_number(version) for peer, version in versions.items()},
-        open=tuple(_read_row(row) for row in rows if isinstance(row, list) and len(row) == 6),
+        open=tuple(_read_row(row, wait) for row, wait in paired if isinstance(row, list) and len(row) == 6),
         delivered=whole_number(entry.get("delivered")),
         reminded=whole_number(entry.get("reminded")),
         tested=clean(entry.get("tested"), 16),
@@ -111,10 +115,11 @@ def read_record(entry: Mapping[str, Any]) -> Record:
     )
 
 
-def _read_row(row: list[object]) -> Told:
+def _read_row(row: list[object], wait: object) -> Told:
     code, subject, peer, machine, message, cause = row
     problem = read_problem(code, subject, message, "")
-    return Told(replace(problem, peer=shortened(peer, 52), machine=shortened(machine, 63)), shortened(cause, 52))
+    problem = replace(problem, peer=shortened(peer, 52), machine=shortened(machine, 63))
+    return Told(problem, shortened(cause, 52), whole_number(wait))
 
 
 def read_failure(entry: Mapping[str, Any]) -> Failure | None:

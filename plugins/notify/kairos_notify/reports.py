@@ -1,6 +1,7 @@
 """The entry in which a machine publishes the problems that the senders cannot see by themselves. No I/O.
 
     problems    [[code, subject, message, remedy], ...]
+    kinds       [{delay, cause, is_per_machine, notifies_as_note}, ...] in the same order; absent in 0.4.0
     sees        on a sender: the digests of the cluster's problems that it sees, which no other machine then publishes
     sends       on a sender: the IDs of its destinations
 
@@ -12,7 +13,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
+from kairos_core import FindingKind
 from kairos_notify.problems import Problem, read_problem
+from kairos_sdk.findings import with_details
 
 MAX_REPORTED = 4
 """Problems that one machine can report. With more, the owner has to look at that machine anyway."""
@@ -31,8 +34,11 @@ REWORD = 6 * 3600.0
 
 def problems_in(entry: Mapping[str, Any]) -> list[Problem]:
     """Return the problems in a machine's entry. A machine cannot report the loss of another one."""
-    rows = _list(entry.get("problems"))[:MAX_REPORTED]
-    problems = (read_problem(*row) for row in rows if isinstance(row, list) and len(row) == 4)
+    problems = []
+    for row, kind in with_details(_list(entry.get("problems"))[:MAX_REPORTED], entry.get("kinds")):
+        match row:
+            case [code, subject, message, remedy]:
+                problems.append(read_problem(code, subject, message, remedy, kind))
     return [each for each in problems if not each.is_loss]
 
 
@@ -43,6 +49,15 @@ def texts_in(entry: Mapping[str, Any], field: str) -> list[str]:
 
 def _list(value: object) -> list[Any]:
     return value if isinstance(value, list) else []
+
+
+def _fields_of(kind: FindingKind) -> dict[str, Any]:
+    return {
+        "delay": int(kind.delay),
+        "cause": kind.cause.value,
+        "is_per_machine": kind.is_per_machine,
+        "notifies_as_note": kind.notifies_as_note,
+    }
 
 
 class Report:
@@ -79,6 +94,7 @@ class Report:
         problems = list(self._reported.values())[:MAX_REPORTED]
         entry = {
             "problems": [[each.code, each.subject, each.message, each.remedy] for each in problems],
+            "kinds": [_fields_of(each.kind) for each in problems],
             "sees": sorted(self._sees)[:MAX_SEEN] if sends else [],
             "sends": sorted(sends),
         }

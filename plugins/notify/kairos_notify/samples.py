@@ -6,14 +6,20 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from kairos_core import Cause, FindingKind
 from kairos_core.model import Command, Remedy
-from kairos_notify.problems import CUT_OFF, NOT_READY, OFFLINE, Key, Problem, read_problem
+from kairos_notify.problems import CUT_OFF, Key, Problem, read_problem
 from kairos_notify.reports import problems_in, texts_in
 
 MAX_REPORTERS = 50
 """Machines whose reports are read. A message has no room for more."""
 
 _CHECK_POWER = "check that it is running and connected to the network"
+_NO_MASTER = "; the cluster has no master, so no new pods can start"
+
+_OFFLINE = FindingKind("machine-offline", cause=Cause.NONE)
+_CUT_OFF = FindingKind("cut-off", cause=Cause.NONE)
+_NOT_READY = FindingKind("machine-not-ready", delay=900, cause=Cause.ANY_PROBLEM)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,6 +32,7 @@ class Machine:
     message: str = ""
     is_in_maintenance: bool = False
     is_master: bool = False
+    is_in_summary: bool = True  # false if only an open problem remembers it, as for a master that was replaced
 
     @property
     def is_online(self) -> bool:
@@ -68,41 +75,53 @@ class Sample:
 
 def sample_of(view: View) -> Sample:
     """Return the problems that a sender sees."""
-    me = view.machines[view.me]
     if view.summary["code"] == CUT_OFF:
-        problem = _of_machine(me, CUT_OFF, f"{me.name}: {view.summary['message']}", view.summary["remedy"])
-        return Sample(problems={problem.key: problem}, machines=view.machines, is_cut_off=True)
+        return _while_cut_off(view)
+    masters = {each.name: each.state for each in view.machines.values() if each.is_master}
+    lacks_master = bool(masters) and "ready" not in masters.values()
     problems: dict[Key, Problem] = {}
     for each in (*_of_machines(view), *_of_doctors(view)):
-        problems.setdefault(each.key, each)
-    masters = [each for each in view.machines.values() if each.is_master]
+        stops_cluster = lacks_master and each.subject in masters and each.kind.cause is Cause.ANY_PROBLEM
+        problems.setdefault(each.key, replace(each, message=each.message + _NO_MASTER) if stops_cluster else each)
     others = (view.reports.get(peer, {}) for peer in view.senders if peer != view.me)
     return Sample(
         problems=problems,
         machines=view.machines,
         seen_elsewhere={digest for entry in others for digest in texts_in(entry, "sees")},
         is_busy=view.is_busy or any(each.is_in_maintenance for each in view.machines.values()),
-        lacks_master=bool(masters) and not any(each.state == "ready" for each in masters),
+        lacks_master=lacks_master,
     )
 
 
+def _while_cut_off(view: View) -> Sample:
+    """Return the problems that a sender can judge alone. Only a ready master still knows the state of the cluster."""
+    me = view.machines[view.me]
+    knows_cluster = me.is_master and me.state == "ready"
+    problems = [_of_machine(me, _CUT_OFF, f"{me.name}: {view.summary['message']}", view.summary["remedy"])]
+    problems += [each for each in _of_doctors(view) if knows_cluster or each.peer == me.peer or each.subject == me.name]
+    return Sample(problems={each.key: each for each in problems}, machines=view.machines, is_cut_off=True)
+
+
+def _offline(machine: Machine, summary: Mapping[str, Any]) -> Problem:
+    """Describe a lost machine with the health summary, which knows the effect of all losses together."""
+    if machine.is_in_summary and summary["code"] == "machines-offline":
+        return _of_machine(machine, _OFFLINE, summary["message"], summary["remedy"])
+    remedy = Remedy(_CHECK_POWER, "; if it is permanently lost: ", Command(f"kairos node remove {machine.peer[-8:]}"))
+    return _of_machine(machine, _OFFLINE, f"{machine.name} does not answer", remedy)
+
+
 def _of_machines(view: View) -> Iterator[Problem]:
-    silent = [each for each in view.machines.values() if each.state == "silent"]
-    is_summarized = view.summary["code"] == "machines-offline"
-    # The summary leaves out the machines that have been offline for a day, and the masters that were replaced.
-    for each in silent:
-        message = f"{each.name} does not answer"
-        if is_summarized and len(silent) == 1:
-            message = view.summary["message"]
-        yield _of_machine(each, OFFLINE, message, view.summary["remedy"] if is_summarized else _CHECK_POWER)
     for each in view.machines.values():
+        if each.state == "silent":
+            yield _offline(each, view.summary)
         if each.state in ("waiting", "starting"):
             remedy = Remedy(f"on {each.name}: ", Command("kairos doctor"))
-            yield _of_machine(each, NOT_READY, f"Kubernetes is not ready on {each.name}: {each.message}", remedy)
+            yield _of_machine(each, _NOT_READY, f"Kubernetes is not ready on {each.name}: {each.message}", remedy)
 
 
-def _of_machine(machine: Machine, code: str, message: str, remedy: str) -> Problem:
-    return replace(read_problem(code, machine.name, message, remedy), peer=machine.peer, machine=machine.name)
+def _of_machine(machine: Machine, kind: FindingKind, message: str, remedy: str) -> Problem:
+    problem = read_problem(kind.code, machine.name, message, remedy)
+    return replace(problem, peer=machine.peer, machine=machine.name, declared=kind)
 
 
 def _of_doctors(view: View) -> Iterator[Problem]:

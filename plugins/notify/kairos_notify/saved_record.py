@@ -1,7 +1,7 @@
-"""Keeps a sender's record on its disk while problems are open.
+"""Keeps a sender's record on its disk.
 
-Ledger entries expire after a day. Without this file, the end of a problem would get no message after all senders were
-off for that long. An outdated file does no harm, because a newer record replaces it.
+Ledger entries expire after a day. Without this file, senders that were all off for that long would repeat the test
+message, and send no end of an open problem. An outdated file does no harm, because a newer record replaces it.
 """
 
 from __future__ import annotations
@@ -25,14 +25,10 @@ class SavedRecord:
                 self.record = read_record(entry)
 
     def update(self, record: Record) -> None:
-        """Save a record if it has changed, or delete the file if no problem is open."""
-        wanted = record if record.open else Record()
-        if wanted == self.record:
+        """Save a record if it has changed."""
+        if record == self.record:
             return
         with suppress(OSError):
-            if wanted.open:
-                self._path.parent.mkdir(mode=0o700, exist_ok=True)
-                write_whole(self._path, json.dumps(wanted.to_entry()).encode())
-            else:
-                self._path.unlink(missing_ok=True)
-            self.record = wanted
+            self._path.parent.mkdir(mode=0o700, exist_ok=True)
+            write_whole(self._path, json.dumps(record.to_entry()).encode())
+            self.record = record

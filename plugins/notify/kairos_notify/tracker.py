@@ -6,7 +6,6 @@ only delay a message.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
@@ -25,6 +24,12 @@ MAX_CLOSE_AFTER = 60 * MINUTE
 RESET_AFTER = MINUTE
 """Seconds without a problem after which its time counts from zero. Shorter gaps are part of the problem."""
 
+FORGET_AFTER = 20 * MINUTE
+"""Seconds without a problem after which its earlier occurrences no longer count."""
+
+FLAPPING = 3
+"""The occurrence from which the times of a problem add up. Two reboots in a row are ordinary work."""
+
 SETTLE = 15 * MINUTE
 """Seconds that Kubernetes may need to recover from the loss of a machine, from its return, or from maintenance."""
 
@@ -35,12 +40,19 @@ MAX_LOSSES = 8
 MAX_OTHERS = 12
 """Lost machines and other problems that are named. The rest count as one problem each, so a record stays small."""
 
+RESERVED = 4
+"""Places among MAX_OTHERS that only a new code can take, so that many problems of one kind hide no other kind."""
+
+MAX_ABSENT = 100
+"""Problems that are remembered although they are gone and had no message."""
+
 _MORE_LOSSES = Problem(
     code=OFFLINE, peer="more", message="more machines do not answer than are listed", remedy=Command("kairos status")
 )
 _MORE_OTHERS = Problem(
     code=MORE, message="there are more problems than are listed", remedy=Command("kairos doctor --all")
 )
+_OVERFLOWS = (_MORE_LOSSES.key, _MORE_OTHERS.key)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +66,8 @@ class Track:
     is_excused: bool = False  # it began during maintenance
     cause: str = ""  # the peer ID of a machine that was lost or came back when it began
     close_after: float = CLOSE_AFTER
+    earlier_count: int = 0  # of its recent occurrences outside maintenance
+    earlier_seconds: float = 0.0  # for which those have lasted together
 
     @property
     def open_after(self) -> float:
@@ -61,6 +75,17 @@ class Track:
         if self.is_excused or self.cause:
             return max(self.problem.delay, SETTLE)
         return self.problem.delay
+
+    @property
+    def is_flapping(self) -> bool:
+        """True if it keeps coming back, and maintenance does not explain that."""
+        return self.earlier_count + 1 >= FLAPPING and not self.is_excused
+
+    @property
+    def overdue(self) -> float:
+        """The seconds since its first message became due. They are negative before that."""
+        lasted = self.bad + self.earlier_seconds if self.is_flapping else self.bad
+        return lasted - self.open_after
 
 
 class Tracker:
@@ -77,18 +102,43 @@ class Tracker:
         self._follow({each.problem.key: each for each in told}, seconds)
         self._since_busy = 0.0 if sample.is_busy else self._since_busy + seconds
         present = self._admit(sample)
-        tracks = {}
         for key, track in self.tracks.items():
             if key in present:
-                lasted = track.bad + seconds if track.is_present else track.bad
-                tracks[key] = replace(track, problem=present[key], is_present=True, bad=lasted, good=0.0)
-            elif sample.is_unknown(track.problem):
-                tracks[key] = replace(track, is_present=False, good=0.0)
+                self.tracks[key] = self._seen(replace(track, problem=present[key]), seconds)
+            elif key in self._told and sample.is_unknown(track.problem):
+                self.tracks[key] = replace(track, is_present=False, good=0.0)
             else:
-                gone = 0.0 if track.is_present else track.good + seconds
-                tracks[key] = replace(track, is_present=False, good=gone, bad=track.bad if gone < RESET_AFTER else 0.0)
-        self.tracks = {key: each for key, each in tracks.items() if self._is_kept(each, sample)}
+                self.tracks[key] = self._not_seen(track, seconds)
+        self._forget()
         self.tracks = {key: self._explained(each, sample) for key, each in self.tracks.items()}
+
+    def _seen(self, track: Track, seconds: float) -> Track:
+        if track.good < RESET_AFTER:
+            return replace(track, is_present=True, bad=track.bad + seconds, good=0.0)
+        if track.problem.key not in self._told:
+            track = replace(track, is_excused=False, cause="")
+        if track.is_flapping:  # its usual pause is not its end
+            track = replace(track, close_after=max(track.close_after, min(2 * track.good, FORGET_AFTER)))
+        return replace(track, is_present=True, good=0.0)
+
+    def _not_seen(self, track: Track, seconds: float) -> Track:
+        gone = 0.0 if track.is_present else track.good + seconds
+        has_just_ended = track.good < RESET_AFTER <= gone
+        if has_just_ended and not track.is_excused and track.problem.key not in self._told:
+            lasted = track.bad + seconds  # its first sample stands for an interval too
+            track = replace(
+                track, earlier_count=track.earlier_count + 1, earlier_seconds=track.earlier_seconds + lasted
+            )
+        return replace(track, is_present=False, good=gone, bad=track.bad if gone < RESET_AFTER else 0.0)
+
+    def _is_active(self, track: Track) -> bool:
+        return track.is_present or track.problem.key in self._told
+
+    def _forget(self) -> None:
+        absent = sorted((each.good, key) for key, each in self.tracks.items() if not self._is_active(each))
+        for position, (gone, key) in enumerate(absent):
+            if gone >= FORGET_AFTER or position >= MAX_ABSENT:
+                del self.tracks[key]
 
     def _follow(self, told: dict[Key, Told], seconds: float) -> None:
         """Take over the problems that other senders have opened, and remember those that were closed."""
@@ -102,32 +152,30 @@ class Tracker:
         for key, each in told.items():
             if key not in self._told:
                 track = self.tracks.get(key) or Track(problem=each.problem)
-                self.tracks[key] = replace(track, cause=each.cause)
+                # A sender that was off itself knows only from the record how often the problem has returned.
+                wait = max(track.close_after, self._next_wait(key), min(each.close_after, MAX_CLOSE_AFTER))
+                # An earlier occurrence says nothing about the end of one that only another sender has seen.
+                self.tracks[key] = replace(track, cause=each.cause, close_after=wait, good=0.0)
         self._told = set(told)
+
+    def _next_wait(self, key: Key) -> float:
+        _, wait = self._closed.get(key, (0.0, CLOSE_AFTER))
+        return wait
 
     def _admit(self, sample: Sample) -> dict[Key, Problem]:
         """Start tracks for new problems while there is room. Return the problems that are present and have a track."""
-        used = Counter(name for each in self.tracks.values() for name, _ in _limits(each.problem))
+        named = {key: each.problem for key, each in self.tracks.items() if self._is_active(each)}
         present = {}
         for each in sample.problems.values():
             problem = each
-            if each.key not in self.tracks:
-                if all(used[name] < limit for name, limit in _limits(each)):
-                    used.update(name for name, _ in _limits(each))
-                else:
-                    problem = _MORE_LOSSES if each.is_loss else _MORE_OTHERS
-            present[problem.key] = problem
-            if problem.key not in self.tracks:
-                _, wait = self._closed.get(problem.key, (0.0, CLOSE_AFTER))
-                self.tracks[problem.key] = Track(problem=problem, close_after=wait)
+            if each.key not in named and not _has_room(each, named.values()):
+                problem = _MORE_LOSSES if each.is_loss else _MORE_OTHERS
+            key = problem.key
+            named[key] = problem
+            present[key] = problem
+            if key not in self.tracks:
+                self.tracks[key] = Track(problem=problem, good=FORGET_AFTER, close_after=self._next_wait(key))
         return present
-
-    def _is_kept(self, track: Track, sample: Sample) -> bool:
-        if track.is_present or track.problem.key in self._told:
-            return True
-        if sample.is_unknown(track.problem):
-            return False
-        return track.good < (AFTERMATH if track.problem.is_loss else RESET_AFTER)
 
     def _explained(self, track: Track, sample: Sample) -> Track:
         """Return a track with what explains it. That is settled once it has lasted for its own delay."""
@@ -140,23 +188,25 @@ class Tracker:
         if not problem.may_be_effect:
             return track
         is_excused = track.is_excused or self._since_busy < AFTERMATH
-        return replace(track, is_excused=is_excused, cause=track.cause or self._cause_of(problem))
+        return replace(track, is_excused=is_excused, cause=track.cause or self._recent_loss())
 
-    def _cause_of(self, problem: Problem) -> str:
+    def _recent_loss(self) -> str:
         """Return the machine whose loss or return is the most recent, if that can explain a new problem."""
-        losses = (each for each in self.tracks.values() if each.problem.is_loss)
+        recent = (each for each in self.tracks.values() if self._is_active(each) or each.good < AFTERMATH)
+        losses = (each for each in recent if each.problem.is_loss)
         ages = [(each.bad if each.is_present else each.good, each.problem.peer) for each in losses]
         age, peer = min(ages, default=(0.0, ""))
-        return peer if age < SETTLE or problem.may_be_late_effect else ""
+        return peer if age < SETTLE else ""
 
 
-def _limits(problem: Problem) -> list[tuple[str, int]]:
-    """Return the names and sizes of the limits against which a problem counts."""
-    if problem.key in (_MORE_LOSSES.key, _MORE_OTHERS.key):
-        return []
+def _has_room(problem: Problem, named: Iterable[Problem]) -> bool:
+    """Return True if a problem can be named besides the others."""
+    rivals = [each for each in named if each.is_loss == problem.is_loss and each.key not in _OVERFLOWS]
     if problem.is_loss:
-        return [("losses", MAX_LOSSES)]
-    if not problem.peer:
-        return [("others", MAX_OTHERS)]
+        return len(rivals) < MAX_LOSSES
+    reserved = RESERVED if any(each.code == problem.code for each in rivals) else 0
+    if len(rivals) >= MAX_OTHERS - reserved:
+        return False
     # Machines cannot crowd out the problems of the cluster, nor can one machine crowd out another's.
-    return [("others", MAX_OTHERS), ("of machines", 2 * MAX_REPORTED), (problem.peer, MAX_REPORTED)]
+    peers = [each.peer for each in rivals if each.peer]
+    return not problem.peer or (len(peers) < 2 * MAX_REPORTED and peers.count(problem.peer) < MAX_REPORTED)

@@ -4,16 +4,19 @@ from dataclasses import replace
 
 import pytest
 from kairos_notify.decisions import Knowledge, decide
-from kairos_notify.problems import Problem
-from kairos_notify.records import MAX_OPEN
+from kairos_notify.problems import Problem, problem_of
+from kairos_notify.records import MAX_OPEN, Record, read_record
+from kairos_notify.reports import Report
 from kairos_notify.samples import Machine, View, sample_of
 from kairos_notify.tracker import Tracker
+
+from kairos_app.api.schema import finding_document
+from kairos_core import Cause, Finding, FindingKind, Severity
 
 STEP = 30
 NAMES = ("a", "b", "c")
 FULL_ETCD = Problem(code="etcd-full", message="etcd is full")
 OUTAGE = Problem(code="application-outage", subject="shop.kairos")
-ONE_COPY = Problem(code="volume-one-copy", subject="shop/db")
 LATE = Problem(code="volume-backup-late", subject="shop/db")
 
 
@@ -57,12 +60,12 @@ def test_a_problem_opens_after_two_minutes_and_closes_after_five():
     assert sender.watch(60) == [(5, "-etcd-full")]
 
 
-def test_short_problems_and_outages_give_no_message():
+def test_short_problems_and_two_reboots_in_a_row_give_no_message():
     sender = Sender()
-    for _ in range(5):
+    for pause in (3, 21, 3, 21, 3):
         assert sender.watch(1.5, FULL_ETCD, OUTAGE, states=B_OFF) == []
         assert sender.watch(6, OUTAGE, states={"b": "starting"}) == []
-        assert sender.watch(3) == []
+        assert sender.watch(pause) == []
 
 
 def test_problems_that_begin_within_a_minute_share_a_message():
@@ -71,46 +74,108 @@ def test_problems_that_begin_within_a_minute_share_a_message():
     assert sender.watch(10, OUTAGE, FULL_ETCD) == [(2, "+application-outage +etcd-full")]
 
 
-@pytest.mark.parametrize("begins", [0, 1, 3, 6, 14])
-@pytest.mark.parametrize("ends", [0, 2, 6, 18])
-@pytest.mark.parametrize("restarts", [False, True])
-def test_the_effects_of_a_power_cut_get_no_messages_of_their_own(begins, ends, restarts):
+@pytest.mark.parametrize("begins", [0, 1, 3, 6, 14, 16, 600])
+@pytest.mark.parametrize("muted", [(), ("b",)])
+@pytest.mark.parametrize("problem", [OUTAGE, LATE, FULL_ETCD], ids=lambda each: each.code)
+def test_a_lost_machine_delays_another_problem_by_at_most_a_quarter_of_an_hour(begins, muted, problem):
     sender = Sender()
-    messages = sender.watch(begins, states=B_OFF)
-    messages += sender.watch(30, OUTAGE, states=B_OFF)
-    messages += sender.watch(120, OUTAGE, ONE_COPY, states=B_OFF)
-    messages += sender.watch(60, OUTAGE, ONE_COPY, LATE, states=B_OFF)
+    sender.muted = muted
+    sender.watch(begins, states=B_OFF)
+    [minute] = [at for at, words in sender.watch(60, problem, states=B_OFF) if f"+{problem.code}" in words]
+    assert minute <= 15
+
+
+@pytest.mark.parametrize("ends", [0, 2, 6, 14])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_the_effects_of_a_power_cut_share_its_messages(ends, restarts):
+    sender = Sender()
+    assert sender.watch(60, OUTAGE, states=B_OFF) == [(2, "+machine-offline +application-outage")]
     if restarts:
         sender.tracker = Tracker()
-    messages += sender.watch(ends, OUTAGE, LATE, states={"b": "starting"})
-    messages += sender.watch(1, LATE)
-    messages += sender.watch(60)
-    first, second = (words for _, words in messages)
-    assert first.startswith("+machine-offline")
-    assert second == first.replace("+", "-")
+    messages = sender.watch(ends, OUTAGE, states={"b": "starting"}) + sender.watch(60)
+    assert [words for _, words in messages] == ["-machine-offline -application-outage"]
 
 
-def test_an_effect_that_ends_before_the_machine_returns_is_closed_with_the_machine():
+def test_an_effect_can_end_and_begin_again_while_the_machine_is_away():
     sender = Sender()
     assert sender.watch(6, OUTAGE, states=B_OFF) == [(2, "+machine-offline +application-outage")]
-    assert sender.watch(60, states=B_OFF) == []
-    assert sender.watch(60) == [(5, "-machine-offline -application-outage")]
+    assert sender.watch(60, states=B_OFF) == [(5, "-application-outage")]
+    assert sender.watch(60, OUTAGE, states=B_OFF) == [(2, "+application-outage")]
 
 
-def test_an_effect_that_outlasts_the_return_is_opened_in_the_second_message():
+def test_an_effect_that_outlasts_the_return_is_sent():
     sender = Sender()
     sender.watch(5, states=B_OFF)
     sender.watch(5, OUTAGE, states=B_OFF)
-    assert sender.watch(60, OUTAGE) == [(20, "+application-outage -machine-offline")]
+    assert sender.watch(60, OUTAGE) == [(10, "+application-outage"), (20, "-machine-offline")]
 
 
-def test_a_machine_that_stays_off_hides_no_other_problem():
+def test_the_reminder_lists_the_open_problems():
     sender = Sender()
-    sender.watch(5, states=B_OFF)
-    assert sender.watch(20, FULL_ETCD, states=B_OFF) == [(2, "+etcd-full")]
-    assert sender.watch(20, FULL_ETCD, OUTAGE, LATE, states=B_OFF) == [(2, "+application-outage")]
-    [(_, reminder)] = sender.watch(5, FULL_ETCD, OUTAGE, LATE, states=B_OFF, reminds=True)
-    assert reminder == "+volume-backup-late =machine-offline =application-outage =etcd-full"
+    sender.watch(5, FULL_ETCD, states=B_OFF)
+    assert sender.watch(5, FULL_ETCD, states=B_OFF, reminds=True) == [(0, "=machine-offline =etcd-full")]
+
+
+def test_many_problems_of_one_kind_hide_no_other_kind():
+    sender = Sender()
+    outages = [replace(OUTAGE, subject=str(number)) for number in range(30)]
+    sender.watch(5, *outages)
+    assert sender.watch(5, *outages, FULL_ETCD) == [(2, "+etcd-full")]
+
+
+def test_the_failure_of_the_last_ready_master_names_its_effect():
+    sender = Sender()
+    sender.watch(16, states={"a": "starting"})
+    assert "the cluster has no master" in sender.told[0].problem.message
+
+
+def test_maintenance_neither_repeats_an_open_problem_nor_hides_its_end():
+    sender = Sender()
+    sender.watch(5, OUTAGE)
+    assert sender.watch(30, OUTAGE, is_busy=True) + sender.watch(30, OUTAGE) == []
+    assert sender.watch(30, is_busy=True) == [(5, "-application-outage")]
+
+
+def test_a_long_rollout_that_interrupts_an_application_again_and_again_gives_no_message():
+    sender = Sender()
+    for _ in range(30):
+        assert sender.watch(3, OUTAGE, is_busy=True) + sender.watch(2, is_busy=True) == []
+    assert sender.watch(6) + sender.watch(1, OUTAGE) == []
+
+
+@pytest.mark.parametrize(("bad", "good"), [(0.5, 0.5), (0.5, 2), (1, 4), (1.5, 1.5), (1.5, 7)])
+def test_a_short_problem_that_keeps_returning_is_sent_once_within_twenty_minutes(bad, good):
+    sender = Sender()
+    rounds = [sender.watch(bad, OUTAGE) + sender.watch(good) for _ in range(30)]
+    [minute] = [number * (bad + good) + at for number, messages in enumerate(rounds) for at, _ in messages]
+    assert minute < 20
+    assert [words for _, words in sender.watch(21)] == ["-application-outage"]
+
+
+def test_a_sender_that_keeps_failing_waits_as_long_as_the_others_to_announce_its_return():
+    other = Sender()
+    other.watch(4, states=B_OFF)
+    other.watch(8)
+    other.watch(4, states=B_OFF)
+    rebooted = Sender()
+    rebooted.told = read_record(Record(open=other.told).to_entry()).open
+    assert rebooted.watch(9) == []
+    assert [words for _, words in rebooted.watch(2)] == ["-machine-offline"]
+
+
+def test_the_kind_of_another_plugin_reaches_the_sender_from_a_worker():
+    kind = FindingKind("fan-stopped", delay=420, cause=Cause.NONE, is_per_machine=True, notifies_as_note=True)
+    problem = problem_of(finding_document(Finding("fan", Severity.NOTE, "the fan has stopped", kind=kind)), "b")
+    report = Report({}, 0)
+    for _ in range(2):
+        report.observe([problem], (), 0)
+    reports = {"b": report.entry([]), "c": report.entry([])}
+    assert Sender().watch(30, reports=reports, senders="abc", is_busy=True) == [(7, "+fan-stopped +fan-stopped")]
+
+
+def test_the_problem_of_an_older_worker_keeps_its_delay():
+    reports = {"b": {"problems": [["backup-failing", "", "no backup", ""]]}}
+    assert Sender().watch(30, reports=reports) == [(10, "+backup-failing")]
 
 
 def test_maintenance_is_quiet_until_it_overruns():
@@ -132,10 +197,19 @@ def test_a_problem_that_keeps_coming_back_stays_open():
     assert [words for _, words in messages] == ["+etcd-full", "-etcd-full"] * 2 + ["+etcd-full"]
 
 
-def test_a_machine_that_is_cut_off_reports_nothing_else_and_closes_nothing():
+def test_a_machine_that_is_cut_off_reports_only_its_own_problems_and_closes_nothing():
     sender = Sender()
     sender.watch(5, FULL_ETCD)
-    assert sender.watch(60, OUTAGE, states={"b": "unknown", "c": "unknown"}, summary="cut-off") == [(2, "+cut-off")]
+    alone = {"states": dict.fromkeys(NAMES, "unknown"), "summary": "cut-off"}
+    assert sender.watch(60, OUTAGE, **alone) == [(2, "+cut-off")]
+    assert sender.watch(60, OUTAGE, Problem(code="disk-nearly-full"), **alone) == [(2, "+disk-nearly-full")]
+
+
+def test_a_master_that_has_lost_all_workers_still_reports_its_applications():
+    sender = Sender()
+    alone = {"states": {"b": "unknown", "c": "unknown"}, "summary": "cut-off"}
+    sender.watch(60, **alone)
+    assert sender.watch(60, OUTAGE, **alone) == [(2, "+application-outage")]
 
 
 def test_the_problem_of_an_offline_machine_is_not_resolved():

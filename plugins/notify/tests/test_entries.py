@@ -14,7 +14,7 @@ ENTRY_LIMIT = 16_000
 TEXTS = st.sampled_from(["", "disk-nearly-full", "a\r\nb\x1b", "\ud800", "🙂" * 500])
 SCALARS = st.none() | st.integers() | st.floats() | TEXTS | st.binary()
 VALUES = st.recursive(SCALARS, lambda each: st.lists(each, max_size=6) | st.dictionaries(TEXTS, each), max_leaves=9)
-FIELDS = st.sampled_from(["versions", "open", "delivered", "tested", "failure", "problems", "sees"])
+FIELDS = st.sampled_from(["versions", "open", "delivered", "tested", "failure", "problems", "sees", "kinds", "waits"])
 
 
 @given(st.dictionaries(FIELDS, VALUES))
@@ -26,11 +26,17 @@ def test_any_entry_can_be_read(entry):
     assert (read_failure(entry) or ("",))[0].isprintable()
 
 
+@given(st.dictionaries(st.sampled_from(["delay", "cause", "is_per_machine"]), VALUES))
+def test_any_kind_has_a_bounded_delay(kind):
+    [problem] = problems_in({"problems": [["fan-stopped", "", "", ""]], "kinds": [kind]})
+    assert 0 <= problem.delay <= 3600
+
+
 def test_the_largest_entries_fit_into_the_ledger():
     text = "🙂" * 5000
     rows = [["c" * 64, f"{number}{text}", text, text, text, text] for number in range(100)]
     versions = {f"{number:52}": 1 << 34 for number in range(MAX_VERSIONS)}
-    record = read_record({"open": rows, "versions": versions})
+    record = read_record({"open": rows, "versions": versions, "waits": [1 << 34] * 100})
     assert len(record.open) == MAX_OPEN
     assert len(msgpack.packb(record.to_entry() | {"failure": ["r" * 200, "t" * 16, 1 << 34]})) < ENTRY_LIMIT
 
@@ -74,7 +80,8 @@ def entries(checks, seen=()):
 
 def test_a_single_check_or_a_new_wording_changes_no_entry():
     reworded = Problem(code="disk-nearly-full", message="2 GB are free")
-    entry = {"problems": [["disk-nearly-full", "", "1 GB is free", ""]]}
+    kind = {"delay": 120, "cause": "none", "is_per_machine": True, "notifies_as_note": False}
+    entry = {"problems": [["disk-nearly-full", "", "1 GB is free", ""]], "kinds": [kind]}
     checks = [[DISK], [], [DISK], [DISK], [reworded], [], [DISK], [], []]
     assert entries(checks) == [None, None, None, entry, entry, entry, entry, entry, None]
 
@@ -87,6 +94,12 @@ def test_a_worker_publishes_a_problem_of_the_cluster_only_if_no_sender_sees_it()
 def test_advice_is_not_sent_but_a_failing_backup_is():
     finding = {"check": "c", "verdict": "note", "message": "m", "remedy": "", "code": "no-spare", "subject": ""}
     assert problem_of(finding, "a") is None
-    assert problem_of(finding | {"code": "backup-failing"}, "a").code == "backup-failing"
+    assert (
+        problem_of(finding | {"code": "backup-failing", "kind": {"notifies_as_note": True}}, "a").code
+        == "backup-failing"
+    )
     assert problem_of(finding | {"code": "", "verdict": "wrong"}, "a").key == ("unknown", "c", "")
-    assert problem_of(finding | {"code": "kubernetes-failed", "verdict": "wrong"}, "a").subject == "a"
+    assert (
+        problem_of(finding | {"code": "kubernetes-failed", "verdict": "wrong", "subject": "a"}, "a").message == "a: m"
+    )
+    assert problem_of(finding | {"verdict": "wrong", "kind": {"cause": "offline-master"}}, "a") is None
