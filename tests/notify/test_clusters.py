@@ -104,7 +104,8 @@ async def only_master(lab):
     master, worker = story.hosts
     first, second = await story.cut_power(master)
     assert (first["event"], first["sender"]) == ("problem", worker.name)
-    assert first["title"].startswith(f"kairos: {master.name} does not answer, so the cluster has no master")
+    assert first["title"] == f"kairos: {master.name} does not answer"
+    assert "\nThe cluster has no master" in first["text"]
     assert "To fix it: " in first["text"]
     assert (second["event"], second["title"]) == ("resolved", f"kairos: {master.name} answers again")
     assert story.files_with_secrets() == []

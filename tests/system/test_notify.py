@@ -29,6 +29,7 @@ PASSWORD = "s3cr3t/@ä"
 LOGIN = f"owner:{PASSWORD}"
 TOPIC = "s3cr3t-topic"
 WRITE_ONLY = "write-only"
+DAILY_LIMIT = 20000
 
 WORKS = "kairos: notifications work"
 SILENT = "kairos: the cluster is silent"
@@ -37,7 +38,7 @@ BACK = "kairos: the cluster is back"
 
 async def start(lab: Lab) -> tuple[LabFleet, Agent, Ntfy]:
     access = {"auth-default-access": "deny-all", "auth-access": [f"*:{WRITE_ONLY}:write-only"]}
-    ntfy = await Ntfy.start(await lab.add("outside"), access)
+    ntfy = await Ntfy.start(await lab.add("outside"), access | {"visitor-message-daily-limit": DAILY_LIMIT})
     await ntfy.add_user("owner", PASSWORD)
     fleet = await LabFleet.create(lab)
     master = await fleet.add("node-1", vpn=NO_VPN)
@@ -132,6 +133,8 @@ async def test_a_url_from_standard_input_is_tested_and_its_removal_cancels_the_s
     await wait_for_titles(ntfy, TOPIC, WORKS)
     assert len(await scheduled(ntfy, TOPIC)) == 1
     listed = await fleet.kairos("notify", "list")
+    [row] = json.loads(await fleet.kairos("notify", "list", "--json"))["destinations"]
+    assert row["daily_limit"] == DAILY_LIMIT
     assert listed.splitlines()[1].split()[:3] == ["ntfy", "ntfy", "node-1"]
 
     text = "Größe 🙂 =?UTF-8?B?DQo=?=\r\nX-Email: a" * 200

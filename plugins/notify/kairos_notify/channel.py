@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -22,6 +21,8 @@ from kairos_notify.endpoint import Endpoint, network_time
 from kairos_notify.heartbeat import Heartbeat
 from kairos_notify.messages import message_of
 from kairos_notify.naming import NAME
+from kairos_notify.pace import Pace
+from kairos_notify.periods import Periods
 from kairos_notify.problems import FAILING, Key
 from kairos_notify.records import Failure, Record, Told, merge, read_failure, read_record, whole_number
 from kairos_notify.samples import Sample
@@ -29,6 +30,7 @@ from kairos_notify.saved_record import SavedRecord
 from kairos_notify.senders import Sender, senders_of, topic_of
 from kairos_notify.tracker import Tracker
 from kairos_notify.turn import Turn
+from kairos_notify.wording import Background, is_about_machine
 
 TAKE_OVER = 90.0
 """Seconds that a sender gives each earlier one. That covers the offset between their checks, and a slow delivery."""
@@ -46,13 +48,13 @@ FIRST_RETRY = 15.0
 LAST_RETRY = 600.0
 """Seconds before a failed request is repeated. The pause doubles from the first value to the second."""
 
-BURST = 10
-BURST_TIME = 3 * 3600.0
-SLOW_PACE = 900.0
-"""After BURST messages in BURST_TIME, the seconds between further ones, except for a lost machine. So a faulty worker
-cannot use up the 250 messages that ntfy's public server allows in a day."""
+RECONNECT_TIME = 20.0
+"""Seconds in which machines find each other once their network is back."""
 
 CANCEL_ATTEMPTS = 4
+
+Delivery = Callable[[], Awaitable[Answer | None]]
+"""An attempt to deliver a message. It returns None if the message has to wait."""
 
 
 class Channel:
@@ -64,8 +66,9 @@ class Channel:
         self._host = host
         self._me = host.me.peer
         self._endpoint = Endpoint(host, destination, key)
-        self.heartbeat = Heartbeat(host, destination, self._endpoint)
         self.turn = Turn(host, destination.id)
+        self.heartbeat = Heartbeat(host, destination, self._endpoint, self.turn)
+        self._periods = Periods()
         self._tracker = Tracker()
         self._sample = Sample()
         self._observed = 0.0  # seconds without a gap
@@ -76,10 +79,11 @@ class Channel:
         self._missed: dict[Key, Told] = {}
         self._due_since: float | None = None
         self._reminded: float | None = None
-        self._sent: deque[float] = deque(maxlen=BURST)
+        self._pace = Pace()
         self._failure: Failure | None = None
         self._failures = 0
         self._retry_at = 0.0
+        self._reached_at: float | None = None  # when the destination has answered although this sender is cut off
         self._changed = asyncio.Event()
         self._entries: object = None
         self._follow()
@@ -106,6 +110,9 @@ class Channel:
         self._observed = 0.0 if seconds is None else self._observed + seconds
         if self.destination.format is not Format.HEARTBEAT:
             self._tracker.observe(self._sample, self.told, seconds or 0.0)
+            self._periods.observe(self._tracker.tracks, self.told, int(network_time(self._host)))
+        if not sample.is_cut_off:
+            self._reached_at = None
         self._changed.set()
 
     def check_ledger(self) -> None:
@@ -124,6 +131,10 @@ class Channel:
             message_at, deliver = self._next_message()
             message_at = max(message_at, self.turn.yields_until)
             beat_at, beat = self._next_beat()
+            if self._awaits_sample:  # `observe` ends the wait
+                message_at = max(message_at, time.monotonic() + MAX_GAP)
+                if self._sampled_at[0] < self._retry_at:  # a beat that fails would put the message off again
+                    beat_at = max(beat_at, message_at)
             if (seconds := min(message_at, beat_at) - time.monotonic()) > 0:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(min(seconds, LAST_RETRY)):
@@ -146,6 +157,15 @@ class Channel:
         seconds = time.monotonic() - self._sampled_at[0]
         return seconds if max(seconds, abs(time.time() - self._sampled_at[1])) <= MAX_GAP else None
 
+    @property
+    def _awaits_sample(self) -> bool:
+        """True if a message is due, but its problem may have ended together with what has held it up."""
+        if self._due_since is None or self._record.tested != self.destination.test:
+            return False
+        if self._reached_at is not None:
+            return self._sampled_at[0] < self._reached_at + RECONNECT_TIME
+        return self._sampled_at[0] < self._retry_at
+
     def _is_own_failure(self, key: Key) -> bool:
         return key[:2] == (FAILING, self.destination.name)
 
@@ -163,6 +183,7 @@ class Channel:
         elif record.reminded != self._record.reminded:
             self._reminded = time.monotonic()
         self._record = record
+        self._periods.follow(record, (each.entry for each in self._senders))
 
     def _publish(self) -> None:
         self._saved.update(self._record)
@@ -173,9 +194,17 @@ class Channel:
             entry["failure"] = list(self._failure)
         if postponed := self.heartbeat.postponed or whole_number(published.get("postponed")):
             entry["postponed"] = postponed
+        if limit := self._endpoint.quota.limit:
+            entry["daily_limit"] = limit
+        if since := self._periods.since(self._record):
+            entry["since"] = since
         if entry != published:
             with suppress(NetworkError):  # the node reports a full ledger, and that message must still go out
                 self._host.publish(topic, entry)
+
+    @property
+    def _sender_ids(self) -> list[str]:
+        return [str(each.peer) for each in self._senders]
 
     def _earlier(self) -> list[Sender]:
         """Return the live senders before this one. Those that cannot deliver come last."""
@@ -192,7 +221,7 @@ class Channel:
             self._retry_at = max(self._retry_at, time.monotonic() + asked)
         return self._retry_at
 
-    def _next_message(self) -> tuple[float, Callable[[], Awaitable[Answer]]]:
+    def _next_message(self) -> tuple[float, Delivery]:
         """Return when this sender delivers the next message, and the function that does."""
         is_test = self._record.tested != self.destination.test
         update = None if is_test else self._decide()
@@ -207,9 +236,7 @@ class Channel:
         at = max(self._due_since, self._free_at())
         if update is None:
             return at + TAKE_OVER * self._position_for_test(), self._test
-        is_urgent = any(each.problem.is_loss for each in (*update.opened, *update.resolved))
-        if not is_urgent and len(self._sent) == BURST and self._sent[-1] - self._sent[0] < BURST_TIME:
-            at = max(at, self._sent[-1] + SLOW_PACE)
+        at = max(at, self._pace.allows_at(update, self._sender_ids))
         return at + TAKE_OVER * len(self._earlier()), lambda: self._send(update)
 
     def _position_for_test(self) -> int:
@@ -247,14 +274,15 @@ class Channel:
         asked = [] if self._failure else earlier  # only an attempt of its own can end this sender's failure
         return at, lambda: self.heartbeat.take_turn(asked, self._senders)
 
-    async def _take_turn(self, deliver: Callable[[], Awaitable[Answer]]) -> None:
+    async def _take_turn(self, deliver: Delivery) -> None:
         """Deliver, unless another sender just does or has done so. Then this one's wait begins again."""
         versions = self._record.versions
         with self.turn.taken():
             is_granted = await self.turn.is_granted_by(self._earlier())
             self._follow()
             if is_granted and self._record.versions == versions:
-                self._note(await deliver())
+                if answer := await deliver():
+                    self._note(answer)
             else:
                 self._due_since = None
 
@@ -269,8 +297,17 @@ class Channel:
             self._advance(record)
         return answer
 
-    async def _send(self, update: Update) -> Answer:
-        answer = await self._endpoint.send(message_of(update, self._sample, self._endpoint.origin))
+    async def _send(self, update: Update) -> Answer | None:
+        if self._sample.is_cut_off and self._reached_at is None:
+            # If a machine that was cut off reaches the destination, its network has probably just come back.
+            answer = await self._endpoint.probe()
+            if not answer.reason:
+                self._reached_at = time.monotonic()
+                return None
+        else:
+            background = await self._background_of(update)
+            answer = await self._endpoint.send(message_of(update, self._sample, self._endpoint.origin, background))
+            self._reached_at = None
         if answer.reason:
             self._missed |= {each.problem.key: each for each in update.opened}
             return answer
@@ -280,9 +317,19 @@ class Channel:
             self._reminded = time.monotonic()
         for each in (*update.opened, *update.resolved):
             self._missed.pop(each.problem.key, None)
-        self._sent.append(time.monotonic())
+        self._pace.note(update, self._sender_ids, time.monotonic())
         self._advance(record)
+        self.heartbeat.note_message()
         return answer
+
+    async def _background_of(self, update: Update) -> Background:
+        periods = dict(self._periods.known)
+        peers = [each.problem.peer for each in (*update.opened, *update.ongoing) if is_about_machine(each.problem)]
+        if not peers or self._sample.is_cut_off:
+            return Background(periods=periods)
+        from kairos_notify.effects import find_effects  # noqa: PLC0415 - a worker needs no Kubernetes client otherwise
+
+        return Background(periods=periods, effects=await find_effects(self._host, peers))
 
     def _advance(self, record: Record) -> None:
         # The stored form has shorter texts. With it, this sender's record equals the others' copies.

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.examples import examples
@@ -17,6 +20,7 @@ from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import Progress, WholeSeconds, timeout_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ConfigError, ControlError, PeerId, keep_old_names
+from kairos_notify.chats import Chat, chat_of
 from kairos_notify.destinations import (
     DESTINATION_NAME,
     MAX_DESTINATIONS,
@@ -27,7 +31,8 @@ from kairos_notify.destinations import (
     seal_key,
 )
 from kairos_notify.naming import NAME, prefix_of
-from kairos_notify.urls import checked_url, url_warnings
+from kairos_notify.urls import checked_url, recognized_url, url_warnings
+from kairos_notify.wording import format_duration
 from kairos_sdk.text import format_age
 
 Document = Mapping[str, Any]
@@ -48,7 +53,35 @@ _EXAMPLES = examples(
 )
 
 
-@click.group("notify", cls=CommandGroup)
+_URL = re.compile(r"://|\.\w+(:\d+)?/")
+"""Finds a URL in a word, also one without its scheme."""
+
+
+class _DiscreetGroup(CommandGroup):
+    """Keeps a misplaced URL out of usage errors, which end up in logs and bug reports."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        with _hiding_urls():
+            return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        with _hiding_urls():
+            return super().invoke(ctx)
+
+
+@contextmanager
+def _hiding_urls() -> Iterator[None]:
+    try:
+        yield
+    except click.UsageError as error:
+        words = error.format_message().split(" ")
+        if not any(map(_URL.search, words)):
+            raise
+        message = " ".join("URL" if _URL.search(word) else word for word in words).rstrip(".")
+        raise click.UsageError(f"{message}. To add a destination: kairos notify add URL", error.ctx) from None
+
+
+@click.group("notify", cls=_DiscreetGroup)
 def group() -> None:
     """Send lasting problems to a phone, a webhook or a heartbeat service."""
 
@@ -62,7 +95,7 @@ def group() -> None:
     type=click.Choice([each.value for each in Format]),
     default="ntfy",
     show_default=True,
-    help="The kind of service behind the URL.",
+    help="The kind of service behind the URL. Slack, Discord, Telegram and Gotify need none.",
 )
 @click.option("--name", help="The name of the destination. An existing one gets the new URL.")
 @click.option(
@@ -86,26 +119,30 @@ def add(url: str | None, *, kind: str, name: str | None, silence: int, timeout: 
         raise ConfigError("--name must have 1 to 32 lower-case letters, digits and hyphens (example: phone).")
     if 0 < silence < 10:
         raise ConfigError(f"--silence-after is {silence} s, but ntfy needs at least 10 s.")
-    url = checked_url(_read_url() if url in (None, "-") else str(url), Format(kind))
+    url = _read_url() if url in (None, "-") else str(url)
+    if click.get_current_context().get_parameter_source("kind") is ParameterSource.DEFAULT:
+        url, chat = recognized_url(url)
+    else:
+        url, chat = checked_url(url, Format(kind)), None
     client = ApiClient(api)
     cluster = _listing(client)["cluster"]
     signer = Signer.require(client, "add a destination")
     prefix = f"{prefix_of(cluster)}to/"
     values = Signer.signed_values(client, prefix)
     key = key_for(signer.key, cluster, url)
-    draft = Destination.create(name or "", Format(kind), url, key)
+    draft = Destination.create(name or "", Format.JSON if chat else Format(kind), url, key)
     destination = replace(
         draft.with_senders(choose_senders(client), key),
         operator=str(signer.key.peer_id),
         operator_key=seal_key(signer.key.peer_id, key),
-        name=_name_for(draft, parse_destinations(values)),
+        name=_name_for(draft, parse_destinations(values), chat),
         silence=silence if draft.format is Format.NTFY else 0,
     )
     for warning in url_warnings(url):
         click.echo(f"Warning: {warning}", err=True)
     signer.set_value(prefix + destination.name, destination.to_value())
     try:
-        row = _wait_for_test(client, destination, timeout)
+        row = _wait_for_test(client, destination, timeout, chat_of(url))
     except (ControlError, KeyboardInterrupt):
         signer.set_value(prefix + destination.name, values.get(destination.name))
         raise
@@ -141,7 +178,7 @@ def choose_senders(client: ApiClient) -> list[PeerId]:
     return senders
 
 
-def _name_for(draft: Destination, existing: Sequence[Destination]) -> str:
+def _name_for(draft: Destination, existing: Sequence[Destination], chat: Chat | None) -> str:
     """Return the name of a new destination. Raises ControlError."""
     for each in existing:
         if each.id == draft.id and draft.name not in ("", each.name):
@@ -152,11 +189,13 @@ def _name_for(draft: Destination, existing: Sequence[Destination]) -> str:
     if draft.name not in names and len(names) >= MAX_DESTINATIONS:
         raise ControlError(f"a cluster has at most {MAX_DESTINATIONS} destinations. See: kairos notify remove --help")
     stem = "webhook" if draft.format is Format.JSON else draft.format.value
+    if chat:
+        stem = chat.value
     choices = [stem, *(f"{stem}-{number}" for number in range(2, MAX_DESTINATIONS + 1))]
     return draft.name or next(each for each in choices if each not in names)
 
 
-def _wait_for_test(client: ApiClient, destination: Destination, timeout: float) -> Document:
+def _wait_for_test(client: ApiClient, destination: Destination, timeout: float, chat: Chat | None) -> Document:
     """Return the destination's row once its test message has arrived. Raises ControlError."""
     progress = Progress(timeout)
     while True:
@@ -166,7 +205,10 @@ def _wait_for_test(client: ApiClient, destination: Destination, timeout: float) 
         failed = [each for row in rows for each in row["senders"] if each["error"]]
         if failed and (progress.is_over or len(failed) >= len(destination.sealed_keys)):
             reason = f"{failed[0]['name']} cannot deliver the test message: {failed[0]['error']}"
-            raise ControlError(f"{reason}. Nothing was changed. Check the URL, and that the machines can reach it.")
+            advice = "Check the URL, and that the machines can reach it."
+            if chat in (Chat.DISCORD, Chat.GOTIFY):
+                advice += " Machines with Kairos 0.4.0 cannot send to this service."
+            raise ControlError(f"{reason}. Nothing was changed. {advice}")
         if progress.is_over:
             raise ControlError(
                 f"no machine has delivered the test message in {timeout:g} s. Nothing was changed. See: kairos status"
@@ -182,19 +224,19 @@ def _describe_addition(destination: Destination, row: Document) -> None:
     if destination.format is Format.HEARTBEAT:
         click.echo("The service gets a request every 5 minutes, and no problems. Let it alert you after 15 minutes.")
     elif row["silence_after"]:
-        click.echo(f"If the whole cluster is silent for {_duration(row['silence_after'])}, ntfy tells you.")
+        click.echo(f"If the whole cluster is silent for {format_duration(row['silence_after'])}, ntfy tells you.")
+        if row["silence_after"] > destination.silence:
+            click.echo(
+                f"Warning: that is later than --silence-after, because this server allows {row['daily_limit']} "
+                "messages a day, and each sign of life counts. For a faster alarm, add a destination with --format "
+                "heartbeat.",
+                err=True,
+            )
     elif destination.silence:
         click.echo(
             "This server cannot report that the whole cluster is silent. That needs ntfy 2.16 or later, with its "
             "message cache. Instead, you can add a destination with --format heartbeat."
         )
-
-
-def _duration(seconds: int) -> str:
-    for unit, size in (("days", DAY), ("h", 3600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds} s"
 
 
 @group.command("list")
@@ -221,7 +263,7 @@ def list_destinations(as_json: bool, api: str | None) -> None:
     ]
     problems = {(it["code"], it["subject"], it["machine"]): it for each in destinations for it in each["problems"]}
     lines += [f"Open: {each['text']} ({each['code']})" for each in problems.values()]
-    lines += [f"Muted for {_duration(end - listing['time'])}: {each}" for each, end in listing["muted"].items()]
+    lines += [f"Muted for {format_duration(end - listing['time'])}: {each}" for each, end in listing["muted"].items()]
     lines += _lost_in_a_rebuild(client, listing["cluster"])
     if lines:
         click.echo("\n".join(["", *map(printable, lines)]))
@@ -238,7 +280,7 @@ def _lost_in_a_rebuild(client: ApiClient, cluster: str) -> list[str]:
 def _row(destination: Document, unix_now: int) -> list[str]:
     senders = [each["name"] + ("" if each["alive"] else " (offline)") for each in destination["senders"]]
     delivered = format_age(unix_now - destination["delivered"]) if destination["delivered"] else ""
-    silence = _duration(destination["silence_after"]) if destination["silence_after"] else ""
+    silence = format_duration(destination["silence_after"]) if destination["silence_after"] else ""
     return [destination["name"], destination["format"], ", ".join(senders), delivered, silence]
 
 
@@ -271,6 +313,7 @@ def remove(name: str, timeout: float, api: str | None) -> None:
 @api_option
 def mute(target: str, seconds: int, api: str | None) -> None:
     """Send no new messages about a machine, or another subject or code of `kairos doctor --json`."""
+    _refuse_url(target)
     if not (0 < len(target.encode(errors="replace")) <= 200 and target.isprintable()):
         raise ConfigError("TARGET must be a machine, a subject or a code, with at most 200 printable characters.")
     client = ApiClient(api)
@@ -279,9 +322,15 @@ def mute(target: str, seconds: int, api: str | None) -> None:
     if len(muted) > MAX_MUTED:
         raise ControlError(f"at most {MAX_MUTED} things can be muted. Mute a code instead of each of its subjects.")
     _set_muted(client, listing, muted)
-    click.echo(f"Muted {target} for {_duration(seconds)}.")
+    click.echo(f"Muted {target} for {format_duration(seconds)}.")
     if target not in _known_targets(client, listing):
         click.echo(f"Warning: no machine and no current problem is called {target}. Check the spelling.", err=True)
+
+
+def _refuse_url(target: str) -> None:
+    """Every member can read what is muted. Raises ConfigError."""
+    if target.startswith(("http://", "https://")):
+        raise ConfigError("TARGET must be a machine, a subject or a code, and not a URL. See: kairos notify list")
 
 
 def _known_targets(client: ApiClient, listing: Document) -> set[str]:
@@ -299,6 +348,7 @@ def unmute(target: str, api: str | None) -> None:
     listing = _listing(client)
     muted = dict(listing["muted"])
     if muted.pop(target, None) is None:
+        _refuse_url(target)
         click.echo(printable(f"{target} is not muted."))
         return
     _set_muted(client, listing, muted)

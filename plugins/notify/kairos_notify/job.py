@@ -64,6 +64,10 @@ class NotifyService(PeerService):
             job = host.job(NAME)
             if not isinstance(job, NotifyJob):
                 raise ControlError(f"it does not run the job {NAME!r}")
+            if request.get("request") == "effects":
+                from kairos_notify.effects import answer_request
+
+                return await answer_request(host, stream.peer, request)
             return job.answer(stream.peer, request)
 
         await answer(stream, handle)

@@ -8,7 +8,8 @@ from typing import Any
 from kairos_core import JobHost
 from kairos_notify.destinations import Destination, destinations_of, muted_at
 from kairos_notify.naming import NAME
-from kairos_notify.records import merge, read_failure, read_record
+from kairos_notify.quota import usual_delay
+from kairos_notify.records import merge, read_failure, read_record, whole_number
 from kairos_notify.reports import texts_in
 from kairos_notify.senders import Sender, name_of, senders_of
 
@@ -30,13 +31,15 @@ def _destination(host: JobHost, destination: Destination) -> dict[str, Any]:
     senders = senders_of(host, destination)
     record = merge(read_record(each.entry) for each in senders)
     problems = (each.problem for each in record.open)
+    limit = max((whole_number(each.entry.get("daily_limit")) for each in senders), default=0)
     return {
         "name": destination.name,
         "id": destination.id,
         "format": destination.format.value,
         "test": destination.test,
         "is_tested": record.tested == destination.test,
-        "silence_after": destination.silence if record.has_silence else 0,
+        "silence_after": usual_delay(destination.silence, limit) if record.has_silence else 0,
+        "daily_limit": limit or None,
         "delivered": record.delivered or None,
         "senders": [_sender(host, destination, each) for each in senders],
         "problems": [

@@ -1,4 +1,4 @@
-"""Words a message, and builds the HTTP requests for each format. No I/O.
+"""Assembles a message, and builds the HTTP requests for each format. No I/O.
 
 Source for ntfy: its manual, "Publishing".
 """
@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from kairos_notify.chats import Chat, chat_of, fields_for, url_for, without_parameters
 from kairos_notify.decisions import Update
 from kairos_notify.destinations import Destination, Format
-from kairos_notify.problems import CUT_OFF, OFFLINE, Problem, shortened
+from kairos_notify.problems import shortened
 from kairos_notify.samples import Sample
+from kairos_notify.wording import Background, Paragraph, format_clock, merged, paragraphs_of, texts_of, without_mentions
 
 MAX_BODY = 3000
 """Bytes of a message's text. ntfy turns 4,096 bytes into an attachment, and Firebase limits the whole message."""
@@ -54,6 +56,11 @@ class Message:
     text: str
     problems: tuple[Mapping[str, str], ...] = ()
 
+    @property
+    def is_alarm(self) -> bool:
+        """True if it should interrupt its reader."""
+        return self.event in ("problem", "silent")
+
 
 def first_message(destination: Destination, origin: Origin) -> Message:
     """Return the message that `kairos notify add` waits for."""
@@ -63,71 +70,55 @@ def first_message(destination: Destination, origin: Origin) -> Message:
 
 def silent_message(origin: Origin) -> Message:
     """Return the message that ntfy delivers unless a sender postpones it."""
-    text = "No machine has reached this server for a while.\nTo fix it: check their power and their Internet connection"
+    text = (
+        f"No machine has reached this server since {format_clock(origin.time)}.\n"
+        "To fix it: check their power and their Internet connection"
+    )
     return Message(event="silent", title=f"{origin.cluster}: the cluster is silent", text=text)
 
 
 def back_message(origin: Origin) -> Message:
     """Return the message that follows the one about silence."""
-    text = f"{origin.sender} reaches this server again. If a problem remains, another message follows."
+    text = (
+        f"The cluster was silent until {format_clock(origin.time)}, when {origin.sender} reached this server again.\n"
+        "If a problem remains, another message follows."
+    )
     return Message(event="back", title=f"{origin.cluster}: the cluster is back", text=text)
 
 
-def message_of(update: Update, sample: Sample, origin: Origin) -> Message:
-    """Word an update."""
-    rows = [_row(each.problem, "open", each.problem.message) for each in update.opened]
-    rows += [_row(each.problem, "ongoing", each.problem.message) for each in update.ongoing]
-    for each in update.resolved:
-        note = " (the first message about this could not be delivered)" if each.problem.key in update.missed else ""
-        rows.append(_row(each.problem, "resolved", _ending(each.problem, sample) + note))
+def message_of(update: Update, sample: Sample, origin: Origin, background: Background | None = None) -> Message:
+    """Word an update. Its text continues its title."""
+    paragraphs = list(paragraphs_of(update, sample, background or Background(), origin.time))
     event = "problem" if update.opened else "resolved"
     if update.ongoing:
         event = "reminder"
-    more = f" (and {len(rows) - 1} more)" if len(rows) > 1 else ""
-    title = shortened(f"{origin.cluster}: {_line(rows[0])}", MAX_TITLE - len(more)) + more
+    shown = merged(paragraphs)
+    more = f" (and {len(shown) - 1} more)" if len(shown) > 1 else ""
+    title = shortened(without_mentions(f"{origin.cluster}: {shown[0].headline}"), MAX_TITLE - len(more)) + more
     online = sum(each.is_online for each in sample.machines.values())
-    footer = f"Sent by {origin.sender}, which reaches {online} of {len(sample.machines)} machines."
-    return Message(event=event, title=title, text=_fitted(list(_paragraphs(rows)), footer), problems=tuple(rows))
+    reached = f"{online} of {len(sample.machines)} machines" if online > 1 else "no other machine"
+    reach = f", which reaches {reached}" if online < len(sample.machines) else ""
+    text = _fitted(list(map(without_mentions, texts_of(shown))), f"Sent by {origin.sender}{reach}.")
+    return Message(event=event, title=title, text=text, problems=tuple(map(_row, paragraphs)))
 
 
-def _row(problem: Problem, state: str, text: str) -> dict[str, str]:
+def _row(paragraph: Paragraph) -> dict[str, str]:
+    problem = paragraph.problem
     return {
         "code": problem.code,
         "subject": problem.subject,
         "machine": problem.machine,
-        "state": state,
-        "text": text,
-        "remedy": "" if state == "resolved" else problem.remedy,
+        "state": paragraph.state,
+        "text": without_mentions(paragraph.text),
+        "remedy": without_mentions(paragraph.remedy),
     }
-
-
-def _ending(problem: Problem, sample: Sample) -> str:
-    if problem.machine and problem.peer not in sample.machines:
-        return f"{problem.machine} was removed from the cluster"
-    if problem.machine and problem.code == OFFLINE:
-        return f"{problem.machine} answers again"
-    if problem.code == CUT_OFF:
-        return f"{problem.machine} reaches other machines again"
-    return f"Resolved: {problem.message}"
-
-
-def _line(row: Mapping[str, str]) -> str:
-    return f"Still open: {row['text']}" if row["state"] == "ongoing" else row["text"]
-
-
-def _paragraphs(rows: list[dict[str, str]]) -> Iterator[str]:
-    """Yield each problem with its fix. Neighbours with the same fix have it only once."""
-    for at, row in enumerate(rows):
-        following = rows[at + 1]["remedy"] if at + 1 < len(rows) else ""
-        fix = f"\nTo fix it: {row['remedy']}" if row["remedy"] not in ("", following) else ""
-        yield _line(row) + fix
 
 
 def _fitted(paragraphs: list[str], footer: str) -> str:
     """Join as many paragraphs as fit into MAX_BODY."""
     for count in range(len(paragraphs), 0, -1):
         rest = [f"And {len(paragraphs) - count} more: kairos notify list"] if count < len(paragraphs) else []
-        text = "\n\n".join([*paragraphs[:count], *rest, footer])
+        text = "\n\n".join(filter(None, [*paragraphs[:count], *rest, footer]))
         if len(text.encode()) <= MAX_BODY:
             return text
     return footer
@@ -138,23 +129,12 @@ def request_for(destination: Destination, url: str, message: Message, origin: Or
     if destination.format is Format.HEARTBEAT:
         return Request(method="GET", url=url)
     if destination.format is Format.JSON:
-        document = {
-            "version": 1,
-            "event": message.event,
-            "cluster": origin.cluster,
-            "sender": origin.sender,
-            "time": origin.time,
-            "title": message.title,
-            "text": message.text,
-            "problems": list(message.problems),
-        }
-        return Request(url=url, headers={"Content-Type": "application/json"}, body=json.dumps(document))
-    is_bad = message.event in ("problem", "silent")
+        return _json_request(url, message, origin)
     headers = {
         "Content-Type": "text/plain; charset=utf-8",
         "X-Title": _header(message.title),
-        "X-Priority": "high" if is_bad else "default",
-        "X-Tags": "warning" if is_bad or message.event == "reminder" else "white_check_mark",
+        "X-Priority": "high" if message.is_alarm else "default",
+        "X-Tags": "warning" if message.is_alarm or message.event == "reminder" else "white_check_mark",
     }
     if message.event == "test":  # only a server that can replace a scheduled message repeats this in its answer
         headers["X-Sequence-ID"] = f"kairos-test-{destination.test}"
@@ -162,6 +142,25 @@ def request_for(destination: Destination, url: str, message: Message, origin: Or
         headers["X-Sequence-ID"] = sequence_of(destination)
         headers["X-Delay"] = f"{destination.silence}s"  # not a time, because this machine's clock may be wrong
     return Request(url=url, headers=headers, body=message.text)
+
+
+def _json_request(url: str, message: Message, origin: Origin) -> Request:
+    document: dict[str, object] = {
+        "version": 1,
+        "event": message.event,
+        "cluster": origin.cluster,
+        "sender": origin.sender,
+        "time": origin.time,
+        "title": message.title,
+        "text": f"{message.title}\n{message.text}",  # many receivers show nothing else
+        "problems": list(message.problems),
+    }
+    if chat := chat_of(url):
+        document |= fields_for(chat, message.title, message.text, is_alarm=message.is_alarm)
+        url = url_for(chat, url)
+    # Escapes would triple the size of a text outside ASCII, and Telegram limits the whole request.
+    body = json.dumps(document, ensure_ascii=chat is not Chat.TELEGRAM)
+    return Request(url=url, headers={"Content-Type": "application/json"}, body=body)
 
 
 def _header(text: str) -> str:
@@ -179,9 +178,21 @@ def sequence_of(destination: Destination) -> str:
 def scheduled_request(url: str) -> Request:
     """Return the request that lists the scheduled messages of an ntfy topic."""
     parts = urlsplit(url)
-    query = "&".join(each for each in parts.query.split("&") if each.partition("=")[0].lower() not in _FILTERS)
+    query = without_parameters(parts.query, _FILTERS)
     headers = {"X-Poll": "1", "X-Scheduled": "1", "X-Since": "1s"}
     return Request(method="GET", url=parts._replace(path=f"{parts.path}/json", query=query).geturl(), headers=headers)
+
+
+def account_request(url: str) -> Request:
+    """Return the request that asks the server of an ntfy topic for the quota. It needs no account."""
+    parts = urlsplit(url)
+    return Request(method="GET", url=parts._replace(path=f"{parts.path.rpartition('/')[0]}/v1/account").geturl())
+
+
+def probe_request(url: str) -> Request:
+    """Return a request that only shows whether a server can be reached. It has no secret, so it triggers nothing."""
+    parts = urlsplit(url)
+    return Request(method="HEAD", url=f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}/")
 
 
 def cancel_request(destination: Destination, url: str) -> Request:

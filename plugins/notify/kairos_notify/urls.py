@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from ipaddress import ip_address
-from urllib.parse import urlsplit
+from urllib.parse import parse_qs, urlsplit
 
 from kairos_core import ConfigError
+from kairos_notify.chats import Chat, chat_of
 from kairos_notify.destinations import Format
 
 MAX_URL = 2000
@@ -41,9 +42,24 @@ def checked_url(text: str, format: Format) -> str:
     if not _TOPIC.fullmatch(path):
         raise ConfigError(
             "the URL does not end with an ntfy topic, which has up to 64 letters, digits, - and _ (example: "
-            "https://ntfy.example/TOPIC). For another service, add --format json or --format heartbeat."
+            "https://ntfy.example/TOPIC). A URL of Gotify ends with /message?token=TOKEN. For another service, add "
+            "--format json or --format heartbeat."
         )
     return parts._replace(path=path).geturl()
+
+
+def recognized_url(text: str) -> tuple[str, Chat | None]:
+    """Check a URL that was given without a format. Return it with its chat, or None for ntfy. Raises ConfigError."""
+    url = checked_url(text, Format.JSON)
+    chat = chat_of(url)
+    if chat is None:
+        return checked_url(url, Format.NTFY), None
+    parts = urlsplit(url)
+    path = parts.path.rstrip("/")
+    # Telegram confirms a request for another method too, such as getUpdates.
+    if chat is Chat.TELEGRAM and not (path.lower().endswith("/sendmessage") and "chat_id" in parse_qs(parts.query)):
+        raise ConfigError("a URL of Telegram must end with /sendMessage?chat_id=CHAT. Put the URL in quotes.")
+    return parts._replace(path=path).geturl(), chat
 
 
 def url_warnings(url: str) -> list[str]:

@@ -140,3 +140,22 @@ def test_the_text_of_a_worker_stays_text_and_fits_into_an_ntfy_message(text):
 
 def test_the_parameters_of_a_message_do_not_hide_the_scheduled_one():
     assert scheduled_request("https://a.invalid/t?priority=5&auth=x").url == "https://a.invalid/t/json?auth=x"
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "body", "reason"),
+    [
+        ("heartbeat", 200, "OK (not found)", "knows no check"),
+        ("heartbeat", 200, '{"ok":false,"msg":"s3cr3t"}', "has failed"),
+        ("heartbeat", 200, "<!DOCTYPE html>", "a web page"),
+        ("json", 200, "<!DOCTYPE html>", ""),
+        ("ntfy", 400, "invalid_payload", "add --format json"),
+        ("ntfy", 429, '{"code":42908,"http":429}', "daily quota"),
+    ],
+)
+async def test_the_body_of_an_answer_counts(tmp_path, kind, status, body, reason):
+    async with server(ok(body).replace("200", str(status), 1)) as (address, _):
+        destination = Destination.create("phone", Format(kind), f"http://{address}/s3cr3t", KEY)
+        answer, _ = await Endpoint(FakeJobHost(tmp_path), destination, KEY).test()
+    assert (reason in answer.reason, bool(answer.reason)) == (True, bool(reason))
+    assert "s3cr3t" not in answer.reason

@@ -3,10 +3,12 @@
 from dataclasses import replace
 
 import pytest
+from click.testing import CliRunner
+from kairos_notify.commands import group
 from kairos_notify.destinations import Destination, Format, key_for, parse_destinations, seal_key
 from kairos_notify.job import NotifyJob, NotifyService
 from kairos_notify.senders import MAX_SENDERS, rank, senders_of, topic_of
-from kairos_notify.urls import checked_url, url_warnings
+from kairos_notify.urls import checked_url, recognized_url, url_warnings
 
 from kairos_core import ClusterInfo, ConfigError, Identity, Member
 from kairos_testing.jobs import FakeJobHost, check_job
@@ -88,3 +90,35 @@ def test_only_the_entries_of_chosen_members_their_successors_and_masters_count(t
     host.cluster = ClusterInfo(id="c", generation=1, masters=frozenset([master]))
     host.topics[topic_of(DESTINATION.id)] = {peer: {} for peer in PEERS}
     assert [each.peer for each in senders_of(host, DESTINATION)] == [chosen, *sorted([master, successor])]
+
+
+@pytest.mark.parametrize(
+    ("path", "chat"),
+    [
+        ("/services/T0/B0/x", "slack"),
+        ("/api/v10/webhooks/1/a-b_c/", "discord"),
+        ("/bot1:a-b/sendMessage?chat_id=@a", "telegram"),
+        ("/gotify/message?token=A.b", "gotify"),
+        ("/message?auth=x", None),
+        ("/bot1", None),
+    ],
+)
+def test_a_chat_is_told_from_an_ntfy_topic(path, chat):
+    assert recognized_url(f"https://a.invalid{path}\n") == (f"https://a.invalid{path}".rstrip("/"), chat)
+
+
+@pytest.mark.parametrize("rest", ["", "/sendMessage", "/getUpdates?chat_id=1"])
+def test_a_url_of_telegram_that_cannot_send_is_refused(rest):
+    with pytest.raises(ConfigError, match="must end with /sendMessage"):
+        recognized_url(f"https://a.invalid/bot1:x{rest}")
+
+
+@pytest.mark.parametrize("url", [URL, "ntfy.example/s3cr3t"])
+@pytest.mark.parametrize(
+    "line", ["{}", "--{}", "add --format {}", "add --format={}", "add --silence-after {}", "list {}", "remove a {}"]
+)
+def test_a_usage_error_does_not_repeat_a_url(line, url):
+    result = CliRunner().invoke(group, line.format(url).split())
+    assert result.exit_code == 2
+    assert "kairos notify add URL" in result.output
+    assert "s3cr3t" not in result.output
