@@ -9,7 +9,8 @@ Source: kubernetes.io, reference/node/node-status; k8s.io/component-helpers, api
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from bisect import bisect_left, bisect_right
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from kairos_core import Member
@@ -22,6 +23,9 @@ OUTAGE = 10.0
 
 RECOVERY = 15.0
 """Seconds that a kubelet gets after such an outage. It repeats a failed request within 7 s, or in its next turn."""
+
+TOGETHER = 90.0
+"""Seconds within which two faults may have one cause. Kubernetes notices a fault up to a minute later than gossip."""
 
 NOT_READY = "NotReady"
 """Takes the place of the renewal while a kubelet reports a failure itself, since it then keeps renewing its Lease."""
@@ -51,22 +55,25 @@ class NodeView:
         return self.is_alive and self.is_ready
 
 
-def suspects(nodes: Collection[NodeView]) -> set[str]:
-    """Return the Nodes that are lost unless their Leases change.
+def suspects(nodes: Collection[NodeView], since: Mapping[str, float] | None = None) -> set[str]:
+    """Return the Nodes that are lost unless their Leases change. `since` says when their faults have begun.
 
-    If a whole site is silent, or several nodes that make up half of the cluster, a link has probably failed, and the
-    pods still run behind it. Nodes that were lost earlier say nothing about that.
+    If a whole site is silent, or half of the nodes have become silent together, a link has probably failed, and the
+    pods still run behind it. A single silent node, and those that were lost at another time, say nothing about that.
     """
-    answering = sum(each.is_healthy or each.reports_failure for each in nodes)
-    silent = sum(not (each.is_healthy or each.reports_failure or each.is_tainted) for each in nodes)
-    if silent > 1 and silent >= answering:
-        return set()
+    began = {each.name: (since or {}).get(each.name, 0.0) for each in nodes}
+    silent = [each for each in nodes if not each.is_healthy and not each.reports_failure]
+    starts = sorted(began[each.name] for each in silent if not each.is_tainted)
     sites = {each.machine.site for each in nodes if each.machine and each.machine.alive}
 
-    def is_excused(machine: Member | None) -> bool:
-        return machine is not None and (machine.is_in_maintenance or machine.site not in sites)
+    def is_excused(node: NodeView) -> bool:
+        if node.machine and (node.machine.is_in_maintenance or node.machine.site not in sites):
+            return True
+        start = began[node.name]
+        together = bisect_right(starts, start + TOGETHER) - bisect_left(starts, start - TOGETHER)
+        return together > 1 and together >= len(nodes) - len(silent)
 
-    return {each.name for each in nodes if not each.is_healthy and not is_excused(each.machine)}
+    return {each.name for each in nodes if not each.is_healthy and not is_excused(each)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -55,6 +55,7 @@ class NodeMonitor:
         self._changed = asyncio.Event()
         self._kubeconfig = host.kubeconfig  # the latest one
         self._nodes: Sequence[NodeView] = ()
+        self._faults: dict[str, float] = {}  # since when each Node has been unhealthy
         self._silences: dict[str, Silence] = {}
         self._evacuations: dict[str, tuple[Evacuation, asyncio.Task[None]]] = {}
         self._lifted: dict[str, str] = {}  # the taints that were removed only because failover is off
@@ -112,12 +113,13 @@ class NodeMonitor:
 
     async def _look(self, states: Mapping[str, _NodeState], tasks: asyncio.TaskGroup) -> bool:
         """Read the Leases that matter, and act on them. Return True if they must be read again without any news."""
-        suspected = suspects(self._nodes) if self._switch.is_on else set()
+        now = time.monotonic()
+        self._faults = {each.name: self._faults.get(each.name, now) for each in self._nodes if not each.is_healthy}
+        suspected = suspects(self._nodes, self._faults) if self._switch.is_on else set()
         for name in self._evacuations.keys() - suspected:
             self._stop_evacuation(name)
         # If another node is suspected for a moment and the majority is missing, the count only pauses.
-        silent = {each.name for each in self._nodes if not each.is_healthy}
-        self._silences = {name: each for name, each in self._silences.items() if name in silent}
+        self._silences = {name: each for name, each in self._silences.items() if name in self._faults}
         taints = {name: state.taint for name, state in states.items() if state.taint is not None}
         if not suspected and not taints:
             return False

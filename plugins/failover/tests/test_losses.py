@@ -43,6 +43,12 @@ def test_nodes_that_were_lost_earlier_do_not_count():
     assert suspects([node("a"), *earlier, dead("d")]) == {"b", "c", "d"}
 
 
+def test_only_nodes_that_became_silent_together_suggest_a_failed_link():
+    nodes = [node("a"), dead("b"), dead("c"), dead("d")]
+    assert suspects(nodes, {"b": 0, "c": 50, "d": 1000}) == {"d"}
+    assert suspects([node("a"), dead("b", site="shed"), dead("c")], {"b": 0, "c": 1000}) == {"c"}
+
+
 def test_a_machine_in_maintenance_is_no_suspect():
     assert suspects([node("a"), node("b"), dead("c", is_in_maintenance=True)]) == set()
 
