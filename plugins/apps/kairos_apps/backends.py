@@ -1,4 +1,4 @@
-"""Says whether a port of a Service has a pod that answers, and if not, why. No I/O.
+"""Says whether a port of a Service, or a workload, has a pod that answers, and if not, why. No I/O.
 
 Source: kubernetes.io, concepts/services-networking/service and endpoint-slices.
 """
@@ -31,6 +31,7 @@ class Port(NamedTuple):
     name: str
     number: int
     target: int | str
+    node_port: int = 0
 
 
 class Service(NamedTuple):
@@ -66,7 +67,7 @@ class NodeTrouble(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The observed state of a port of a Service. `port` is a number or a name.
+    """The observed state of a port of a Service, or of a workload without one. `port` is a number or a name.
 
     `pods` are only those that are not ready, or are terminating. `unix_since` is when the port stopped answering.
     """
@@ -82,6 +83,7 @@ class Facts:
     warnings_of: Callable[[str], Sequence[WarningEvent]]
     unix_since: float
     unix_now: float
+    start_time: float | None = None  # instead of START_TIME
 
     @property
     def title(self) -> str:
@@ -114,7 +116,7 @@ def read_service(item: Object) -> Service:
     """Return the record of a Service."""
     spec = item.get("spec", {})
     ports = [
-        Port(each.get("name", ""), each["port"], each.get("targetPort", each["port"]))
+        Port(each.get("name", ""), each["port"], each.get("targetPort", each["port"]), each.get("nodePort", 0))
         for each in (spec.get("ports") or [])[:MAX_ENTRIES]
         if each.get("protocol", "TCP") == "TCP"
     ]
@@ -164,6 +166,16 @@ def judge(it: Facts) -> Verdict:
         workloads=first_names(map(str, it.workloads)),
         nodes=first_names(nodes),
         images=first_names(image for each in running for image in each.template.images),
+        claims=first_names(islice(_claims_of(it.workloads), 4 * MAX_CLAIMS), MAX_CLAIMS),
+    )
+
+
+def judge_workload(it: Facts) -> Verdict:
+    """Say why the only workload of the facts has no ready pod."""
+    [workload] = it.workloads
+    return replace(
+        _of_pods(it) or _of_workload(it, workload),
+        nodes=first_names(pod.node for pod in it.pods if pod.is_active),
         claims=first_names(islice(_claims_of(it.workloads), 4 * MAX_CLAIMS), MAX_CLAIMS),
     )
 
@@ -275,7 +287,7 @@ def _of_workload(it: Facts, workload: Workload) -> Verdict:
 
 def _waiting(it: Facts, subject: str, trouble: Trouble, remedy: str, unix_since: float) -> Verdict:
     reason = f"{subject}: {trouble.message}"
-    expiry = unix_since + START_TIME
+    expiry = unix_since + (it.start_time or START_TIME)
     if trouble.is_stuck or it.unix_now >= expiry:
         return _down(reason, remedy)
     return Verdict(state=State.STARTING, reason=reason, remedy=remedy, unix_expiry=expiry)

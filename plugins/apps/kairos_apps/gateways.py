@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from kairos_apps.hostnames import SUFFIX, wildcards_above
-from kairos_apps.ingresses import Ingress, leaves_secrets_to_kairos, reason_for_no_https, shortest_paths
+from kairos_apps.hostnames import is_selected, wildcards_above
+from kairos_apps.ingresses import Ingress, leaves_secrets_to_kairos, read_probe, reason_for_no_https, shortest_paths
 from kairos_apps.states import Backend, Problem
 from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import Object
@@ -19,6 +19,12 @@ from kairos_sdk.text import clean
 GROUP = "gateway.networking.k8s.io"
 ROUTE_KIND = f"{GROUP}/v1/HTTPRoute"
 GATEWAY_KIND = f"{GROUP}/v1/Gateway"
+
+CHECK_GATEWAYS = Remedy(
+    "check that a controller serves the Gateway. On k3s, Traefik does so only if a HelmChartConfig sets "
+    "providers.kubernetesGateway.enabled: true. See: ",
+    Command("kubectl get gatewayclasses,gateways -A"),
+)
 
 
 class Parent(NamedTuple):
@@ -76,6 +82,7 @@ def read_route(item: Object) -> Route:
         name=metadata["name"],
         created=metadata.get("creationTimestamp", ""),
         no_https=reason_for_no_https(metadata.get("annotations") or {}),
+        probe=read_probe(metadata.get("annotations") or {}),
     )
     return Route(
         base=base,
@@ -136,19 +143,37 @@ def _listener(namespace: str, listener: Object, refusal: str) -> Listener:
 
 def as_ingress(route: Route, gateways: Mapping[str, Gateway]) -> Ingress:
     """Join a route with its Gateways. This does not rely on its status: a listener without its Secret accepts none."""
+    return _join(route, gateways, custom=False)
+
+
+def as_custom_ingress(route: Route, gateways: Mapping[str, Gateway]) -> Ingress:
+    """Like `as_ingress`, for the hosts outside .kairos. They may attach to other listeners, or to none."""
+    if not route.parents:  # a service mesh attaches its routes to Services
+        return route.base
+    joined = _join(route, gateways, custom=True)
+    return replace(
+        route.base,
+        custom_backends=joined.backends,
+        custom_tls=frozenset(joined.tls),
+        addresses=joined.addresses,
+        problem=joined.problem,
+    )
+
+
+def _join(route: Route, gateways: Mapping[str, Gateway], *, custom: bool) -> Ingress:
     hosts: dict[str, None] = {}
     addresses: dict[str, None] = {}
     tls: dict[str, str] = {}
     secrets: dict[str, bool] = {}
     for gateway, listener in _listeners_of(route, gateways):
-        for host in _common_hosts(route.hostnames, listener.hostname):
+        for host in _common_hosts(route.hostnames, listener.hostname, custom=custom):
             hosts[host] = None
             addresses |= dict.fromkeys(gateway.addresses)
             if listener.secret:
                 tls.setdefault(host, listener.secret)
             if listener.secret.startswith(f"{gateway.namespace}/"):  # it has no say in other namespaces
                 secrets[listener.secret] = gateway.leaves_secrets_to_kairos
-    names = list(hosts) or [each for each in route.hostnames if each.endswith(SUFFIX)]
+    names = list(hosts) or [each for each in route.hostnames if is_selected(each, custom=custom)]
     return replace(
         route.base,
         backends=dict.fromkeys(names, route.backends),
@@ -170,22 +195,22 @@ def _listeners_of(route: Route, gateways: Mapping[str, Gateway]) -> Iterator[tup
                 yield gateway, listener
 
 
-def _common_hosts(hostnames: Sequence[str], of_listener: str) -> list[str]:
-    """Return the hosts below .kairos that both a route and a listener match."""
+def _common_hosts(hostnames: Sequence[str], of_listener: str, *, custom: bool) -> list[str]:
+    """Return the hosts that both a route and a listener match."""
     found = [] if hostnames else [of_listener]
     for host in hostnames:
         if of_listener in ("", host, *wildcards_above(host)):
             found.append(host)
         elif host in wildcards_above(of_listener):
             found.append(of_listener)
-    return [host for host in found if host.endswith(SUFFIX)]
+    return [host for host in found if is_selected(host, custom=custom)]
 
 
 def _problem(route: Route, gateways: Mapping[str, Gateway], *, is_attached: bool) -> Problem | None:
     base = route.base
     missing = [each.gateway for each in route.parents if each.gateway not in gateways]
     if not is_attached and missing:
-        return Problem(f"the Gateway {missing[0]} of the {base} does not exist", Command("kubectl get gateways -A"))
+        return Problem(f"the Gateway {missing[0]} of the {base} does not exist", CHECK_GATEWAYS)
     if route.refusal:
         for gateway, listener in _listeners_of(route, gateways):
             if listener.refusal:  # the route's status says only that no listener allows it

@@ -6,17 +6,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from kairos_apps.backends import Service, Verdict, first_names
-from kairos_apps.report import MAX_CLAIMS, MAX_ITEMS, MAX_TEXT, PathReport, Report, State
+from kairos_apps.gateways import CHECK_GATEWAYS
+from kairos_apps.report import ANSWERING, MAX_CLAIMS, MAX_ITEMS, MAX_TEXT, PathReport, Report, State
 from kairos_apps.states import Backend, HostState, Problem
-from kairos_core.model import Remedy
+from kairos_core.model import Command, Remedy
 from kairos_sdk.text import clean
 
 WEB_PORTS = (80, 443)
 
 _CONTROLLERS = ("traefik", "ingress-nginx", "rke2-ingress-nginx", "nginx-ingress", "kubernetes-ingress", "kong")
 """The names that the charts of some ingress controllers give to their pods."""
-
-_ANSWERING = (State.READY, State.DEGRADED, State.UNKNOWN)
 
 _NO_SERVICE = Verdict(state=State.UNKNOWN, reason="it leads to no Service, so Kairos cannot check it")
 
@@ -34,11 +33,12 @@ def is_known_controller(service: Service) -> bool:
 
 def judge_controller(verdicts: Sequence[Verdict]) -> Verdict:
     """Return the state of a host's ingress controller, given the Services that may be it. One that answers will do."""
-    if not verdicts or any(each.state in _ANSWERING for each in verdicts):
+    if not verdicts or any(each.state in ANSWERING for each in verdicts):
         return Verdict(state=State.READY)
     best = max(verdicts, key=lambda each: each.state.rank)
     state = State.STARTING if best.state is State.STARTING else State.DOWN
-    return Verdict(state=state, reason=f"the ingress controller has no ready pod: {best.reason}", remedy=best.remedy)
+    reason = f"the ingress controller has no ready pod: {best.reason}"
+    return Verdict(state=state, reason=reason, remedy=best.remedy, workloads=best.workloads)
 
 
 def report_of(host: HostState, verdicts: Mapping[Backend, Verdict], controller: Verdict) -> Report:
@@ -70,6 +70,25 @@ def report_of(host: HostState, verdicts: Mapping[Backend, Verdict], controller: 
     )
 
 
+def with_failed_probe(report: Report, failure: str) -> Report:
+    """Return the report on a host whose page keeps failing, although Kubernetes expects an answer."""
+    remedy = report.remedy
+    commands = report.commands
+    if not remedy:
+        advice = Remedy("check the application's log, and that it listens on the Service's targetPort: ", _logs(report))
+        remedy = str(advice)
+        commands = advice.commands
+    reason = "; ".join(filter(None, (failure, report.reason)))
+    return replace(report, state=State.DOWN, reason=reason, remedy=remedy, commands=commands, is_probe_failing=True)
+
+
+def _logs(report: Report) -> str:
+    if not report.workloads:
+        return Command(f"kubectl describe {report.kind.lower()} -n {report.namespace} {report.name}")
+    namespace, _, name = report.service.partition(":")[0].partition("/")
+    return Command(f"kubectl logs -n {namespace} service/{name}")
+
+
 def _path(backend: Backend, verdict: Verdict) -> PathReport:
     return PathReport(clean(backend.path, 200), str(backend), verdict.state, clean(verdict.reason, MAX_TEXT))
 
@@ -81,12 +100,20 @@ def _judge_host(host: HostState, verdicts: Mapping[Backend, Verdict], controller
     paths = _judge_paths(verdicts)
     if paths.state is State.STOPPED:  # nobody expects an answer
         return paths
+    if host.is_custom and not host.addresses and not host.problem:  # a tunnel may serve it, and not that controller
+        return _without_address(host) if paths.state is State.READY else paths
     entrance = controller
     if host.problem and (host.addresses or controller.state is State.READY):  # else it only lacks the controller
         # A host that is routed, but has no name, still answers a client that knows its address.
         state = State.DEGRADED if host.is_routed else State.DOWN
         entrance = _worse(Verdict(state=state, reason=problem.message, remedy=problem.remedy), controller)
     return _worse(entrance, paths)
+
+
+def _without_address(host: HostState) -> Verdict:
+    reason = f"its pods are ready, but no controller has given the {host.kind} an IP address"
+    remedy = Command("kubectl get ingressclasses,ingresses -A") if host.kind == "Ingress" else CHECK_GATEWAYS
+    return Verdict(state=State.UNKNOWN, reason=reason, remedy=remedy)
 
 
 def _worse(first: Verdict, second: Verdict) -> Verdict:
@@ -103,10 +130,10 @@ def _judge_paths(verdicts: Mapping[Backend, Verdict]) -> Verdict:
     if not verdicts:
         return _NO_SERVICE
     # A path that is scaled to zero is worse than one that may answer.
-    backend, worst = min(verdicts.items(), key=lambda each: (each[1].state in _ANSWERING, each[1].state.rank))
+    backend, worst = min(verdicts.items(), key=lambda each: (each[1].state in ANSWERING, each[1].state.rank))
     if all(each == worst for each in verdicts.values()) or worst.state is State.READY:
         return worst
     state = worst.state
-    if state in (State.DOWN, State.STOPPED) and any(each.state in _ANSWERING for each in verdicts.values()):
+    if state in (State.DOWN, State.STOPPED) and any(each.state in ANSWERING for each in verdicts.values()):
         state = State.DEGRADED
     return replace(worst, state=state, reason=f"the path {backend.path} is {worst.state}: {worst.reason}")

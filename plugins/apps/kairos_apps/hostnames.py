@@ -7,6 +7,11 @@ from collections.abc import Collection, Iterator
 SUFFIX = ".kairos"
 
 
+def is_selected(host: str, *, custom: bool) -> bool:
+    """Return True for a host below .kairos. With `custom`, return True for a host of any other domain instead."""
+    return bool(host) and host.endswith(SUFFIX) != custom
+
+
 def wildcard_of(host: str) -> str:
     """Return the wildcard that covers a host in a certificate or an Ingress, where it stands for one label."""
     return f"*.{host.partition('.')[2]}"

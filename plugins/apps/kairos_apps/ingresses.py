@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
-from kairos_apps.hostnames import SUFFIX, NameIndex, wildcard_of
+from kairos_apps.hostnames import SUFFIX, NameIndex, is_covered, is_selected, wildcard_of
 from kairos_apps.states import Backend, Problem
 from kairos_core.model import Command
 from kairos_sdk.kubernetes.client import MANAGED_BY, Object
@@ -26,6 +26,9 @@ FORMER_MANAGER = "unknown"
 
 OPT_OUT = "kairos.io/https"
 """An annotation. With the value "false", the object's hosts get no certificate from Kairos."""
+
+PROBE = "kairos.io/probe"
+"""An annotation with the path that a master requests from the object's hosts. With "false", it requests none."""
 
 CLASS_ANNOTATION = "kubernetes.io/ingress.class"
 
@@ -48,6 +51,7 @@ MAX_STEM = 200
 """Characters of an Ingress' name that go into the names of Kairos' objects. A name may have 253."""
 
 _ENTRY_POINTS = "traefik.ingress.kubernetes.io/router.entrypoints"
+_ROUTER_TLS = "traefik.ingress.kubernetes.io/router.tls"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +64,8 @@ class Ingress:
 
     It `is_own` if Kairos has created it, for the Ingress with the UID `owner`. It `has_added_tls` if Kairos 0.3.0 has
     written its tls section.
+
+    `custom_backends` has the hosts of other domains, and `custom_tls` those of them that are served over HTTPS.
     """
 
     kind: str = "Ingress"
@@ -79,6 +85,9 @@ class Ingress:
     is_own: bool = False
     owner: str = ""
     has_added_tls: bool = False
+    custom_backends: Mapping[str, tuple[Backend, ...]] = field(default_factory=dict)
+    custom_tls: frozenset[str] = frozenset()
+    probe: str = ""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.namespace}/{self.name}"
@@ -118,7 +127,8 @@ def read_ingress(item: Object) -> Ingress:
     spec = item.get("spec", {})
     namespace = metadata["namespace"]
     annotations = metadata.get("annotations") or {}
-    backends = _read_rules(namespace, spec)
+    backends = _read_rules(namespace, spec, custom=False)
+    custom_backends = _read_rules(namespace, spec, custom=True)
     status = item.get("status", {}).get("loadBalancer", {}).get("ingress") or ()
     with_paths = {rule.get("host") for rule in spec.get("rules") or () if rule.get("http")}
     class_name = spec.get("ingressClassName") or ""
@@ -128,7 +138,7 @@ def read_ingress(item: Object) -> Ingress:
         uid=metadata.get("uid", ""),
         created=metadata.get("creationTimestamp", ""),
         backends=backends,
-        without_paths=frozenset(backends.keys() - with_paths),
+        without_paths=frozenset({*backends, *custom_backends} - with_paths),
         tls=_secret_of_each(backends, namespace, spec),
         secrets=_named_secrets(namespace, spec, may_fill=leaves_secrets_to_kairos(annotations)),
         addresses=tuple(each["ip"] for each in status if each.get("ip")),
@@ -139,7 +149,24 @@ def read_ingress(item: Object) -> Ingress:
         is_own=(metadata.get("labels") or {}).get(MANAGED_BY) == OWNER,
         owner=next((each["uid"] for each in metadata.get("ownerReferences") or ()), ""),
         has_added_tls=_has_added_tls(item),
+        custom_backends=custom_backends,
+        custom_tls=_with_https(custom_backends, spec, annotations),
+        probe=read_probe(annotations),
     )
+
+
+def read_probe(annotations: Mapping[str, str]) -> str:
+    """Return the value of the annotation PROBE, or ""."""
+    return annotations.get(PROBE, "").strip()[:200]
+
+
+def _with_https(hosts: Iterable[str], spec: Object, annotations: Mapping[str, str]) -> frozenset[str]:
+    """A host needs no Secret for HTTPS if the controller has a default certificate, or gets one itself."""
+    listed = {host for entry in spec.get("tls") or () for host in entry.get("hosts") or ("",)}
+    is_for_all = (
+        "" in listed or annotations.get(_ROUTER_TLS) == "true" or "websecure" in annotations.get(_ENTRY_POINTS, "")
+    )
+    return frozenset(host for host in hosts if is_for_all or is_covered(host, listed))
 
 
 def reason_for_no_https(annotations: Mapping[str, str]) -> str:
@@ -162,12 +189,12 @@ def shortest_paths(backends: Iterable[Backend]) -> tuple[Backend, ...]:
     return tuple(sorted(dict.fromkeys(backends), key=lambda each: len(each.path))[:MAX_PATHS])
 
 
-def _read_rules(namespace: str, spec: Object) -> dict[str, tuple[Backend, ...]]:
+def _read_rules(namespace: str, spec: Object, *, custom: bool) -> dict[str, tuple[Backend, ...]]:
     found: dict[str, list[Backend]] = {}
     default = [{"backend": spec.get("defaultBackend") or {}}]
     for rule in spec.get("rules") or ():
         host = rule.get("host", "")
-        if not host.endswith(SUFFIX):
+        if not is_selected(host, custom=custom):
             continue
         if host not in found and len(found) > MAX_OBJECT_HOSTS:  # the first one over the limit is kept, to report it
             continue
@@ -221,7 +248,7 @@ def assign_hosts(
     A free host goes to the oldest object.
     """
     hosts = Hosts()
-    _admit(sorted(ingresses, key=lambda each: (each.created, each.namespace, each.name, each.kind)), hosts)
+    _admit(_oldest_first(ingresses), hosts)
     holders = holders or {}
     claims = [(host, ingress) for ingress in hosts.ingresses for host in _hosts_of(ingress)]
     claims.sort(key=lambda claim: holders.get(claim[0]) != claim[1].namespace)
@@ -240,6 +267,22 @@ def assign_hosts(
             hosts.owners[host] = ingress
             taken.add(host, ingress.namespace)
     return hosts
+
+
+def custom_hosts(ingresses: Iterable[Ingress]) -> dict[str, list[Ingress]]:
+    """Return the objects that list each host outside .kairos, the oldest first. Hosts over a limit are left out."""
+    found: dict[str, list[Ingress]] = {}
+    counts: Counter[str] = Counter()
+    for ingress in _oldest_first(each for each in ingresses if each.custom_backends):
+        for host in islice(ingress.custom_backends, MAX_OBJECT_HOSTS):
+            counts[ingress.namespace] += 1
+            if counts[ingress.namespace] <= MAX_NAMESPACE_HOSTS and (host in found or len(found) < MAX_HOSTS):
+                found.setdefault(host, []).append(ingress)
+    return found
+
+
+def _oldest_first(ingresses: Iterable[Ingress]) -> list[Ingress]:
+    return sorted(ingresses, key=lambda each: (each.created, each.namespace, each.name, each.kind))
 
 
 def _hosts_of(ingress: Ingress) -> Iterable[str]:

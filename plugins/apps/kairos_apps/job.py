@@ -6,15 +6,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 from kairos_apps.listing import (
-    HEALTH,
     NOT_SERVED,
     PRIVATE_PORTS,
     SERVICE_PORTS,
     TOPIC,
+    WORKLOAD_HEALTH,
     Outage,
     applications,
     health_entry,
@@ -35,7 +36,7 @@ from kairos_core import (
     Stream,
 )
 from kairos_core.host.lan_addresses import lan_addresses
-from kairos_core.model import Command
+from kairos_core.model import Command, Remedy
 from kairos_sdk.text import clean
 
 if TYPE_CHECKING:
@@ -45,11 +46,19 @@ if TYPE_CHECKING:
 _OUTAGES = "outages"
 """The check for a problem of one application. The health summary ignores it, even if it is wrong."""
 
+_WORKLOADS = "workloads"
+
+_OUTAGE = FindingKind("application-outage")
+_HOST_DOWN = replace(_OUTAGE, notifies_as_note=True)  # the same code, so a new reason does not make a new problem
+_WORKLOAD_DOWN = FindingKind("workload-down", notifies_as_note=True)
+_CRON_JOB_FAILED = FindingKind("cronjob-failed", notifies_as_note=True)
+_MORE_DOWN = FindingKind("more-workloads-down", notifies_as_note=True)
+
 _CA_EXPIRING = FindingKind("https-ca-expiring", cause=Cause.NONE)
 
 
 class AppsJob(Job):
-    """On a master, publishes the Ingresses, renews their certificates and watches their pods.
+    """On a master, publishes the Ingresses, renews their certificates and watches the workloads.
 
     Every member reports the problems.
     """
@@ -65,39 +74,25 @@ class AppsJob(Job):
             return
         await host.wait_until(lambda: host.kubeconfig)
         from kairos_apps.master import IngressPublisher
+        from kairos_apps.monitor import Monitor
 
         self._publisher = IngressPublisher(host)
+        self._monitor = Monitor(host, self._publisher)
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._publisher.run())
-                await self._monitor_hosts(host, self._publisher)
+                tasks.create_task(self._monitor.run())
         finally:
             self._publisher = None
             self._monitor = None
 
-    async def _monitor_hosts(self, host: JobHost, publisher: IngressPublisher) -> None:
-        """Run the monitor while the cluster has hosts. Its watches and its code would cost the others memory."""
-        changed = asyncio.Event()
-        publisher.listeners.append(changed.set)
-        while True:
-            changed.clear()
-            if publisher.states:
-                from kairos_apps.monitor import Monitor
-
-                self._monitor = Monitor(host, publisher)
-                await self._monitor.run()
-                self._monitor = None
-            if host.me.peer in host.published(HEALTH) and publisher.is_current:
-                host.publish(HEALTH, None)
-            await changed.wait()
-
-    async def reports(self, after: str, name: str) -> Mapping[str, Any]:
+    async def reports(self, after: str, name: str, *, with_probes: bool = False) -> Mapping[str, Any]:
         """Return a page of the reports on the applications. Raises KairosError."""
-        if self._monitor is not None:
-            return await self._monitor.page(after, name)
-        if self._publisher is None or not self._publisher.is_current or self._publisher.states:
+        if self._publisher is None or self._monitor is None:
             raise ControlError("it has not listed the Ingresses yet")
-        return {"reports": [], "next": ""}
+        if self._publisher.is_current and not self._publisher.states:
+            return {"reports": [], "next": ""}
+        return await self._monitor.page(after, name, with_probes=with_probes)
 
     def examine(self) -> Sequence[Finding]:
         if self._host is None:
@@ -109,26 +104,54 @@ class AppsJob(Job):
             message = f"{more} more applications are down or degraded"
             verdict = Severity.WRONG if _count(entry, "down") > len(outages) else Severity.NOTE
             findings.append(Finding(_OUTAGES, verdict, message, Command("kairos open"), code="more-outages"))
+        findings += _notes_in(health_entry(self._host, WORKLOAD_HEALTH))
         broken = {(NOT_SERVED, each.host) for each in outages}  # the outage gives this problem as its reason
         problems = _problems_in(responsible_master(self._host)[1])
         return [*findings, *(each for each in problems if (each.code, each.subject) not in broken)]
 
     def facts(self) -> Mapping[str, str]:
-        entry = health_entry(self._host) if self._host else {}
-        names = [each.host for each in outages_in(entry) if each.state == "down"]
+        if self._host is None:
+            return {}
+        entry = health_entry(self._host)
+        names = _hosts_down(entry)
+        more = _count(entry, "down") - len(names)
+        names += _hosts_down(health_entry(self._host, WORKLOAD_HEALTH))
         if not names:
             return {}
-        more = _count(entry, "down") - len(names)
         rest = f" and {more} more" if more > 0 else ""
         return {"down": f"{', '.join(names)}{rest}"}
+
+
+def _hosts_down(entry: Mapping[str, Any]) -> list[str]:
+    return [each.host for each in outages_in(entry) if each.state == "down" and not each.workload_kind]
 
 
 def _outage_finding(outage: Outage) -> Finding:
     from kairos_sdk.findings import read_details
 
-    details = read_details(outage.details, outage.remedy, code="application-outage", subject=outage.host)
+    details = read_details(outage.details, outage.remedy, code=_OUTAGE.code, subject=outage.host)
     verdict = Severity.WRONG if outage.state == "down" else Severity.NOTE
     return Finding(_OUTAGES, verdict, f"{outage.host} is {outage.state}: {outage.reason}", outage.remedy, **details)
+
+
+def _notes_in(entry: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield the findings of the topic WORKLOAD_HEALTH. They are notes, so that they change no exit code."""
+    outages = outages_in(entry)
+    for outage in outages:
+        note = replace(_outage_finding(outage), verdict=Severity.NOTE)
+        if outage.workload_kind == "CronJob":
+            message = f"{outage.host} has failed: {outage.reason}"
+            yield replace(note, check=_WORKLOADS, message=message, kind=_CRON_JOB_FAILED)
+        elif outage.workload_kind:
+            yield replace(note, check=_WORKLOADS, kind=_WORKLOAD_DOWN)
+        elif outage.state == "down":
+            yield replace(note, kind=_HOST_DOWN)
+        else:
+            yield note
+    if (more := _count(entry, "down") - len(outages)) > 0:
+        message = f"{more} more workloads or applications are down"
+        remedy = Remedy(Command("kairos open"), " && ", Command("kubectl get pods,jobs -A"))
+        yield Finding(_WORKLOADS, Severity.NOTE, message, remedy, kind=_MORE_DOWN)
 
 
 def _problems_in(entry: Mapping[str, Any]) -> Iterator[Finding]:
@@ -160,7 +183,8 @@ async def answer_request(host: JobHost, request: Mapping[str, Any]) -> Mapping[s
         raise ControlError(f"it does not run the job {TOPIC!r}")
     if request.get("request") != "reports":
         raise ControlError("the Kairos version on this machine does not know the request. Upgrade Kairos")
-    return await job.reports(clean(request.get("after"), 1000), clean(request.get("host"), 300))
+    after = clean(request.get("after"), 1000)
+    return await job.reports(after, clean(request.get("host"), 300), with_probes=request.get("probes") is True)
 
 
 class AppsService(PeerService):

@@ -15,6 +15,9 @@ TOPIC = "apps"
 HEALTH = "app-health"
 """The topic in which each master names the broken applications. It has no entry while there are none."""
 
+WORKLOAD_HEALTH = "workload-health"
+"""The same for workloads, hosts outside .kairos and failed probes. In HEALTH, they would make `kairos doctor` fail."""
+
 MAX_OUTAGES = 12
 """Broken applications that such an entry names. It counts the others."""
 
@@ -86,7 +89,7 @@ def applications(host: JobHost) -> list[Application]:
 
 
 class Outage(NamedTuple):
-    """An application whose `state` is "down" or "degraded"."""
+    """An application whose `state` is "down" or "degraded". For a workload, `host` is "KIND NAMESPACE/NAME"."""
 
     host: str
     state: str
@@ -94,14 +97,17 @@ class Outage(NamedTuple):
     remedy: str
     details: object = None  # as the master has published them, for `read_details`
 
+    @property
+    def workload_kind(self) -> str:
+        """The kind of the workload, or "" for a host."""
+        return self.host.rpartition(" ")[0]
 
-def health_entry(host: JobHost) -> Mapping[str, Any]:
+
+def health_entry(host: JobHost, topic: str = HEALTH) -> Mapping[str, Any]:
     """Return a master's entry on the broken applications. That of an offline master may no longer be true."""
-    entries = host.published(HEALTH)
-    cluster = host.cluster if entries else None
-    masters = cluster.masters & entries.keys() if cluster else ()
-    online = [peer for peer in masters if peer == host.me.peer or host.is_alive(peer)]
-    return entries[min(online)] if online else {}
+    entries = host.published(topic)
+    masters = host.online_masters() if entries else ()
+    return next((entries[peer] for peer in masters if peer in entries), {})
 
 
 def outages_in(entry: Mapping[str, Any]) -> list[Outage]:

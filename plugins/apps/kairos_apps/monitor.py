@@ -1,4 +1,4 @@
-"""Keeps the report on each host up to date on a master, and names the broken applications in the ledger."""
+"""Keeps the report on each host up to date on a master, and names the broken hosts and workloads in the ledger."""
 
 from __future__ import annotations
 
@@ -12,17 +12,20 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kairos_apps.backends import Verdict, judge
+from kairos_apps.backends import Verdict, judge, judge_workload
 from kairos_apps.derived import Derived
-from kairos_apps.host_reports import judge_controller, report_of, web_port
-from kairos_apps.listing import HEALTH
+from kairos_apps.host_reports import judge_controller, report_of, web_port, with_failed_probe
+from kairos_apps.listing import HEALTH, WORKLOAD_HEALTH
 from kairos_apps.observations import Observations
 from kairos_apps.outages import Outages
+from kairos_apps.prober import Prober
+from kairos_apps.probes import probe_of
 from kairos_apps.report import PAGE, Report, State, matching
 from kairos_apps.states import HostState
+from kairos_apps.workloads import CronJob, WorkloadKey, judge_cron_job
 from kairos_core import JobHost
 from kairos_core.interfaces.job import ActivityState
-from kairos_core.model import Command
+from kairos_core.model import Command, Remedy
 from kairos_sdk.errors import OperationError
 
 if TYPE_CHECKING:
@@ -49,6 +52,7 @@ BLIND_TIME = 30.0
 RECHECK = 5.0
 """Seconds between two looks at a move or a restore that keeps an application's pods away."""
 
+_READY = Verdict(state=State.READY)
 _UNCHECKED = Verdict(state=State.UNKNOWN, reason="the master has not checked it yet")
 
 logger = logging.getLogger(__name__)
@@ -59,13 +63,16 @@ class _Port(NamedTuple):
     service: str
     port: str
 
+    def __str__(self) -> str:
+        return f"Service {self.namespace}/{self.service}"
+
 
 class _Controller(NamedTuple):
     addresses: tuple[str, ...]
 
 
 class Monitor:
-    """Derives a `Verdict` for each `_Port` and each `_Controller`, and from them a `Report` for each host's key."""
+    """Derives a `Verdict` for each `_Port`, `_Controller` and `WorkloadKey`, and a `Report` for each host's key."""
 
     def __init__(self, host: JobHost, publisher: IngressPublisher) -> None:
         self._host = host
@@ -74,28 +81,33 @@ class Monitor:
         self._settled = asyncio.Event()
         self._derived = Derived(self._compute)
         self._observations = Observations(host, self._derived, self._wake)
-        self._outages = Outages(host.published(HEALTH).get(host.me.peer), time.monotonic())
+        self._prober = Prober(host, self._on_probe)
+        self._outages = {
+            topic: Outages(host.published(topic).get(host.me.peer), time.monotonic())
+            for topic in (HEALTH, WORKLOAD_HEALTH)
+        }
         self._states: Sequence[HostState] = ()
         self._hosts: dict[str, HostState] = {}
-        self._expiries: dict[_Port, float] = {}
+        self._expiries: dict[_Port | WorkloadKey, float] = {}
         self._blind_since: float | None = None
 
     async def run(self) -> None:
-        """Work until the cluster has no hosts."""
+        """Work until cancelled."""
         async with AsyncExitStack() as stack:
             await self._observations.start(stack)
             self._publisher.listeners.append(self._wake)
             stack.callback(self._publisher.listeners.remove, self._wake)
             tasks = await stack.enter_async_context(asyncio.TaskGroup())
-            stack.callback(tasks.create_task(self._follow_members()).cancel)
-            while self._publisher.states:
+            tasks.create_task(self._follow_members())
+            tasks.create_task(self._prober.run())
+            while True:
                 self._changed.clear()
                 pause = await self._update()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(pause):
                         await self._changed.wait()
 
-    async def page(self, after: str, name: str) -> dict[str, Any]:
+    async def page(self, after: str, name: str, *, with_probes: bool = False) -> dict[str, Any]:
         """Return the reports after a key, or those that match a name. Raises OperationError if they are outdated."""
         if not after or self._error:  # in a busy cluster, a wait for each page would add up
             with suppress(TimeoutError):
@@ -111,7 +123,7 @@ class Monitor:
         size = 0
         last = after
         for key in heapq.nsmallest(PAGE, keys):
-            row, length = _encode(self._report(key))
+            row, length = _encode(self._probed_report(key) if with_probes else self._report(key))
             size += length
             if size > PAGE_BYTES:
                 break
@@ -127,6 +139,11 @@ class Monitor:
         self._settled.clear()
         self._changed.set()
 
+    def _on_probe(self, key: str) -> None:
+        if key in self._hosts:
+            self._derived.add(key)
+            self._wake()
+
     async def _follow_members(self) -> None:
         async for _ in self._host.changes():
             self._observations.find_silent_nodes()
@@ -137,18 +154,23 @@ class Monitor:
             return self._wait_for_lists()
         self._blind_since = None
         self._take_in_hosts()
+        self._take_in_workloads()
         self._expire()
         for _ in range(ROUNDS):
             await self._work_off_backlog()
-        self._outages.update(time.monotonic())
-        self._publish(self._outages.entry)
+        now = time.monotonic()
+        explained = {name for each in self._outages.values() for name in each.blamed(now)}
+        for topic, outages in self._outages.items():
+            outages.update(now, explained)
+            self._publish(topic, outages.entry)
         if self._derived.backlog:
             return 0
         if not self._changed.is_set():
             self._settled.set()
         pauses = [each - time.time() for each in self._expiries.values()]
-        if (deadline := self._outages.deadline) is not None:
-            pauses.append(deadline - time.monotonic())
+        for outages in self._outages.values():
+            if (deadline := outages.deadline) is not None:
+                pauses.append(deadline - time.monotonic())
         return min(pauses, default=None)
 
     def _wait_for_lists(self) -> float | None:
@@ -157,12 +179,13 @@ class Monitor:
         left = self._blind_since + BLIND_TIME - time.monotonic()
         if left > 0:
             return left
-        self._publish(None)
+        for topic in self._outages:
+            self._publish(topic, None)
         return None
 
-    def _publish(self, entry: Mapping[str, Any] | None) -> None:
-        if entry != self._host.published(HEALTH).get(self._host.me.peer):
-            self._host.publish(HEALTH, entry)
+    def _publish(self, topic: str, entry: Mapping[str, Any] | None) -> None:
+        if entry != self._host.published(topic).get(self._host.me.peer):
+            self._host.publish(topic, entry)
 
     def _take_in_hosts(self) -> None:
         if self._publisher.states is self._states:
@@ -172,16 +195,26 @@ class Monitor:
         self._hosts = {_key_of(each): each for each in self._states}
         for key in before.keys() - self._hosts.keys():
             self._derived.remove(key)
-            self._outages.observe(key, None, time.monotonic())
+            self._prober.want(key, None)
+            for outages in self._outages.values():
+                outages.observe(key, None, time.monotonic())
         for key, state in self._hosts.items():
             if before.get(key) != state:
                 self._derived.add(key)
+
+    def _take_in_workloads(self) -> None:
+        for key in self._observations.take_changed_workloads():
+            if self._observations.workload(key):
+                self._derived.add(key)
+            else:
+                self._derived.remove(key)
+                self._observe_workload(key, _READY)
 
     def _expire(self) -> None:
         unix_now = time.time()
         for key in [key for key, expiry in self._expiries.items() if expiry <= unix_now]:
             del self._expiries[key]
-            if key in self._derived.values:  # a host still leads to it
+            if key in self._derived.values:  # it is still needed
                 self._derived.add(key)
 
     async def _work_off_backlog(self) -> None:
@@ -192,38 +225,67 @@ class Monitor:
                 break
             key = self._derived.step()
             if isinstance(key, str):
-                self._outages.observe(key, self._report(key), time.monotonic())
+                self._observe_host(key)
+            elif isinstance(key, WorkloadKey):
+                self._observe_workload(key, self._derived.values[key])
             if time.monotonic() >= pause_at:
                 await asyncio.sleep(0)
                 pause_at = time.monotonic() + SLICE
+
+    def _observe_host(self, key: str) -> None:
+        host = self._hosts[key]
+        report = self._probed_report(key)
+        controller = self._derived.values.get(_Controller(host.addresses), _UNCHECKED)
+        if controller.workloads and (host.addresses or not host.is_custom):  # its reason names their outage
+            report = replace(report, workloads=(*report.workloads, *controller.workloads))
+        wanted = WORKLOAD_HEALTH if host.is_custom or report.is_probe_failing else HEALTH
+        for topic, outages in self._outages.items():
+            outages.observe(key, report if topic == wanted else None, time.monotonic())
+
+    def _observe_workload(self, key: WorkloadKey, verdict: Verdict) -> None:
+        report = Report(
+            host=str(key),
+            namespace=key.name.partition("/")[0],
+            state=verdict.state,
+            reason=verdict.reason.removeprefix(f"{key}: "),
+            remedy=str(verdict.remedy),
+            commands=Remedy(verdict.remedy).commands,
+        )
+        self._outages[WORKLOAD_HEALTH].observe(report.host, report, time.monotonic())
+
+    def _probed_report(self, key: str) -> Report:
+        failure = self._prober.failure_of(key)
+        return with_failed_probe(self._report(key), failure) if failure else self._report(key)
 
     def _report(self, key: str) -> Report:
         report: Report | None = self._derived.values.get(key)
         return report or Report(host=self._hosts[key].host, reason=_UNCHECKED.reason)
 
-    def _compute(self, key: str | _Port | _Controller) -> Report | Verdict:
-        if isinstance(key, _Port):
-            return self._judge_port(key)
+    def _compute(self, key: str | _Port | _Controller | WorkloadKey) -> Report | Verdict:
+        if isinstance(key, _Port | WorkloadKey):
+            return self._judge(key)
         if isinstance(key, _Controller):
             services = self._observations.controllers_at(key.addresses)
             ports = (_port_of(name, web_port(service)) for name, service in services.items())
             return judge_controller([self._verdict(each) for each in ports])
         host = self._hosts[key]
         verdicts = {each: self._verdict(_Port(each.namespace, each.service, each.port)) for each in host.backends}
-        return report_of(host, verdicts, self._verdict(_Controller(host.addresses)))
+        report = report_of(host, verdicts, self._verdict(_Controller(host.addresses)))
+        self._prober.want(key, probe_of(host, report, self._observations.controllers_at(host.addresses).values()))
+        return report
 
     def _verdict(self, key: _Port | _Controller) -> Verdict:
         verdict: Verdict | None = self._derived.value_of(key)
         return verdict or _UNCHECKED
 
-    def _judge_port(self, key: _Port) -> Verdict:
+    def _judge(self, key: _Port | WorkloadKey) -> Verdict:
         unix_now = time.time()
         unix_since = self._derived.values.get(key, _UNCHECKED).unix_since or unix_now
         try:
-            verdict = judge(self._observations.facts_of(*key, (unix_since, unix_now)))
+            verdict = self._judge_facts(key, (unix_since, unix_now))
             verdict = self._as_planned(verdict, unix_now)
         except Exception:  # any user can write these objects, and they must not affect the other applications
-            logger.exception("cannot check the Service %s/%s", key.namespace, key.service)
+            logger.exception("cannot check the %s", key)
             verdict = Verdict(state=State.UNKNOWN, reason="the master cannot check it; see the log of its agent")
         self._expiries.pop(key, None)
         if verdict.unix_expiry is not None:
@@ -233,6 +295,17 @@ class Monitor:
         # A probe's output may have a secret, and all members may ask. The rest is Kubernetes' own words.
         start, mark, output = verdict.reason.partition("Unhealthy: ")
         return replace(verdict, reason=start + mark + self._host.redact(output)) if output else verdict
+
+    def _judge_facts(self, key: _Port | WorkloadKey, times: tuple[float, float]) -> Verdict:
+        if isinstance(key, _Port):
+            return judge(self._observations.facts_of(*key, times))
+        record = self._observations.workload(key)
+        if record is None:  # it has recovered during this update
+            return _READY
+        facts = self._observations.facts_of_workload(record, times)
+        if isinstance(record, CronJob):
+            return judge_cron_job(record, self._observations.jobs_of(record), facts)
+        return judge_workload(facts)
 
     def _as_planned(self, verdict: Verdict, unix_now: float) -> Verdict:
         """Pods that get no node while their volume is moved or restored are no outage, unless that work has stalled."""

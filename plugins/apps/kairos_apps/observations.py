@@ -1,4 +1,4 @@
-"""Watches what is behind the Services, and tells a `Derived` which of its values each change concerns.
+"""Watches the Services and the workloads, and tells a `Derived` which of its values each change concerns.
 
 Nothing is read on demand, so neither a change nor a question costs a request.
 """
@@ -13,6 +13,17 @@ from typing import Any, TypeVar
 from kairos_apps.backends import Facts, NodeTrouble, Service, Slice, read_service, read_slice
 from kairos_apps.derived import Derived
 from kairos_apps.host_reports import is_known_controller, web_port
+from kairos_apps.workloads import (
+    PROGRESS_TIME,
+    CronJob,
+    FinishedJob,
+    Unready,
+    WorkloadKey,
+    read_cron_job,
+    read_job,
+    read_single_pod,
+    read_unready,
+)
 from kairos_core import JobHost
 from kairos_sdk.kubernetes.applications import follow_applications
 from kairos_sdk.kubernetes.cache import Query, cache_of
@@ -21,7 +32,7 @@ from kairos_sdk.kubernetes.machines import follow_nodes
 from kairos_sdk.kubernetes.pods import Pod, read_pod
 from kairos_sdk.kubernetes.readiness import WarningEvent, read_warning
 from kairos_sdk.kubernetes.tables import Table
-from kairos_sdk.kubernetes.workloads import Workload
+from kairos_sdk.kubernetes.workloads import KINDS, Workload
 from kairos_sdk.text import clean
 
 MAX_PODS = 128
@@ -29,6 +40,9 @@ MAX_PODS = 128
 
 MAX_RELATED = 16
 """EndpointSlices of one Service, events of one object, or Services with one address, that are looked at."""
+
+MAX_JOBS = 512
+"""Finished Jobs of one CronJob that are looked at. By default, Kubernetes keeps four."""
 
 _KNOWN_CONTROLLER = ("known controller",)
 
@@ -52,6 +66,8 @@ def _keep_pod(item: Object) -> Pod | None:
 def _pod_terms(pod: Pod) -> Iterator[Hashable]:
     """Hundreds of evicted pods must not hide an active one."""
     yield from ((pod.is_active, pod.namespace, *label) for label in pod.template.labels.items())
+    if pod.is_active:
+        yield "pods of", pod.namespace, *(pod.owner or ("Pod", pod.name))
 
 
 def _keep_node(item: Object) -> str | None:
@@ -70,6 +86,14 @@ _SLICES = Query("EndpointSlice", read_slice, index=lambda each: [("service", eac
 _UNREADY_PODS = Query("Pod", _keep_pod, index=_pod_terms)
 _UNREADY_NODES = Query("Node", _keep_node)
 _WARNINGS = Query("Event", read_warning, index=lambda each: [("events", each.uid)], fields="type=Warning")
+_JOBS = Query("batch/v1/Job", read_job, index=lambda each: [("jobs", each.owner)])
+
+_WORKLOADS: dict[str, Query[Any]] = {
+    **{kind: Query(KINDS[kind], partial(read_unready, kind)) for kind in ("Deployment", "StatefulSet", "DaemonSet")},
+    "CronJob": Query(KINDS["CronJob"], read_cron_job),
+    "Pod": Query("Pod", read_single_pod),
+}
+"""The workloads that need a verdict, by kind."""
 
 
 class Observations:
@@ -81,6 +105,7 @@ class Observations:
         self._wake = wake
         self._tables: dict[Query[Any], Table[Any]] = {}
         self._silent_nodes: set[str] = set()
+        self._changed_workloads: set[WorkloadKey] = set()
 
     async def start(self, stack: AsyncExitStack) -> None:
         """Watch until the stack is closed."""
@@ -88,7 +113,7 @@ class Observations:
         view = follow_applications(cache, lambda _: self._wake(), labels_changed=self._touch_labels)
         self._view = await stack.enter_async_context(view)
         self._nodes = await stack.enter_async_context(follow_nodes(cache, self.find_silent_nodes))
-        for query in (_SERVICES, _SLICES, _UNREADY_PODS, _UNREADY_NODES, _WARNINGS):
+        for query in (_SERVICES, _SLICES, _UNREADY_PODS, _UNREADY_NODES, _WARNINGS, _JOBS, *_WORKLOADS.values()):
             self._tables[query] = await stack.enter_async_context(cache.follow(query, partial(self._on_change, query)))
 
     @property
@@ -116,10 +141,6 @@ class Observations:
         service = self._table(_SERVICES).objects.get(term[1])
         slices = list(self._find(_SLICES, term).values())
         selector = service.selector if service else {}
-        if selector:
-            # Whatever the selector matches has each of its labels, so it is enough to follow one.
-            terms = [("label", namespace, *label) for label in selector.items()]
-            self._derived.uses(min(terms, key=self._derived.count_users))
         return Facts(
             namespace=namespace,
             name=name,
@@ -127,12 +148,50 @@ class Observations:
             service=service,
             slices=slices,
             workloads=self._workloads(namespace, selector, slices),
-            pods=[*self._pods(namespace, selector, is_active=True), *self._pods(namespace, selector, is_active=False)],
+            pods=self._selected_pods(namespace, selector),
             trouble_of_node=self._trouble_of_node,
             warnings_of=self._warnings_of,
             unix_since=times[0],
             unix_now=times[1],
         )
+
+    def take_changed_workloads(self) -> list[WorkloadKey]:
+        """Return the keys for which `workload` has changed since the last call."""
+        changed = sorted(self._changed_workloads)
+        self._changed_workloads.clear()
+        return changed
+
+    def workload(self, key: WorkloadKey) -> Unready | CronJob | None:
+        """Return the record of a workload, or None if it needs no verdict."""
+        return self._tables[_WORKLOADS[key.kind]].objects.get(key.name)
+
+    def facts_of_workload(self, record: Unready | CronJob, times: tuple[float, float]) -> Facts:
+        """Return the facts about a workload, as `facts_of` does for a port."""
+        workload = record.workload
+        identity = workload.kind, workload.name
+        if isinstance(record, Unready) and record.selector:
+            selected = self._selected_pods(workload.namespace, record.selector)
+            pods = [pod for pod in selected if pod.owner in (identity, None)]
+        else:
+            pods = list(self._find(_UNREADY_PODS, ("pods of", workload.namespace, *identity)).values())
+        return Facts(
+            namespace=workload.namespace,
+            name=workload.name,
+            port="",
+            service=None,
+            slices=(),
+            workloads=[workload],
+            pods=pods,
+            trouble_of_node=self._trouble_of_node,
+            warnings_of=self._warnings_of,
+            unix_since=times[0],
+            unix_now=times[1],
+            start_time=PROGRESS_TIME,
+        )
+
+    def jobs_of(self, cron_job: CronJob) -> list[FinishedJob]:
+        """Return the finished Jobs of a CronJob."""
+        return list(self._find(_JOBS, ("jobs", cron_job.workload.uid), MAX_JOBS).values())
 
     def controllers_at(self, addresses: tuple[str, ...]) -> dict[str, Service]:
         """Return the Services that may be the ingress controller with these addresses, by NAMESPACE/NAME."""
@@ -149,6 +208,13 @@ class Observations:
         # An operator may add the selected label to a running pod, such as that of the primary database.
         owners = (self._view.workload("Pod", namespace, each.name) for each in slices[0].ready[:MAX_RELATED])
         return list({str(each): each for each in owners if each}.values())
+
+    def _selected_pods(self, namespace: str, selector: Mapping[str, str]) -> list[Pod]:
+        if selector:
+            # Whatever the selector matches has each of its labels, so it is enough to follow one.
+            terms = [("label", namespace, *label) for label in selector.items()]
+            self._derived.uses(min(terms, key=self._derived.count_users))
+        return [*self._pods(namespace, selector, is_active=True), *self._pods(namespace, selector, is_active=False)]
 
     def _pods(self, namespace: str, selector: Mapping[str, str], *, is_active: bool) -> list[Pod]:
         table = self._table(_UNREADY_PODS)
@@ -170,9 +236,9 @@ class Observations:
     def _table(self, query: Query[T]) -> Table[T]:
         return self._tables[query]
 
-    def _find(self, query: Query[T], term: Hashable) -> dict[str, T]:
+    def _find(self, query: Query[T], term: Hashable, limit: int = MAX_RELATED) -> dict[str, T]:
         self._derived.uses(term)
-        return self._table(query).find(term, MAX_RELATED)
+        return self._table(query).find(term, limit)
 
     def _on_change(self, query: Query[Any], changes: Mapping[str, Any]) -> None:
         for key, before in changes.items():
@@ -184,7 +250,8 @@ class Observations:
     def _touch(self, query: Query[Any], key: str, record: Any) -> None:
         if query is _UNREADY_PODS:
             self._touch_labels(record.namespace, record.template.labels)
-            return
+        if isinstance(record, Unready | CronJob):
+            self._changed_workloads.add(WorkloadKey(record.workload.kind, key))
         if query is _UNREADY_NODES:
             self._derived.touch(("node", key))
         if query is _SERVICES:

@@ -14,11 +14,12 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, timeout_option, yes_option
+from kairos_apps.custom_domains import choose_host, until_ready
 from kairos_apps.https import ensure_https, root_certificate
 from kairos_apps.proxy.browsers import Visit, find_browser, start_browser
 from kairos_apps.proxy.connector import Connector
 from kairos_apps.proxy.links import look_up
-from kairos_apps.proxy.names import SUFFIX, Wanted, parse_wanted
+from kairos_apps.proxy.names import SUFFIX, Wanted
 from kairos_apps.proxy.server import LocalProxy
 from kairos_apps.proxy.sites import UNVERIFIED, VERIFIED, Sites
 from kairos_apps.table import show_applications
@@ -54,8 +55,8 @@ def open_application(  # noqa: PLR0913, PLR0917 - one for each option
 ) -> None:
     """Open an application in a browser, or list the applications.
 
-    An application is an Ingress or an HTTPRoute with the host NAME.kairos. NAME may also be a host or a URL. Without
-    the VPN, this command keeps running as a local proxy for the cluster's ingress controller.
+    An application is an Ingress or an HTTPRoute with the host NAME.kairos. NAME may also be a host or a URL, even of
+    your own domain. Without the VPN, this command keeps running as a local proxy for the hosts below .kairos.
     """
     client = ApiClient(api)
     if name is None:
@@ -63,12 +64,15 @@ def open_application(  # noqa: PLR0913, PLR0917 - one for each option
         return
     if as_json:
         raise click.UsageError("--json lists all applications, so it takes no NAME.")
-    try:
-        wanted = parse_wanted(name)
-    except ValueError as error:
-        raise click.UsageError(printable(str(error))) from None
     progress = Progress(wait)
     with closing(client):
+        try:
+            wanted = choose_host(client, name, progress)
+        except ValueError as error:
+            raise click.UsageError(printable(f"{error}, nor a host that `kairos open` lists")) from None
+        if not wanted.host.endswith(SUFFIX):
+            _open_directly(until_ready(client, wanted, progress), should_open=should_open)
+            return
         is_reachable = run_loop(_is_reachable_by_name(client, wanted, progress))
         # The proxy verifies certificates itself, and its browser has a profile that trusts the root.
         ensure_https(client, wanted.host, offers_trust=is_reachable, yes=yes)
@@ -77,6 +81,10 @@ def open_application(  # noqa: PLR0913, PLR0917 - one for each option
             return
         # The user may have taken long to answer.
         page = run_loop(Waiter(Sites(Connector(client)), wanted).until_served(Progress(wait), may_bypass=False))
+    _open_directly(page, should_open=should_open)
+
+
+def _open_directly(page: Page, *, should_open: bool) -> None:
     _show_notes(page)
     click.echo(page.url)
     if should_open:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Any
 
@@ -44,7 +45,7 @@ class _Outage:
 
 
 class Outages:
-    """`entry` is the master's entry in the topic `app-health`, or None. It begins as that of the agent's last run."""
+    """`entry` is the master's entry in one topic, or None. It begins as that of the agent's last run."""
 
     def __init__(self, entry: Mapping[str, Any] | None, now: float) -> None:
         self.entry = entry
@@ -53,6 +54,7 @@ class Outages:
         self._named_before = {each.host for each in outages_in(entry or {})}
         self._outages: dict[str, _Outage] = {}
         self._due: dict[str, float] = {}
+        self._explained: AbstractSet[str] = frozenset()
 
     @property
     def deadline(self) -> float | None:
@@ -60,8 +62,17 @@ class Outages:
         rewording = [self._written + REWORD] if self._is_outdated else []
         return min((*self._due.values(), *rewording), default=None)
 
+    def blamed(self, now: float) -> set[str]:
+        """Return the workloads behind the hosts that are named as down, or are about to be."""
+        workloads: set[str] = set()
+        for each in self._outages.values():
+            is_over = each.ended is not None and each.ended + RECOVERY <= now
+            if each.report.state is State.DOWN and not is_over and (each.is_named or not each.is_starting):
+                workloads.update(each.report.workloads)
+        return workloads
+
     def observe(self, host: str, report: Report | None, now: float) -> None:
-        """Take in the report on an accepted host, or None if it is gone."""
+        """Take in the report on a host or a workload, or None if it is gone."""
         outage = self._outages.get(host)
         if report is not None and report.state in _BROKEN:
             began = now - GRACE if host in self._named_before else now
@@ -79,8 +90,10 @@ class Outages:
             outage.ended = now
         self._schedule(host, outage)
 
-    def update(self, now: float) -> None:
-        """Bring `entry` up to date. Call it only when all hosts have been observed."""
+    def update(self, now: float, explained: AbstractSet[str] = frozenset()) -> None:
+        """Bring `entry` up to date, without the `explained` workloads. Call it only when all have been observed."""
+        self._is_outdated |= explained != self._explained
+        self._explained = explained
         self._named_before = set()
         for host in [host for host, due in self._due.items() if due <= now]:
             del self._due[host]
@@ -91,7 +104,9 @@ class Outages:
             self._is_outdated = True
         if not self._is_outdated:
             return
-        entry = _entry_of([each.report for each in self._outages.values() if each.is_named])
+        entry = _entry_of(
+            [each.report for key, each in self._outages.items() if each.is_named and key not in explained]
+        )
         if entry != self.entry:
             if _gist(entry) == _gist(self.entry) and now < self._written + REWORD:
                 return

@@ -11,9 +11,9 @@ from typing import Any, TypeVar
 from kairos_apps.certificates import Certificate, Certificates, Signer, secrets_of_users
 from kairos_apps.changes import Action, Change, Target
 from kairos_apps.entry import Rows, with_problems
-from kairos_apps.gateways import Gateway, Route, as_ingress
+from kairos_apps.gateways import CHECK_GATEWAYS, Gateway, Route, as_custom_ingress, as_ingress
 from kairos_apps.holders import POLICY, policy_changes, record_changes
-from kairos_apps.ingresses import Hosts, Ingress, assign_hosts, shortest_paths
+from kairos_apps.ingresses import Hosts, Ingress, assign_hosts, custom_hosts, shortest_paths
 from kairos_apps.listing import NOT_SERVED
 from kairos_apps.states import NO_AUTHORITY, HostState, Problem
 from kairos_core.model import Command, Remedy
@@ -113,7 +113,7 @@ def make_plan(seen: Snapshot) -> Plan:
         changes += policy_changes()
     unchanged = {each: each for each in seen.states}  # to keep these saves thousands of new objects for each plan
     return Plan(
-        states=tuple(unchanged.get(each, each) for each in states),
+        states=tuple(unchanged.get(each, each) for each in (*states, *_custom_states(seen))),
         holders=holders,
         users_secrets=users_secrets,
         entry=with_problems(rows.fields() | _other_fields(seen), _problems_of(states, seen)),
@@ -129,18 +129,46 @@ def _accepted_states(hosts: Hosts, certificates: Certificates, seen: Snapshot) -
     for host, ingresses in listing.items():
         problems = [_routing_problem(host, each, seen.classes) for each in ingresses]
         routed = ingresses[problems.index(None) if None in problems else 0]
-        addresses = {seen.internal.get(each, each) for each in routed.addresses}
         yield HostState(
             host=host,
             kind=ingresses[0].kind,
             namespace=ingresses[0].namespace,
             name=ingresses[0].name,
             backends=shortest_paths(backend for each in ingresses for backend in each.backends[host]),
-            addresses=tuple(sorted(addresses)[:MAX_ADDRESSES]),
+            addresses=_addresses_of(routed, seen),
             has_certificate=certificates.has_certificate(host),
             problem=None if None in problems else problems[0],
             https_problem=certificates.problem_of(host),
+            probe=_probe_of(ingresses),
         )
+
+
+def _custom_states(seen: Snapshot) -> Iterator[HostState]:
+    """Yield the hosts outside .kairos. The controller merges the paths of all namespaces, so this does too."""
+    routes = (as_custom_ingress(each, seen.gateways) for each in seen.routes)
+    for host, ingresses in custom_hosts((*seen.ingresses, *routes)).items():
+        problems = [_routing_problem(host, each, seen.classes) for each in ingresses]
+        routed = ingresses[problems.index(None) if None in problems else 0]
+        yield HostState(
+            host=host,
+            kind=ingresses[0].kind,
+            namespace=ingresses[0].namespace,
+            name=ingresses[0].name,
+            backends=shortest_paths(backend for each in ingresses for backend in each.custom_backends[host]),
+            addresses=_addresses_of(routed, seen),
+            has_certificate=any(host in each.custom_tls for each in ingresses),
+            problem=None if None in problems else problems[0],
+            probe=_probe_of(ingresses),
+        )
+
+
+def _addresses_of(ingress: Ingress, seen: Snapshot) -> tuple[str, ...]:
+    return tuple(sorted({seen.internal.get(each, each) for each in ingress.addresses})[:MAX_ADDRESSES])
+
+
+def _probe_of(ingresses: Sequence[Ingress]) -> str:
+    """Only the namespace of the oldest object decides, so that no other can turn the probe off."""
+    return next((each.probe for each in ingresses if each.probe and each.namespace == ingresses[0].namespace), "")
 
 
 def _routing_problem(host: str, ingress: Ingress, classes: Collection[str]) -> Problem | None:
@@ -155,14 +183,20 @@ def _routing_problem(host: str, ingress: Ingress, classes: Collection[str]) -> P
         # Other controllers send such a host to the defaultBackend.
         message = f"{host} is not served: its rule in the {ingress} has no path, so Traefik ignores it"
         return Problem(message, Remedy("add the path / to that rule: ", ingress.command("edit")))
-    return None if ingress.addresses else _problem_of_no_address(host, ingress, classes)
+    if ingress.addresses or host in ingress.custom_backends:  # only Kairos' own DNS needs the address
+        return None
+    return _problem_of_no_address(host, ingress, classes)
 
 
 def _problem_of_no_address(host: str, ingress: Ingress, classes: Collection[str]) -> Problem:
     if ingress.kind != "Ingress":
         message = f"{host} does not resolve, because the Gateway of the {ingress} has no IP address"
-        return Problem(message, Command("kubectl describe gateways -A"))
+        return Problem(message, CHECK_GATEWAYS)
     message = f"{host} does not resolve, because no ingress controller has given the {ingress} an IP address"
+    if wanted := ingress.class_name or ingress.class_annotation:
+        advice = f"check that a controller runs for its class {wanted!a} and has an address, or change the class: "
+        remedy = Remedy(advice, Command("kubectl get ingressclasses,services -A"))
+        return Problem(f"{message}. It has the class {wanted!a}", remedy)
     if classes:
         advice = "check that the controller runs, and that its Service has one: "
         return Problem(message, Remedy(advice, Command("kubectl get services -A")))

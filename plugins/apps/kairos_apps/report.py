@@ -25,7 +25,7 @@ PAGE = 200
 
 
 class State(StrEnum):
-    """Whether an application answers, as far as Kubernetes knows. The worst state comes first."""
+    """Whether an application answers. The worst state comes first."""
 
     DOWN = "down"  # nothing answers, and waiting is unlikely to help
     IGNORED = "ignored"  # the host belongs to another namespace or to a machine, or is not valid
@@ -42,6 +42,9 @@ class State(StrEnum):
 
 
 _RANKS = {state: rank for rank, state in enumerate(State)}
+
+ANSWERING = (State.READY, State.DEGRADED, State.UNKNOWN)
+"""The states in which an application may answer."""
 
 
 class PathReport(NamedTuple):
@@ -82,6 +85,7 @@ class Report:
     claims: tuple[str, ...] = ()
     commands: tuple[str, ...] = ()  # those that `remedy` names
     https_code: str = ""  # for an `https_problem` that programs treat in a special way: NO_AUTHORITY or NOT_ISSUED
+    is_probe_failing: bool = False  # it is down only because the master's requests for its page fail
 
     @property
     def url(self) -> str:
@@ -104,6 +108,7 @@ class Report:
             "state": self.state.value,
             **{name: getattr(self, name) for name in _TEXTS},
             "has_certificate": self.has_certificate,
+            "is_probe_failing": self.is_probe_failing,
             **{name: list(getattr(self, name)) for name in _LISTS},
             "paths": [{**each._asdict(), "state": each.state.value} for each in self.paths],
         }
@@ -120,6 +125,7 @@ class Report:
         return Report(
             state=_state(value.get("state")),
             has_certificate=value.get("has_certificate") is True,
+            is_probe_failing=value.get("is_probe_failing") is True,
             paths=tuple(paths),
             **fields,
         )

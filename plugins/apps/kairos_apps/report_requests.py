@@ -2,7 +2,8 @@
 
 {"request": "reports", "after": KEY, "host": NAME or ""}  {"reports": […], "next": KEY, or "" on the last page}
 
-A page starts after a key, so that the deletion of an earlier host hides no other one.
+A page starts after a key, so that the deletion of an earlier host hides no other one. A failed probe counts only
+if the request has "probes": true, because `kairos open` of version 0.4.0 refuses to open a host that is down.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import asyncio
 from typing import Any
 
 from kairos_apps.job import answer_request
-from kairos_apps.listing import TOPIC, applications, responsible_master
+from kairos_apps.listing import TOPIC, applications
 from kairos_apps.report import PAGE, Report, matching
 from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, safe_name
 from kairos_sdk.errors import OperationError, UnknownServiceError
@@ -63,12 +64,9 @@ def _from_ledger(host: JobHost, reason: str, remedy: str = "kairos status") -> l
 
 
 async def _ask_masters(host: JobHost, name: str) -> list[Report]:
-    """Ask the responsible master, and then the others. Raises KairosError."""
-    responsible = responsible_master(host)[0]
-    masters = host.cluster.masters if host.cluster else frozenset()
-    online = [peer for peer in masters if peer == host.me.peer or host.is_alive(peer)]
+    """Ask the acting master, which has the results of the probes, and then the others. Raises KairosError."""
     failure = OperationError("no master is online")
-    for master in sorted(online, key=lambda peer: (peer != responsible, peer)):
+    for master in host.online_masters():
         try:
             return await _ask(host, master, name)
         except (KairosError, TimeoutError) as error:
@@ -90,7 +88,7 @@ async def _ask(host: JobHost, master: PeerId, name: str) -> list[Report]:
     after: Any = ""
     async with client.keep_open():
         for _ in range(MAX_PAGES):
-            request = {"request": "reports", "after": after, "host": name}
+            request = {"request": "reports", "after": after, "host": name, "probes": True}
             async with asyncio.timeout(PAGE_TIME):
                 if master == host.me.peer:
                     reply = await answer_request(host, request)

@@ -1,10 +1,11 @@
-"""What a master knows about each host below .kairos: who has it, where it leads, and what it lacks."""
+"""What a master knows about each host: who has it, where it leads, and what it lacks."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from kairos_apps.hostnames import SUFFIX
 from kairos_core.model import Command
 
 ENABLE = Command("kairos https enable")
@@ -71,3 +72,10 @@ class HostState:
     https_problem: Problem | None = None
     is_routed: bool = False
     """True if its `problem` is only that it has no name."""
+    probe: str = ""
+    """The annotation that sets the path of its probe, or is "false"."""
+
+    @property
+    def is_custom(self) -> bool:
+        """True for a host of the user's own domain, which gets neither a name nor a certificate from Kairos."""
+        return not self.host.endswith(SUFFIX)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from difflib import SequenceMatcher
 from http import HTTPStatus
 
@@ -92,7 +92,7 @@ class Waiter:
                     return page
             except ControlError as error:
                 self._ready_since = None
-                advice = _advice_of(report) if report.state in _NOT_SERVING else ""
+                advice = advice_of(report) if report.state in _NOT_SERVING else ""
                 advice = advice or "See: kubectl get pods,ingresses -A"
                 await self._pause(progress, str(error), "" if isinstance(error, AdvisedError) else advice)
             else:
@@ -109,13 +109,16 @@ class Waiter:
     async def _report(self) -> Report | None:
         host = self._wanted.host
         reports = await asyncio.to_thread(get_reports, self._connector.client, host)
-        return next(iter(matching(reports, host)), None)
+        report = next(iter(matching(reports, host)), None)
+        if report and report.is_probe_failing:  # its pods are ready, and this command's own request is more recent
+            return replace(report, state=State.READY, reason="", remedy="")
+        return report
 
     async def _why_unlisted(self) -> tuple[str, str]:
         """Return a reason and advice."""
         host = self._wanted.host
         if report := await self._report():
-            return report.reason or f"{host} has no name yet", _advice_of(report) or "See: kairos open"
+            return report.reason or f"{host} has no name yet", advice_of(report) or "See: kairos open"
         others = [each.host for each in self._connector.network.applications]
         if not others:
             try:
@@ -198,7 +201,7 @@ def _notes(report: Report, page: str, site: Site, response: Response) -> tuple[s
 def _advice(report: Report, response: Response) -> str:
     """Say where to look if the ingress controller sends an error page, although Kubernetes reports no missing pod."""
     if report.remedy:
-        return _advice_of(report)
+        return advice_of(report)
     if response.status == HTTPStatus.BAD_GATEWAY and report.service:
         namespace, _, name = report.service.partition(":")[0].partition("/")
         command = f"kubectl describe service -n {namespace} {name}"
@@ -206,7 +209,7 @@ def _advice(report: Report, response: Response) -> str:
     return "See the logs of the application and of the ingress controller"
 
 
-def _advice_of(report: Report) -> str:
+def advice_of(report: Report) -> str:
     """Return a report's remedy as a sentence, or "". A remedy starts with a command, or with a step in words."""
     remedy = report.remedy
     if remedy.startswith(report.commands):

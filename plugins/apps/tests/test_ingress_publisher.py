@@ -99,6 +99,12 @@ class Master(FakeJobHost):
                 await asyncio.sleep(0.02)
 
 
+@pytest.fixture(autouse=True)
+def no_probes(monkeypatch):
+    """The master's address is made up, so nothing may connect to it."""
+    monkeypatch.setattr("kairos_apps.prober.node_addresses", lambda *_: [])
+
+
 @pytest.fixture
 async def master(tmp_path):
     with api_server(tmp_path) as kubeconfig:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from kairos_apps import backends, monitor, outages
 from kairos_apps.job import AppsJob, AppsService
-from kairos_apps.listing import HEALTH
+from kairos_apps.listing import HEALTH, WORKLOAD_HEALTH
 from kairos_apps.report_requests import read_reports
 
 from kairos_core import ClusterInfo, Member, PeerId, Severity
@@ -17,12 +17,22 @@ from kairos_core.kubernetes.node_records import NodeRecords
 from kairos_testing.jobs import FakeJobHost, running
 from kairos_testing.kubernetes.ingress import ingress_object
 from kairos_testing.peer_services import FakeStream, check_peer_service
+from tests.kubernetes.application_objects import (
+    ADDRESS,
+    CRASH,
+    PULL_ERROR,
+    UNREADY,
+    UNSCHEDULABLE,
+    broken,
+    endpoints,
+    ingress,
+    service,
+    unready_pod,
+    working,
+)
 from tests.kubernetes.fake_cluster import deployment, fake_cluster, pod, stateful_set, template, until
 
-ADDRESS = {"loadBalancer": {"ingress": [{"ip": "10.1.0.1"}]}}
 WORKER = Member(PeerId(b"\1" * 32), "node-2", "kairos", "10.1.0.2")
-UNREADY = {"type": "Ready", "status": "False", "reason": "ContainersNotReady"}
-PULL_ERROR = {"waiting": {"reason": "ErrImagePull", "message": "not found"}}
 
 
 class Laptop(FakeJobHost):
@@ -68,39 +78,6 @@ async def cluster(tmp_path, monkeypatch):
             yield cluster
 
 
-def ingress(name, **spec):
-    return {**ingress_object(name, f"{name}.kairos", **spec), "status": ADDRESS}
-
-
-def service(name, **spec):
-    spec = {"selector": {"app": name}, "ports": [{"name": "web", "port": 80, "targetPort": 8080}], **spec}
-    return {"kind": "Service", "metadata": {"namespace": "default", "name": name}, "spec": spec}
-
-
-def endpoints(name, *nodes, port="web", **conditions):
-    metadata = {"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": name}}
-    listed = [
-        {"addresses": ["10.42.0.9"], "nodeName": node, "targetRef": {"name": f"{name}-{n}"}, "conditions": conditions}
-        for n, node in enumerate(nodes)
-    ]
-    ports = [{"name": port}] if port else None
-    return {"kind": "EndpointSlice", "metadata": metadata, "endpoints": listed, "ports": ports}
-
-
-def working(name, *claims, node="node-1", **options):
-    return [ingress(name), service(name), deployment(name, *claims, **options), endpoints(name, node)]
-
-
-def unready_pod(name, state=None, *, node="node-1", phase="Running", condition=UNREADY, **container):
-    containers = [{"name": "main", "state": state or {"running": {}}, **container}]
-    status = {"phase": phase, "conditions": [condition], "containerStatuses": containers}
-    return pod(f"{name}-abc-x", template(name, nodeName=node), f"ReplicaSet {name}-abc", status)
-
-
-def broken(name, *arguments, **options):
-    return [ingress(name), service(name), deployment(name), unready_pod(name, *arguments, **options)]
-
-
 def warning(about, reason, message):
     metadata = {"namespace": "default", "name": f"{about['metadata']['name']}.1"}
     involved = {"uid": about["metadata"]["uid"]}
@@ -122,12 +99,10 @@ async def test_the_peer_service_conforms():
     await check_peer_service(AppsService)
 
 
-async def test_a_master_without_applications_watches_nothing_for_them(cluster):
-    await until(lambda: cluster.watches["ingresses"])
-    await until(lambda: cluster.host.jobs["apps"]._publisher.is_current)
+async def test_a_master_without_applications_publishes_nothing(cluster):
+    await until(lambda: cluster.watches["jobs"] and cluster.host.jobs["apps"]._publisher.is_current)
     assert await read_reports(cluster.host) == []
-    assert not cluster.lists.keys() & {"pods", "endpointslices", "events", "deployments"}
-    assert HEALTH not in cluster.host.topics
+    assert not cluster.host.topics.keys() & {HEALTH, WORKLOAD_HEALTH}
 
 
 async def test_a_ready_application_has_its_workloads_nodes_images_and_claims(cluster):
@@ -142,9 +117,7 @@ async def test_a_ready_application_has_its_workloads_nodes_images_and_claims(clu
     assert (report.https_problem, report.lacks_authority) == ("HTTPS is not enabled", True)
 
 
-CRASH = {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 10s"}}
 OUT_OF_MEMORY = {"terminated": {"reason": "OOMKilled", "exitCode": 137, "message": "the log"}}
-UNSCHEDULABLE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/2 nodes"}
 QUOTA = {"conditions": [{"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "quota"}]}
 NAMED_TARGET = [{"name": "web", "port": 80, "targetPort": "http"}]
 TWO_PORTS = [*NAMED_TARGET, {"name": "metrics", "port": 9090}]

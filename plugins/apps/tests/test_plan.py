@@ -199,7 +199,7 @@ def test_another_certificate_for_a_host_is_reported_wherever_an_ingress_names_it
     tls = [{"secretName": "tls"}]
     ingresses = ingress("shop/web", "shop.kairos", tls=tls), ingress("staging/web", "staging.example", tls=tls)
     assert not plan_for(*ingresses, secrets={"shop/tls": shop, "staging/tls": shop}).states[0].https_problem
-    [state] = plan_for(*ingresses, secrets={"shop/tls": shop, "staging/tls": replace(shop, end=NOW)}).states
+    state, _ = plan_for(*ingresses, secrets={"shop/tls": shop, "staging/tls": replace(shop, end=NOW)}).states
     assert "the Secret staging/tls, which the Ingress staging/web uses" in state.https_problem.message
 
 
@@ -330,3 +330,30 @@ def steps_of_plan(count):
 
 def test_the_work_of_a_plan_grows_in_proportion_to_the_hosts():
     assert steps_of_plan(300) < 12 * steps_of_plan(30)
+
+
+def test_a_host_of_another_domain_has_a_state_but_neither_a_name_nor_a_certificate():
+    own = ingress("a/web", "blog.example.org", "example.org", "", tls=[{"hosts": ["*.example.org"]}])
+    plan = plan_for(own, routes=[route("wiki.example.org")], gateways=gateway())
+    states = {each.host: each.has_certificate for each in plan.states}
+    assert states == {"blog.example.org": True, "example.org": False, "wiki.example.org": True}
+    assert (listed(plan), plan.holders, plan.changes) == ([], {}, [])
+
+
+def test_another_namespace_cannot_turn_off_the_probe_of_a_host():
+    later = ingress("b/web", "a.example", "b.example", created="2", annotations={"kairos.io/probe": "false"})
+    plan = plan_for(later, ingress("a/web", "a.example", created="1"))
+    assert {each.host: each.probe for each in plan.states} == {"a.example": "", "b.example": "false"}
+
+
+@pytest.mark.parametrize("classes", [(), ("traefik",), ("nginx", "traefik")])
+def test_an_ingress_that_no_controller_serves_is_reported_with_its_class(classes):
+    [state] = plan_for(ingress("a/web", "blog.kairos", address="", ingressClassName="nginx"), classes=classes).states
+    assert "the class 'nginx'" in state.problem.message
+    assert "install" not in state.problem.remedy
+
+
+@pytest.mark.parametrize("gateways", [{}, {"default/web": gateway()["default/web"]._replace(addresses=())}])
+def test_a_route_that_no_controller_serves_is_reported_with_the_setting_of_traefik(gateways):
+    [state] = plan_for(routes=[route("shop.kairos")], gateways=gateways).states
+    assert "providers.kubernetesGateway.enabled" in state.problem.remedy

@@ -7,7 +7,7 @@ import { duration, joinNames, sentence, shellCommand, shorten } from "./format.j
 const ROWS = 10, MORE_ROWS = 100; // applications that are shown at first, and that each "Show more" adds
 const IMAGES = 3; // images in one cell
 const SEARCHABLE = 10; // applications above which there is a search box
-const LINK = /^https?:\/\/[a-z\d][a-z\d.-]*\.kairos$/; // another machine reports it, so validate it before it is a link
+const LINK = /^https?:\/\/[a-z\d][a-z\d.-]*$/; // another machine reports it, so validate it before it is a link
 const TONES = new Map([["down", "wrong"], ["ignored", "note"], ["degraded", "note"], ["starting", "forming"], ["unknown", "plain"], ["stopped", "plain"], ["ready", "well"]]);
 const ORDER = [...TONES.keys()];
 const COLUMNS = [...$("app-table").tHead.rows[0].cells].map((cell) => cell.className);
@@ -105,6 +105,7 @@ function wayOf({ me, counts }) {
 }
 
 function link(host, url, way) {
+  if (!host.endsWith(".kairos")) return plainLink(url); // the user's own DNS resolves it
   const follow = (event) => {
     if (event.button > 1 || way === "agent" || (way === "vpn" && !hasToken())) return;
     event.preventDefault();

@@ -43,17 +43,24 @@ class Wanted(NamedTuple):
 
 def parse_wanted(text: str) -> Wanted:
     """Read a name, a host or a URL. A wildcard stands for its host `www`. Raises ValueError."""
-    scheme, authority, path = _split(text.strip())
-    name, _ = split_authority(authority)
+    scheme, _, _ = _split(text.strip())
+    name, path = parse_literally(text)
     is_local = bool(scheme) and name.endswith(LOCAL_SUFFIX)
     if is_local:
         name = name.removesuffix(LOCAL_SUFFIX)
-    if name.startswith("*."):
-        name = "www" + name.removeprefix("*")
     host = name.removesuffix(SUFFIX) + SUFFIX
     is_elsewhere = bool(scheme) and not is_local and "." in name and name != host
     if is_elsewhere or name in LOOPBACK_NAMES or not is_cluster_host(host):
         raise ValueError(f"{text!r} is not a name below {SUFFIX} (examples: shop, https://shop.kairos/cart)")
+    return Wanted(host, path)
+
+
+def parse_literally(text: str) -> Wanted:
+    """Read a host or a URL of any domain, and add no suffix. The host is empty if it is not valid."""
+    _, authority, path = _split(text.strip())
+    host, _ = split_authority(authority)
+    if host.startswith("*."):
+        host = "www" + host.removeprefix("*")
     if path and not path.startswith("/"):
         path = "/" + path
     return Wanted(host, quote(path, safe=_URL_CHARACTERS, errors="replace"))

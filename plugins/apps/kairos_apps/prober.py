@@ -1,0 +1,139 @@
+"""Probes each host from the acting master, at a low rate, and decides which failures are lasting."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from kairos_apps.listing import WORKLOAD_HEALTH, outages_in
+from kairos_apps.probes import Probe, ProbeClient, node_addresses
+from kairos_core import JobHost
+
+TIME_PER_HOST = 3.0
+"""Seconds between two rounds of probes, for each host. A shorter time finds an outage sooner, and costs more CPU."""
+
+MIN_INTERVAL = 120.0
+"""Seconds between two rounds with few hosts. Each probe adds a line to the application's log."""
+
+MAX_INTERVAL = 600.0
+"""Seconds between two rounds with many hosts. An outage is then still reported within 20 minutes."""
+
+FIRST_DELAY = 5.0
+"""Seconds from a host's first ready pod to its first probe. Traefik loads changes every two seconds."""
+
+RETRY = 60.0
+"""Seconds between two probes of a host that fails."""
+
+FAILURES = 3
+"""Failed probes in a row that make an outage."""
+
+STAGGER = 0.25
+"""Seconds after which the next probe starts beside a slow one. This also limits the number of open connections."""
+
+
+@dataclass(slots=True)
+class _Target:
+    probe: Probe
+    due: float
+    scheme: str = "http"
+    failures: int = 0
+    reason: str = ""
+
+
+class Prober:
+    """`changed` gets each host whose `failure_of` has changed."""
+
+    def __init__(self, host: JobHost, changed: Callable[[str], None]) -> None:
+        self._host = host
+        self._changed = changed
+        self._client = ProbeClient()
+        self._targets: dict[str, _Target] = {}
+        self._next_round = -math.inf
+        self._rescheduled = asyncio.Event()
+        self._inherited = self._read_outages()  # these outages continue at the first failure
+
+    def want(self, name: str, probe: Probe | None) -> None:
+        """Set the probe of a host. With None, stop probing it, and forget its failure."""
+        if probe is None:
+            self._targets.pop(name, None)
+        elif name in self._targets and self._targets[name].probe.path == probe.path:
+            self._targets[name].probe = probe
+        else:
+            self._targets[name] = _Target(probe, time.monotonic() + FIRST_DELAY)
+            self._rescheduled.set()
+
+    def failure_of(self, name: str) -> str:
+        """Return how the page of a host keeps failing, or ""."""
+        return self._targets[name].reason if name in self._targets else ""
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                self._rescheduled.clear()
+                if not self._host.is_acting_master:
+                    await self._stand_by()
+                    self._inherited = self._read_outages()
+                await self._start_due_probes(tasks)
+                due = min((each.due for each in self._targets.values()), default=math.inf)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(None if due == math.inf else due - time.monotonic()):
+                        await self._rescheduled.wait()
+
+    async def _stand_by(self) -> None:
+        """Wait until this master acts. Its failures stay for a while, so that the next master can take them over."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RETRY):
+                await self._host.wait_until(lambda: self._host.is_acting_master)
+                return
+        for name, target in self._targets.items():
+            self._targets[name] = _Target(target.probe, time.monotonic())
+            if target.reason:
+                self._changed(name)
+        await self._host.wait_until(lambda: self._host.is_acting_master)
+
+    async def _start_due_probes(self, tasks: asyncio.TaskGroup) -> None:
+        now = time.monotonic()
+        due = [(name, target) for name, target in self._targets.items() if target.due <= now]
+        if not due:
+            return
+        if now >= self._next_round:  # one round for all hosts costs much less CPU time than waking up for each
+            self._next_round = now + min(max(TIME_PER_HOST * len(self._targets), MIN_INTERVAL), MAX_INTERVAL)
+        self._client.nodes = node_addresses(self._host.me, self._host.members())
+        for name, target in due:
+            if self._targets.get(name) is target:
+                target.due = math.inf
+                await asyncio.wait([tasks.create_task(self._probe(name, target))], timeout=STAGGER)
+
+    async def _probe(self, name: str, target: _Target) -> None:
+        began = time.monotonic()
+        if name in self._inherited:
+            self._inherited.remove(name)
+            target.failures = FAILURES
+        # An application may count a GET as a visit, but some hang up on a HEAD. So GET only confirms an outage.
+        outcome = await self._client.request(target.probe, "HEAD", target.scheme)
+        is_lasting = target.failures + 1 >= FAILURES
+        if outcome and outcome.is_failure and is_lasting:
+            outcome = await self._client.request(target.probe, "GET", outcome.scheme)
+        if outcome:
+            target.scheme = outcome.scheme
+            target.failures = target.failures + 1 if outcome.is_failure else 0
+            reason = f"its page {target.probe.path.partition('?')[0]} {outcome}"  # a query may have a secret
+            self._set_reason(name, target, reason if outcome.is_failure and is_lasting else "")
+        target.due = began + RETRY if target.failures else self._next_round
+        self._rescheduled.set()
+
+    def _set_reason(self, name: str, target: _Target, reason: str) -> None:
+        if reason != target.reason:
+            target.reason = reason
+            self._changed(name)
+
+    def _read_outages(self) -> set[str]:
+        """Return the hosts that any master names as down, even an offline one."""
+        masters = self._host.cluster.masters if self._host.cluster else ()
+        entries = (entry for peer, entry in self._host.published(WORKLOAD_HEALTH).items() if peer in masters)
+        return {each.host for entry in entries for each in outages_in(entry) if each.state == "down"}

@@ -1,0 +1,174 @@
+"""Requests one page from the ingress controller, and reads only the status line of the response.
+
+Any user can write an Ingress. So its host is never resolved, and its addresses only choose among the cluster's nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from http import HTTPStatus
+from ipaddress import ip_address
+from typing import NamedTuple
+from urllib.parse import quote
+
+from kairos_apps.backends import Service
+from kairos_apps.proxy.names import first_path
+from kairos_apps.report import ANSWERING, Report
+from kairos_apps.states import HostState
+from kairos_core import Member
+
+PORTS = {"http": 80, "https": 443}
+
+CONNECT_TIMEOUT = 5.0
+"""Seconds to connect to one node, including the TLS handshake."""
+
+ANSWER_TIMEOUT = 35.0
+"""Seconds to wait for the status. Traefik sends 504 after 30 s without a connection, but never for a hung pod."""
+
+MAX_NODES = 3
+"""Nodes that one request tries to connect to."""
+
+AGENT = "kairos-probe"
+"""The User-Agent, and the label that replaces the asterisk of a wildcard host."""
+
+NO_ANSWER = 0
+"""The status of a request that the ingress controller has accepted, but not answered in time."""
+
+_FAILURES = (NO_ANSWER, HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
+_STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])")
+_STATUS_LENGTH = len("HTTP/1.1 200")
+_HOST = re.compile(r"[-a-z0-9]{1,63}(?:\.[-a-z0-9]{1,63})*")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Probe:
+    """A page to request. `addresses` are those of its ingress controller, whose Service has the `node_ports`."""
+
+    host: str
+    path: str = "/"
+    addresses: tuple[str, ...] = ()
+    node_ports: tuple[tuple[int, int], ...] = ()  # (port, node port)
+
+
+class Outcome(NamedTuple):
+    """The result of a request."""
+
+    scheme: str
+    status: int
+
+    @property
+    def is_failure(self) -> bool:
+        return self.status in _FAILURES
+
+    @property
+    def may_be_wrong_scheme(self) -> bool:
+        """True for the answers of a controller that serves the host only with the other scheme."""
+        return self.status == HTTPStatus.NOT_FOUND or (self.scheme == "http" and 300 <= self.status < 400)
+
+    def __str__(self) -> str:
+        if self.status == NO_ANSWER:
+            return f"does not answer within {ANSWER_TIMEOUT:.0f} s"
+        return f"answers with the status {self.status}"
+
+
+def probe_of(state: HostState, report: Report, controllers: Iterable[Service]) -> Probe | None:
+    """Return the probe of a host, or None if it has opted out, or if Kubernetes knows that it cannot answer."""
+    host = state.host.replace("*", AGENT)
+    if state.probe == "false" or report.state not in ANSWERING or not _HOST.fullmatch(host):
+        return None
+    path = state.probe
+    if not path.startswith("/"):
+        path = first_path(replace(report, paths=tuple(each for each in report.paths if each.state in ANSWERING)))
+    ports = (port for each in controllers if set(each.addresses) & set(state.addresses) for port in each.ports)
+    return Probe(
+        host=host,
+        path=quote(path or "/", safe="/?@!$&'()*+,;=:%", errors="replace"),
+        addresses=state.addresses,
+        node_ports=tuple((each.number, each.node_port) for each in ports if each.node_port),
+    )
+
+
+def node_addresses(me: Member, members: Iterable[Member]) -> list[str]:
+    """Return the addresses that may get a request: this master's, and then those of the other online nodes."""
+    if me.address is None:
+        return []
+    found = [me.address]
+    for each in members:
+        is_node = each.cluster == me.cluster and each.role is not None and each.is_in_vpn == me.is_in_vpn
+        if is_node and each.alive and each.address and each.peer != me.peer:
+            parsed = ip_address(each.address)  # without a VPN, this is only what the member says
+            if not (parsed.is_loopback or parsed.is_link_local or parsed.is_unspecified or parsed.is_reserved):
+                found.append(each.address)
+    return found
+
+
+def destinations(probe: Probe, scheme: str, nodes: Sequence[str]) -> list[tuple[str, int]]:
+    """Return where to connect, given `node_addresses`. A controller behind MetalLB is reached at its node port."""
+    port = PORTS[scheme]
+    if listed := [(each, port) for each in nodes if each in probe.addresses]:
+        return listed[:MAX_NODES]
+    return [(own, dict(probe.node_ports).get(port, port)) for own in nodes[:1]]
+
+
+class ProbeClient:
+    """Sends the requests. `nodes` is the result of `node_addresses`."""
+
+    def __init__(self) -> None:
+        self.nodes: Sequence[str] = ()
+
+    async def request(self, probe: Probe, method: str, scheme: str) -> Outcome | None:
+        """Try a scheme, and the other one if needed. Return None if no ingress controller can be reached."""
+        first = await self._request(probe, method, scheme)
+        if first and not first.may_be_wrong_scheme:
+            return first
+        second = await self._request(probe, method, "https" if scheme == "http" else "http")
+        return second or first
+
+    async def _request(self, probe: Probe, method: str, scheme: str) -> Outcome | None:
+        lines = (f"{method} {probe.path} HTTP/1.1", f"Host: {probe.host}", f"User-Agent: {AGENT}", "Connection: close")
+        nodes = self.nodes
+        is_secure = scheme == "https"
+        for address, port in destinations(probe, scheme, nodes):
+            try:
+                async with asyncio.timeout(CONNECT_TIMEOUT):
+                    reader, writer = await asyncio.open_connection(
+                        address,
+                        port,
+                        local_addr=(nodes[0], 0),  # without the VPN's interface, the default route would take it
+                        ssl=self._context if is_secure else None,
+                        server_hostname=probe.host if is_secure else None,
+                    )
+            except OSError:
+                continue
+            try:
+                writer.write("\r\n".join((*lines, "", "")).encode())
+                if (status := await _read_status(reader)) is not None:
+                    return Outcome(scheme, status)
+            finally:
+                writer.transport.abort()  # the body may be endless
+        return None
+
+    @cached_property
+    def _context(self) -> ssl.SSLContext:
+        """Any certificate will do: it may be from a private CA, and the request has no secret."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        return context
+
+
+async def _read_status(reader: asyncio.StreamReader) -> int | None:
+    """Return None if the server hangs up, as it does if it wants a client certificate, or if it speaks no HTTP."""
+    try:
+        async with asyncio.timeout(ANSWER_TIMEOUT):
+            match = _STATUS_LINE.fullmatch(await reader.readexactly(_STATUS_LENGTH))
+    except TimeoutError:
+        return NO_ANSWER
+    except (OSError, EOFError):
+        return None
+    return int(match[1]) if match else None
