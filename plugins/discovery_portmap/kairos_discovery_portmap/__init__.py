@@ -5,6 +5,7 @@ pcp.py  nat_pmp.py          the wire format of each protocol
 client.py                   the state machine for the mappings at one router, without I/O
 gateway.py                  the default gateway, and whether port mapping applies to it and is allowed
 session.py  discovery.py    the drivers: a socket to the router, and the discovery `portmap`
+upnp/                       the fallback for a router that supports neither protocol
 """
 
 from kairos_core import Discovery, Register, hookimpl

@@ -123,6 +123,11 @@ class Client:
         return mapping.external if mapping is not None else None
 
     @property
+    def wanted(self) -> Sequence[InternalPort]:
+        """The ports that need a mapping."""
+        return list(self._mappings)
+
+    @property
     def granted(self) -> Sequence[tuple[InternalPort, Address]]:
         """All ports that the router forwards, with their external addresses."""
         return [(port, at) for port, mapping in self._mappings.items() if (at := mapping.external) is not None]

@@ -58,7 +58,7 @@ class PortmapDiscovery(Discovery):
             return None
         internal = InternalPort(Protocol.UDP, port)
         self._session.want(internal)
-        return self._session.client.external(internal)
+        return self._session.external(internal)
 
     def examine(self) -> Sequence[Finding]:
         if self._objection:
@@ -71,7 +71,7 @@ class PortmapDiscovery(Discovery):
 def _finding(session: Session) -> Finding:
     """Return a `kairos doctor` finding that says whether the router forwards ports, and from which addresses."""
     router = session.gateway.address
-    client = session.client
+    client = session.upnp if session.upnp is not None and session.client.has_rested else session.client
     ports: dict[Address, list[str]] = {}
     for port, external in client.granted:
         ports.setdefault(external, []).append(port.protocol.name)
@@ -100,5 +100,7 @@ def _finding(session: Session) -> Finding:
             subject=str(router),
         )
     if client.has_rested:
-        return Finding("router", Severity.OK, f"{router} forwards no ports: it supports neither PCP nor NAT-PMP")
+        upnp = "UPnP is tried once the network has another site" if session.upnp is None else "it does not answer UPnP"
+        message = f"{router} forwards no ports: it supports neither PCP nor NAT-PMP, and {upnp}"
+        return Finding("router", Severity.OK, message)
     return Finding("router", Severity.OK, f"waiting for {router} to answer the port mapping request")
