@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from kairos_app.control.interface import NodeStatus
 from kairos_app.control.machine_table import MachineTable
 from kairos_app.control.peer_paths import find_paths
+from kairos_app.control.port_forwarding import find_forward
 from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.health.cluster_checks import CLOCK_SKEW, ClusterFacts, configuration_advice, examine
 from kairos_app.health.duplicate_nodes import examine_addresses, examine_copies, examine_namesakes
@@ -18,6 +19,7 @@ from kairos_app.health.etcd_latency import examine_distance, examine_etcd_size
 from kairos_app.health.ledger_usage import ENTRY_NOT_PUBLISHED, examine_refused, quota_warning
 from kairos_app.health.listed_members import examine_listed
 from kairos_app.health.peer_paths import examine_paths
+from kairos_app.health.port_forwarding import PortForward, examine_forward
 from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, left_out
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
@@ -186,11 +188,14 @@ class NodeReport:
             among += tuple(examine_etcd_size(situation))
         among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
         among += tuple(examine_cordons(reported))
-        if unreached := examine_listed(node.listed, time.monotonic()):
+        if node.listed.describe() and (unreached := examine_listed(node.listed, time.monotonic(), self._forward())):
             among += (unreached,)
         rotation = node.enrollment.examine() if node.enrollment else ()
         disks = self._of_disks(situation.name_of(view.me)) if node.kind == "node" else ()
         return (*rotation, *among, *around, *disks, *([quota] if quota else ()), *node.leases.examine())
+
+    def _forward(self) -> PortForward | None:
+        return find_forward(self._node, map(self.state, self.networks))
 
     def _of_disks(self, name: str) -> Sequence[Finding]:
         """Measure on request only. The agent works in these directories anyway, so a hung disk stops it in any case."""
@@ -236,7 +241,7 @@ class NodeReport:
         rest = () if self._is_attached else _findings_of(self.networks)
         paths = find_paths(self._node, map(self.state, self.networks))
         named = ((facts.view.nodes[peer].name, path) for peer, path in paths.items())
-        ways = (*_findings_of(self._node.parts.discoveries), *examine_paths(named))
+        ways = (*_findings_of(self._node.parts.discoveries), *examine_forward(self._forward()), *examine_paths(named))
         return tuple(map(self._named, (verdict, *findings, *rest, *ways, *self._failover.examine())))
 
     def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:

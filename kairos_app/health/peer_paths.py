@@ -17,7 +17,10 @@ MAX_NAMES = 8
 """Maximum number of peers named in one finding; the rest are counted. `kairos status` lists them all."""
 
 _BEHIND_NAT = (Reachability.CONE, Reachability.NAT, Reachability.SYMMETRIC)
-_FORWARD = "enable PCP or NAT-PMP on one of the routers, or forward the UDP ports of Kairos there"
+_FORWARD = (
+    "at a site whose router has a public address, enable UPnP, PCP or NAT-PMP and restart the agent, or forward the "
+    'ports that kairos doctor names there under "port forwarding"'
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ from collections.abc import Container
 from enum import StrEnum
 
 from kairos_core import Address, Finding, Reachability, Severity, keep_old_names
+from kairos_core.model import Command, Remedy
 
 CHECK = "NAT"
 """The name of the finding: `kairos status --verbose` shows it too."""
@@ -17,6 +18,12 @@ VOTES = 16
 AGREEING = 3
 """Consecutive hosts that must report a new address to override all earlier reports. A lower value follows an address
 change sooner, but makes false reports more effective."""
+
+_RELAY = Remedy(
+    "set up a relay, add its HOST:443 to p2p.relays on one node of each site, and restart these agents. To set it up, "
+    "run on a machine with a public address: ",
+    Command("kairos install --relay"),
+)
 
 
 class Nat(StrEnum):
@@ -83,20 +90,22 @@ class AddressReports:
                 "no UDP replies from the Internet, so peers in other networks cannot be found: a firewall blocks UDP, "
                 "or this machine is offline"
             )
-            remedy = "allow outbound UDP to any port. If all nodes are in one LAN, set p2p.disable_dht: true instead"
+            remedy = Remedy(
+                "allow outbound UDP to any port. If all nodes are in one LAN, set p2p.disable_dht: true instead. If "
+                "UDP must stay blocked, ",
+                _RELAY,
+            )
             return Finding(CHECK, Severity.NOTE, message, remedy, code="udp-blocked")
         if nat is Nat.SYMMETRIC:
             message = (
-                f"the external address is {seen.host}, with a different port for each destination (symmetric): peers "
-                "behind a symmetric or strict NAT are reached through a third machine"
+                f"the external address is {seen.host}, with a different port for each destination (symmetric), so "
+                "some sites may have no direct path to this one"
             )
-            return Finding(
-                CHECK,
-                Severity.NOTE,
-                message,
-                f"forward UDP port {port} of the router to this machine",
-                code="symmetric-nat",
+            remedy = Remedy(
+                f"nothing, while all sites answer. Otherwise forward UDP port {port} and the VPN's port at a site "
+                'whose router has a public address; kairos doctor names them there under "port forwarding"'
             )
+            return Finding(CHECK, Severity.NOTE, message, remedy, code="symmetric-nat")
         sentences = {
             Nat.NONE: f"none; the external address {seen} belongs to this machine",
             Nat.SAME: f"the external address is {seen} for all destinations, which allows hole punching",

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Iterable
 from itertools import count
 
 from kairos_testing.lab import delay, dht
@@ -152,6 +153,13 @@ class Site:
             await _run(machine, f"ip route add default via fe80::1 dev {device} metric {metric}")
         if device == "eth0":
             machine.ipv4 = address
+
+    async def forward(self, address: str, ports: Iterable[int]) -> None:
+        """Forward UDP ports of the router to the same ports of an address in its LAN."""
+        for port in ports:
+            await self.router.run(
+                "nft", f"add rule ip router forwarded iifname eth0 udp dport {port} dnat to {address}"
+            )
 
     async def disconnect(self) -> None:
         """Take the router's external IPv4 address away. It also forgets its NAT mappings."""
