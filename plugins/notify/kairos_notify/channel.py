@@ -30,7 +30,7 @@ from kairos_notify.saved_record import SavedRecord
 from kairos_notify.senders import Sender, senders_of, topic_of
 from kairos_notify.tracker import Tracker
 from kairos_notify.turn import Turn
-from kairos_notify.wording import Background, is_about_machine
+from kairos_notify.wording import Background, failed_peers
 
 TAKE_OVER = 90.0
 """Seconds that a sender gives each earlier one. That covers the offset between their checks, and a slow delivery."""
@@ -324,8 +324,8 @@ class Channel:
 
     async def _background_of(self, update: Update) -> Background:
         periods = dict(self._periods.known)
-        peers = [each.problem.peer for each in (*update.opened, *update.ongoing) if is_about_machine(each.problem)]
-        if not peers or self._sample.is_cut_off:
+        peers = [it for each in (*update.opened, *update.ongoing) for it in failed_peers(each.problem, self._sample)]
+        if not peers:
             return Background(periods=periods)
         from kairos_notify.effects import find_effects  # noqa: PLC0415 - a worker needs no Kubernetes client otherwise
 

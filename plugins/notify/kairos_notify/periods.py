@@ -25,15 +25,17 @@ class Periods:
 
     def __init__(self) -> None:
         self.known: dict[Key, Period] = {}
+        self._first_seen: dict[Key, int] = {}  # a track outlasts the pauses of a problem that keeps coming back
 
     def observe(self, tracks: Mapping[Key, Track], told: Iterable[Told], unix_now: int) -> None:
         """Take in the tracks after a sample."""
         reported = {each.problem.key for each in told}
+        self._first_seen = {key: self._first_seen.get(key, unix_now) for key in tracks}
         known = {}
         for key, track in tracks.items():
             began = self.known.get(key, Period()).began
-            if key not in reported and not (began and track.bad):
-                began = unix_now
+            if key not in reported:
+                began = self._first_seen[key] if track.is_flapping else unix_now - int(track.bad)
             known[key] = Period(began, unix_now - int(track.good) if track.good else 0)
         self.known = known
 

@@ -7,9 +7,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
+from kairos_core import Cause
 from kairos_notify.decisions import Update
 from kairos_notify.periods import Period
-from kairos_notify.problems import CUT_OFF, OFFLINE, Key, Problem, shortened
+from kairos_notify.problems import CUT_OFF, NOT_READY, OFFLINE, Key, Problem, shortened
 from kairos_notify.samples import Sample
 
 DAY = 86400
@@ -79,16 +80,24 @@ def format_clock(unix_time: int, age: int = 0) -> str:
     return datetime.fromtimestamp(unix_time, UTC).strftime(form)
 
 
-def is_about_machine(problem: Problem) -> bool:
-    """Return True if a problem's subject is a machine as a whole."""
-    return bool(problem.machine) and problem.subject == problem.machine
+def failed_peers(problem: Problem, sample: Sample) -> list[str]:
+    """Return the machines whose pods a problem may have stopped."""
+    machines = sample.machines.values()
+    if problem.code == CUT_OFF:  # this is also how a master sees the loss of its only worker
+        return [each.peer for each in machines if not each.is_online]
+    if problem.code in (OFFLINE, NOT_READY):
+        return [problem.peer]
+    if problem.kind.cause is Cause.ANY_PROBLEM:
+        return [each.peer for each in machines if each.name == problem.subject]
+    return []
 
 
 def paragraphs_of(update: Update, sample: Sample, background: Background, unix_now: int) -> Iterator[Paragraph]:
     """Yield a paragraph for each problem, the bad news first."""
     for state, told in (("open", update.opened), ("ongoing", update.ongoing)):
         for each in told:
-            yield _bad_news(each.problem, state, background, unix_now)
+            effects = (it for peer in failed_peers(each.problem, sample) for it in background.effects.get(peer, ()))
+            yield replace(_bad_news(each.problem, state, background, unix_now), effects=tuple(effects))
     for each in update.resolved:
         problem = each.problem
         headline, *lines = _good_news(problem, sample)
@@ -115,7 +124,6 @@ def _bad_news(problem: Problem, state: str, background: Background, unix_now: in
         text=problem.message,
         headline=f"Still open: {headline}" if state == "ongoing" else headline,
         lines=tuple(lines),
-        effects=tuple(background.effects.get(problem.peer, ())) if is_about_machine(problem) else (),
         remedy=problem.remedy,
     )
 

@@ -38,7 +38,8 @@ def test_the_largest_entries_fit_into_the_ledger():
     versions = {f"{number:52}": 1 << 34 for number in range(MAX_VERSIONS)}
     record = read_record({"open": rows, "versions": versions, "waits": [1 << 34] * 100})
     assert len(record.open) == MAX_OPEN
-    assert len(msgpack.packb(record.to_entry() | {"failure": ["r" * 200, "t" * 16, 1 << 34]})) < ENTRY_LIMIT
+    own = {"failure": ["r" * 200, "t" * 16, 1 << 34], "since": [1 << 34] * MAX_OPEN, "daily_limit": 1 << 34}
+    assert len(msgpack.packb(record.to_entry() | own)) < ENTRY_LIMIT
 
     report = Report({}, 0)
     for _ in range(5):

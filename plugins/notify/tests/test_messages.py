@@ -12,12 +12,14 @@ from kairos_notify.destinations import Destination, Format
 from kairos_notify.effects import effects_in, effects_of
 from kairos_notify.messages import Origin, message_of, request_for
 from kairos_notify.periods import Period, Periods
-from kairos_notify.problems import OFFLINE, Problem, read_problem
+from kairos_notify.problems import CUT_OFF, OFFLINE, Problem, read_problem
 from kairos_notify.quota import MAX_DELAY, current_delay, read_quota
 from kairos_notify.records import Record, Told
 from kairos_notify.samples import Machine, Sample
+from kairos_notify.tracker import Track
 from kairos_notify.wording import Background
 
+from kairos_core import Cause, FindingKind
 from kairos_sdk.kubernetes.pods import read_pod
 
 NOW = 1800000000  # 08:00 UTC
@@ -47,6 +49,26 @@ def test_a_loss_has_a_short_title_then_the_effect_the_time_what_has_moved_and_th
         "To fix it: restart it",
     ]
     assert [each["text"] for each in message.problems] == [third.message] * 2
+
+
+@pytest.mark.parametrize(
+    "problem",
+    [
+        Problem(code="failed", subject="node-3", declared=FindingKind("failed", cause=Cause.ANY_PROBLEM)),
+        Problem(code=CUT_OFF, subject="node-1", peer="1", machine="node-1"),
+    ],
+)
+def test_a_failed_kubernetes_and_a_master_that_is_left_alone_also_say_what_has_moved(problem):
+    sample = Sample(machines={"3": Machine(peer="3", name="node-3", state="unknown")})
+    background = Background(effects={"3": [("moved", "web/shop")]})
+    assert "Moved: web/shop" in message_of(Update(opened=(Told(problem),)), sample, ORIGIN, background).text
+
+
+def test_only_a_problem_that_keeps_coming_back_dates_from_its_first_occurrence():
+    periods = Periods()
+    for count, began in enumerate([NOW, NOW + 600, NOW]):
+        periods.observe({SHOP.key: Track(problem=SHOP, is_present=True, earlier_count=count)}, [], NOW + 600 * count)
+        assert periods.known[SHOP.key].began == began
 
 
 def test_late_good_news_says_when_the_problem_was():
