@@ -203,6 +203,7 @@ class KubeVip(Settings):
         default=None, description="Interface for the elastic IP; unset: the LAN interface."
     )
     manifest_url: OptionalText = setting(default=None, description="Manifest to deploy instead of the built-in one.")
+    manifest_sha256: OptionalText = setting(default=None, description="SHA-256 that this manifest must have.")
     static_pod: bool = setting(default=False, description="Run kube-vip as a static pod instead of a DaemonSet.")
     version: OptionalText = setting(default=None, description="Version of kube-vip.")
     image: OptionalText = setting(default=None, description="Container image of kube-vip, without its version.")

@@ -34,6 +34,8 @@ def config_warnings(config: CloudConfig, root: YamlNode) -> Iterator[str]:
             yield "p2p.dynamic_roles has no effect: a role stays with its node until `kairos role set` changes it."
     if config.kubevip.enable and config.kubevip.eip is None:
         yield "kubevip.enable is true, but there is no elastic IP: kube-vip stays off. Set kubevip.eip."
+    if config.kubevip.manifest_sha256 and not config.kubevip.manifest_url:
+        yield "kubevip.manifest_sha256 has no effect without kubevip.manifest_url."
     yield from overlap_warnings(config)
     yield from _tunnel(config, root)
     yield from _node_names(config)

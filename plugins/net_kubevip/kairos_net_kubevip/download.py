@@ -24,16 +24,17 @@ TIMEOUT = 20.0
 _ADVICE = "Check kubevip.manifest_url, or leave it empty for the built-in manifest"
 
 
-async def fetch_manifest(url: str, directory: Path) -> str:
+async def fetch_manifest(url: str, directory: Path, digest: str = "") -> str:
     """Return the manifest at an https, http or file URL, or the saved copy if the download fails.
 
-    The copy is kept in `directory`. Raises NetworkError if the download fails and there is no copy.
+    The copy is kept in `directory`. With a `digest`, only a download or a copy with that SHA-256 counts.
+    Raises NetworkError if the download fails and there is no copy.
     """
     kept = directory / f"kubevip-manifest-{sha256(url.encode()).hexdigest()[:16]}.yaml"
     try:
-        text = _checked(_without_query(url), await asyncio.to_thread(_read, url))
+        text = _checked(_without_query(url), await asyncio.to_thread(_read, url), digest)
     except NetworkError as error:
-        if not kept.exists():
+        if not kept.exists() or digest not in ("", sha256(kept.read_bytes()).hexdigest()):
             raise
         log.warning("%s. Using the saved copy: %s", error, kept)
         return kept.read_text()
@@ -57,7 +58,12 @@ def _read(url: str) -> bytes:
         raise NetworkError(f"cannot fetch the manifest {_without_query(url)}: {error.reason}. {_ADVICE}") from None
 
 
-def _checked(url: str, data: bytes) -> str:
+def _checked(url: str, data: bytes, digest: str) -> str:
+    if digest and (actual := sha256(data).hexdigest()) != digest:
+        raise NetworkError(
+            f"the file at {url} has the SHA-256 {actual}, but kubevip.manifest_sha256 is {digest}. If you trust the "
+            "file, change that setting"
+        )
     try:
         text = data.decode()
         documents = [one for one in load_yaml_documents(text) if one is not None]

@@ -99,7 +99,8 @@ class KubeVip(Network):
             return manifests_of(self._settings, interface)
         from kairos_net_kubevip.download import fetch_manifest  # noqa: PLC0415 - rarely needed, and slow to import
 
-        return manifests_of(self._settings, interface, await fetch_manifest(url, host.state_directory))
+        downloaded = await fetch_manifest(url, host.state_directory, self._settings.manifest_sha256)
+        return manifests_of(self._settings, interface, downloaded)
 
 
 async def _require_free(ip: Ip, interface: str) -> None:

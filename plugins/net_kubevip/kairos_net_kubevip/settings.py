@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Annotated, Any, ClassVar
@@ -36,6 +37,12 @@ def _is_fetchable(value: str) -> str:
     return value
 
 
+def _is_digest(value: str) -> str:
+    if value and not re.fullmatch(r"[0-9a-fA-F]{64}", value):
+        raise ValueError("expected 64 hexadecimal digits, as sha256sum prints them")
+    return value.lower()
+
+
 def _are_fields(value: dict[str, Any]) -> dict[str, Any]:
     environment_of(value)
     return value
@@ -60,6 +67,9 @@ class KubeVipSettings(Settings):
     interface: _Text = setting(default="", description="The interface that carries the eip. Detected if empty.")
     manifest_url: Annotated[_Text, After(_is_fetchable)] = setting(
         default="", description="https, http or file URL of a manifest to use instead of the built-in RBAC."
+    )
+    manifest_sha256: Annotated[_Text, After(_is_digest)] = setting(
+        default="", description="The SHA-256 that the file at manifest_url must have. Not checked if empty."
     )
     static_pod: bool = setting(default=False, description="Run a static Pod on each master instead of a DaemonSet.")
     version: Annotated[_Text, After(lambda value: value or VERSION)] = setting(

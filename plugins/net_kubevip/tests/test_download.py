@@ -1,6 +1,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -67,3 +68,13 @@ async def test_an_oversized_manifest_is_rejected(tmp_path: Path) -> None:
     async with server(b"#" * (download.MAX_SIZE + 1)) as url:
         with pytest.raises(NetworkError, match="larger than 1 MB"):
             await fetch_manifest(url, tmp_path)
+
+
+async def test_only_a_download_or_a_copy_with_the_pinned_digest_is_used(tmp_path: Path) -> None:
+    source = tmp_path / "mine.yaml"
+    digest = sha256(MANIFEST.encode()).hexdigest()
+    for content in (MANIFEST, "kind: Changed\n"):
+        source.write_text(content)
+        assert await fetch_manifest(source.as_uri(), tmp_path, digest) == MANIFEST
+    with pytest.raises(NetworkError, match=r"but kubevip\.manifest_sha256 is a{64}"):
+        await fetch_manifest(source.as_uri(), tmp_path, "a" * 64)

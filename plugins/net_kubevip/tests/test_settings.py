@@ -39,3 +39,9 @@ def test_loading_the_configuration_rejects_an_unknown_kube_vip_field() -> None:
 
 def test_a_password_in_the_configuration_is_not_shown_in_its_repr() -> None:
     assert "hunter2" not in repr(KubeVipSettings(config={"bgpPeerConfig": {"password": "hunter2"}}))
+
+
+def test_the_digest_of_a_manifest_has_64_digits_in_either_case() -> None:
+    assert KubeVipSettings.checked({"manifest_sha256": "AB" * 32}).manifest_sha256 == "ab" * 32
+    with pytest.raises(ValidationError, match="64 hexadecimal digits"):
+        KubeVipSettings.checked({"manifest_sha256": "ab"})
