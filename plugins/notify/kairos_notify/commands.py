@@ -227,9 +227,8 @@ def _describe_addition(destination: Destination, row: Document) -> None:
         click.echo(f"If the whole cluster is silent for {format_duration(row['silence_after'])}, ntfy tells you.")
         if row["silence_after"] > destination.silence:
             click.echo(
-                f"Warning: that is later than --silence-after, because this server allows {row['daily_limit']} "
-                "messages a day, and each sign of life counts. For a faster alarm, add a destination with --format "
-                "heartbeat.",
+                f"Warning: --silence-after was extended, because this server allows {row['daily_limit']} messages a "
+                "day, and each sign of life counts. For a faster alarm, add a destination with --format heartbeat.",
                 err=True,
             )
     elif destination.silence:
