@@ -68,8 +68,8 @@ _EXPORTS = {
     "kairos_core.kubernetes.node_pods": "NodePods",
     "kairos_core.kubernetes.objects": "ClusterObjects has_fields",
     "kairos_core.model": (
-        "API_PORT Address AddressRange Attachment Cause EngineState EngineStatus Finding FindingKind Inbound Join "
-        "Manifest NodePlan PeerId PodNetworks Preview Reachability Role Severity Step StepKind"
+        "API_PORT Address AddressRange Attachment EngineState EngineStatus Finding Inbound Join Manifest NodePlan "
+        "PeerId PodNetworks Preview Reachability Role Severity Step StepKind"
     ),
     "kairos_core.net.drops": "Drop",
     "kairos_core.net.guest_access": "GuestAccess read_guests write_guests",

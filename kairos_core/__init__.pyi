@@ -112,11 +112,9 @@ from kairos_core.model import API_PORT as API_PORT
 from kairos_core.model import Address as Address
 from kairos_core.model import AddressRange as AddressRange
 from kairos_core.model import Attachment as Attachment
-from kairos_core.model import Cause as Cause
 from kairos_core.model import EngineState as EngineState
 from kairos_core.model import EngineStatus as EngineStatus
 from kairos_core.model import Finding as Finding
-from kairos_core.model import FindingKind as FindingKind
 from kairos_core.model import Inbound as Inbound
 from kairos_core.model import Join as Join
 from kairos_core.model import Manifest as Manifest

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Self, TypeVar
 from kairos_core.errors import EngineError
 from kairos_core.settings import SecretStr
 
-__all__ = ["Command", "Remedy"]  # the other public names are exported by `kairos_core`
+__all__ = ["Cause", "Command", "FindingKind", "Remedy"]  # the other public names are exported by `kairos_core`
 
 API_PORT = 6443
 """The default port of the Kubernetes API, through which nodes join. An engine may use another."""

@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from kairos_core import Cause, Engine, Finding, FindingKind, Severity
-from kairos_core.model import Command, Remedy
+from kairos_core import Engine, Finding, Severity
+from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_sdk.text import format_size
 
 __all__ = ["DiskCheck", "DiskSpace", "measure_disks", "node_directories"]

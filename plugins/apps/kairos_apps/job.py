@@ -23,20 +23,9 @@ from kairos_apps.listing import (
     responsible_master,
 )
 from kairos_apps.settings import AppSettings
-from kairos_core import (
-    Cause,
-    ControlError,
-    EngineState,
-    Finding,
-    FindingKind,
-    Job,
-    JobHost,
-    PeerService,
-    Severity,
-    Stream,
-)
+from kairos_core import ControlError, EngineState, Finding, Job, JobHost, PeerService, Severity, Stream
 from kairos_core.host.lan_addresses import lan_addresses
-from kairos_core.model import Command, Remedy
+from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_sdk.text import clean
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import Finding, FindingKind, JobHost, KairosError, Metric, Severity, Stream
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, JobHost, KairosError, Metric, Severity, Stream
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_images.catalog import CURRENT, Image, distinct, read_images
 from kairos_images.fetcher import Fetcher
 from kairos_images.masters import ask_masters, pull_findings

@@ -17,7 +17,6 @@ from kairos_core import (
     Address,
     ClusterObjects,
     Finding,
-    FindingKind,
     JobHost,
     KairosError,
     Member,
@@ -25,7 +24,7 @@ from kairos_core import (
     interface_addresses,
     netlink,
 )
-from kairos_core.model import Command, Remedy
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_names.applications import application_records
 from kairos_names.coredns import OWNER, CoreDns, configure, server_block
 from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError

@@ -7,8 +7,8 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import Finding, FindingKind, Severity, VpnSettings, is_lan_interface, netlink
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, Severity, VpnSettings, is_lan_interface, netlink
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_net_vpn.wireguard.spec import OVERHEAD
 from kairos_sdk.overlay.attachment import check_net_admin, check_pool, check_vpn_port
 from kairos_sdk.overlay.lan import Lan

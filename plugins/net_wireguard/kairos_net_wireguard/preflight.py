@@ -6,8 +6,8 @@ import platform
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import Finding, FindingKind, Severity, VpnSettings
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, Severity, VpnSettings
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.engine.kernel_checks import installed_modules
 from kairos_sdk.overlay.attachment import check_net_admin, check_vpn_port
 

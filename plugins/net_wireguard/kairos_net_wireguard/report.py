@@ -10,7 +10,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from kairos_core import Finding, FindingKind, Prefix, Severity
+from kairos_core import Finding, Prefix, Severity
+from kairos_core.model import FindingKind
 from kairos_net_wireguard.kernel_state import SILENT_AFTER, KernelPeer, KernelState
 from kairos_net_wireguard.roster import WantedPeer
 

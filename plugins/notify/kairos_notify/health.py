@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from kairos_core import Cause, Finding, FindingKind, JobHost, Severity
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, JobHost, Severity
+from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_notify.destinations import Destination, Format, destinations_of
 from kairos_notify.naming import NAME
 from kairos_notify.problems import REPORTED

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kairos_core import Cause, FindingKind
+from kairos_core.model import Cause, FindingKind
 
 _DELAYS = {
     "kubernetes-failed": 300,

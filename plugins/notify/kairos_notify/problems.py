@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kairos_core import Cause, FindingKind
+from kairos_core.model import Cause, FindingKind
 from kairos_notify import older_agents
 from kairos_sdk.text import clean
 

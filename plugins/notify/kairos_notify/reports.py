@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from kairos_core import FindingKind
+from kairos_core.model import FindingKind
 from kairos_notify.problems import Problem, read_problem
 from kairos_sdk.findings import with_details
 

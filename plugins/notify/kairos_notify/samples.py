@@ -6,8 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kairos_core import Cause, FindingKind
-from kairos_core.model import Command, Remedy
+from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_notify.problems import CUT_OFF, Key, Problem, read_problem
 from kairos_notify.reports import problems_in, texts_in
 

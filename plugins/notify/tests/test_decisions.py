@@ -11,7 +11,8 @@ from kairos_notify.samples import Machine, View, sample_of
 from kairos_notify.tracker import Tracker
 
 from kairos_app.api.schema import finding_document
-from kairos_core import Cause, Finding, FindingKind, Severity
+from kairos_core import Finding, Severity
+from kairos_core.model import Cause, FindingKind
 
 STEP = 30
 NAMES = ("a", "b", "c")

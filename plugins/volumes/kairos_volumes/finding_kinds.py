@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kairos_core import FindingKind
+from kairos_core.model import FindingKind
 
 LOST = FindingKind("volume-lost", delay=900)
 SWITCH_ABANDONED = FindingKind("volume-switch-abandoned", delay=900)

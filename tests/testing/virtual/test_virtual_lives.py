@@ -60,7 +60,7 @@ def test_a_traceback_in_the_log_of_an_agent_fails_a_life(runner):
 
 
 async def a_life_whose_senders_wait_too_long(lab):
-    with mock.patch("kairos_notify.problems.OPEN_AFTER", 600.0):
+    with mock.patch("kairos_notify.problems.Problem.delay", 600.0):
         return await play_in(await new_world(lab, 1, is_verbose=False), 1, moves("lasting-power-cut:1"))
 
 

@@ -14,7 +14,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-from kairos_core import Address, DiscoveryHost, Finding, FindingKind, NetworkError, PeerId, ProtocolError, Severity
+from kairos_core import Address, DiscoveryHost, Finding, NetworkError, PeerId, ProtocolError, Severity
+from kairos_core.model import FindingKind
 from kairos_discovery_relay.client.credentials import Credentials
 from kairos_discovery_relay.client.datagrams import DatagramForwarder, bind_to_loopback
 from kairos_discovery_relay.client.health_probes import HealthProbes, is_probe

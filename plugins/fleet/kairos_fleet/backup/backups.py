@@ -10,7 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kairos_core import Finding, FindingKind, KairosError, PeerId, Severity, Stream, is_signed_by, safe_name
+from kairos_core import Finding, KairosError, PeerId, Severity, Stream, is_signed_by, safe_name
+from kairos_core.model import FindingKind
 from kairos_fleet.backup.health import GRACE, Health
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.record import Listed, Record, request_to_sign

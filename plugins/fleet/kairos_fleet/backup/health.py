@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from kairos_core import Finding, FindingKind, Metric, Severity
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, Metric, Severity
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_fleet.backup.record import Record
 from kairos_sdk.text import format_age
 

@@ -11,7 +11,8 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from kairos_core import Certificates, EngineState, Finding, FindingKind, JobHost, KairosError, Metric, Severity
+from kairos_core import Certificates, EngineState, Finding, JobHost, KairosError, Metric, Severity
+from kairos_core.model import FindingKind
 from kairos_fleet.certificates import renewal_window
 from kairos_fleet.certificates.renewal_window import DAY, expiry_of
 from kairos_fleet.errors import FleetError, disk_errors

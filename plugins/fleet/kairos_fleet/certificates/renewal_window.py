@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 
-from kairos_core import Cause, Certificate, Finding, FindingKind, Metric, Severity, keep_old_names
-from kairos_core.model import Command, Remedy
+from kairos_core import Certificate, Finding, Metric, Severity, keep_old_names
+from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_fleet.inventory.certificate_expiry import LATEST, Expiry
 
 DAY = 86400

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from kairos_core import Cause, Finding, FindingKind, Metric, Severity
-from kairos_core.model import Command
+from kairos_core import Finding, Metric, Severity
+from kairos_core.model import Cause, Command, FindingKind
 from kairos_sdk.text import format_size
 
 LOW = 0.8

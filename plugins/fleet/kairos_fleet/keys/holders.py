@@ -7,7 +7,8 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
-from kairos_core import EngineState, Finding, FindingKind, KairosError, PeerId, Role, Severity, safe_name
+from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity, safe_name
+from kairos_core.model import FindingKind
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.masters import NEVER
 from kairos_fleet.restore_requests import PREFIX, Request, Task

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from kairos_core import Cause, Finding, FindingKind, JobHost, Metric, Role, Severity, safe_name
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, JobHost, Metric, Role, Severity, safe_name
+from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.mirror import has_mirror
 from kairos_fleet.backup.record import Record

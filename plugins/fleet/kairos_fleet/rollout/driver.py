@@ -12,8 +12,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import Cause, EngineState, Finding, FindingKind, JobHost, KairosError, PeerId, Severity, safe_name
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity, safe_name
 from kairos_core.interfaces.job import Activity
+from kairos_core.model import Cause, FindingKind
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_padded
 from kairos_fleet.rollout import cordons, lock, rules

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
-from kairos_core import Cause, Finding, FindingKind, PeerId, Severity
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, PeerId, Severity
+from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import Phase, Progress, Step, Turn
 from kairos_fleet.rollout.view import (

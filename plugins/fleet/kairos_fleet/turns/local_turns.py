@@ -8,9 +8,9 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
-from kairos_core import EngineState, Finding, FindingKind, JobHost, KairosError, PeerId, Severity
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity
 from kairos_core.interfaces.job import Activity, ActivityState
-from kairos_core.model import Command, Remedy
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import Phase

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
-from kairos_core import Finding, FindingKind, Severity
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, Severity
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_net_vpn.records.drops import VpnDrop
 
 SESSION_GRACE = 15.0

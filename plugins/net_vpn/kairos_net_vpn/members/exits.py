@@ -15,7 +15,6 @@ from typing import Any
 from kairos_core import (
     DEFAULT_ROUTES,
     Finding,
-    FindingKind,
     NetworkError,
     NetworkHost,
     PeerId,
@@ -24,7 +23,7 @@ from kairos_core import (
     netlink,
     unknown_name_message,
 )
-from kairos_core.model import Command, Remedy
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_net_vpn.host import exit_rules, masquerade
 from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of

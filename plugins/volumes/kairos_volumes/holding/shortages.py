@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-from kairos_core import Finding, FindingKind, JobHost, Member, Severity, safe_name
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, JobHost, Member, Severity, safe_name
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.text import clean
 from kairos_volumes.outside_claims import current_claims
 from kairos_volumes.record import CLAIM

@@ -13,8 +13,8 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kairos_core import Finding, FindingKind, JobHost, Metric, PeerId, Severity, safe_name
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, JobHost, Metric, PeerId, Severity, safe_name
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.text import clean, format_age
 from kairos_volumes.record import CLAIM
 from kairos_volumes.topics import OFFSITE, is_node, is_online

@@ -12,8 +12,8 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import Finding, FindingKind, PeerId, Severity, sync_to_disk
-from kairos_core.model import Command, Remedy
+from kairos_core import Finding, PeerId, Severity, sync_to_disk
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory
 from kairos_sdk.host.trees import delete_tree
