@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
-from kairos_core import Cause
+from kairos_core.model import Cause
 from kairos_notify.decisions import Update
 from kairos_notify.periods import Period
 from kairos_notify.problems import CUT_OFF, NOT_READY, OFFLINE, Key, Problem, shortened

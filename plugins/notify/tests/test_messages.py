@@ -19,7 +19,7 @@ from kairos_notify.samples import Machine, Sample
 from kairos_notify.tracker import Track
 from kairos_notify.wording import Background
 
-from kairos_core import Cause, FindingKind
+from kairos_core.model import Cause, FindingKind
 from kairos_sdk.kubernetes.pods import read_pod
 
 NOW = 1800000000  # 08:00 UTC
