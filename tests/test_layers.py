@@ -29,7 +29,7 @@ PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 LAYERS = {
     "kairos_core": "errors version deprecation settings model older_agents yaml net crypto ledger gossip trust "
     "config interfaces hookspecs cluster health node system host kubernetes registry runtime agent",
-    "kairos_sdk": "errors text findings offsite_settings system host peers kernel firewall overlay service "
+    "kairos_sdk": "errors text findings offsite_settings system host peers probing kernel firewall overlay service "
     "blobs offsite datastore kubernetes engine",
     "kairos_app": "health kubeconfig load_balancer doctor install control api cli builtin",
 }
@@ -53,7 +53,13 @@ PURE = {
     *("kairos_app.health", "kairos_app.kubeconfig"),
 }
 PURE_OVERLAY = ("entries", "guests", "pods", "subnets", "topology", "ula")
-PURE_MODULES = ("forward/wire.py", "engine/release_names.py", *(f"overlay/{name}.py" for name in PURE_OVERLAY))
+PURE_PROBING = ("requests", "schedule", "view", "wire")
+PURE_MODULES = (
+    *(f"probing/{name}.py" for name in PURE_PROBING),
+    "forward/wire.py",
+    "engine/release_names.py",
+    *(f"overlay/{name}.py" for name in PURE_OVERLAY),
+)
 """Pure modules in packages that do I/O."""
 
 IMPURE = {

@@ -63,6 +63,7 @@ class RootlessMember:
             "network_token": p2p.network_token.get_secret_value(),
             "network_id": p2p.network_id,
             "disable_dht": p2p.disable_dht,
+            **({} if p2p.nat_probing else {"nat_probing": False}),
             **({"operator": str(p2p.operator)} if p2p.operator else {}),
             **{name: addresses for name, addresses in seeds.items() if addresses},
         }

@@ -335,15 +335,16 @@ class Node:
             works.append(publish_reach(self.driver, [each for each, _ in self.parts.networks], self.reconciler.look))
             works.append(publish_master_report(self.driver, self.reconciler, self._stale_cordons, self._expired))
         works += [each.run() for each in (self.reconciler.engine, self.reconciler.expeller) if each is not None]
+        send = self.parts.transport.send
         shared = SharedResources(
-            self._host, self.parts.transport.send, sessions.knock, self._state.path, self._set_external_address
+            self._host, send, sessions.knock, self._state.path, self._set_external_address, sessions=sessions
         )
         beacon = NodeDiscoveryHost(
             self._keyring, self.driver, self.port, sessions.found, shared, around=self._callbacks
         )
         works += [self._discover(name, found, beacon) for name, found in self.parts.discoveries.items()]
         seeds = assembly.network_block(self.config).peers
-        return [*works, self._dial_seeds(seeds, sessions)]
+        return [*works, sessions.dial_seeds(seeds, DISCOVER_AGAIN)]
 
     async def _sync_nodes(self) -> None:
         """Once this machine is a master, keep the Kubernetes Nodes in step with the members."""
@@ -417,12 +418,6 @@ class Node:
                 if self.discovery_errors.get(name) != reason:
                     logger.warning("%s", reason, exc_info=is_bug)
                 self.discovery_errors[name] = reason
-            await asyncio.sleep(DISCOVER_AGAIN)
-
-    async def _dial_seeds(self, seeds: tuple[Address, ...], sessions: Sessions) -> None:
-        while seeds:
-            for address in seeds:
-                sessions.found(address)
             await asyncio.sleep(DISCOVER_AGAIN)
 
     def _wait_again(self) -> None:

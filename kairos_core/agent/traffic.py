@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 
@@ -144,6 +145,7 @@ class MeteredTransport(Transport):
 
     def __init__(self, transport: Transport, meter: Meter) -> None:
         self.can_relay = transport.can_relay
+        self.can_add_paths = transport.can_add_paths
         self._transport = transport
         self._meter = meter
 
@@ -153,6 +155,9 @@ class MeteredTransport(Transport):
     def send(self, datagram: bytes, destination: Address) -> None:
         self._meter.count("datagrams", destination, sent=len(datagram))
         self._transport.send(datagram, destination)
+
+    def add_path(self, udp: socket.socket, remote: Address) -> Callable[[], None]:
+        return self._transport.add_path(udp, remote)
 
     async def connect(self, address: Address) -> Stream:
         return _MeteredStream(await self._transport.connect(address), self._meter)

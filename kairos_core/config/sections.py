@@ -163,6 +163,9 @@ class P2P(Settings):
         default=False,
         description="Send less while idle, for a link that is paid by volume; failures are noticed later (extension).",
     )
+    nat_probing: bool = setting(
+        default=True, description="Probe for a direct path through a symmetric NAT, if hole punching fails (extension)."
+    )
     auto: Auto = setting(default_factory=Auto, description="Automatic roles.")
     dynamic_roles: bool = setting(default=False, description="Has no effect; accepted for compatibility.")
     peers: tuple[Seed, ...] = setting(default=(), description="Static peer addresses, as HOST:PORT (extension).")

@@ -187,6 +187,7 @@ class FailureDetector:
         member = self._table.by_tag(reached.tag)
         if member is None or member.probe is None or member.probe[0] != reached.nonce:
             raise ProtocolError(Drop.REPLAYED, "reached")
+        member.is_direct = False
         self.saw(member, None, now, reached.incarnation)
 
     def receive_updates(self, items: tuple[MembershipUpdate, ...], now: float) -> None:

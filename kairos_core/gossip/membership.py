@@ -80,6 +80,7 @@ class MemberState:
     is_metered: bool = field(default=False, kw_only=True)  # its entry asks for fewer probes; see `metered_probes`
     last_source: Address | None = field(default=None, kw_only=True)  # the last address that worked
     published: tuple[Address, ...] = field(default=(), kw_only=True)  # in its latest entry
+    is_direct: bool = field(default=False, kw_only=True)  # its last answer came without a relay or a helper
 
     def took(self, seconds: float) -> None:
         """Update the peer's round-trip time with a new measurement.
@@ -130,7 +131,8 @@ class MemberState:
         if address.is_detour and now < self.direct_at + PROOF:
             self.learn([address])
             return
-        if not address.is_detour:
+        self.is_direct = not address.is_detour
+        if self.is_direct:
             self.direct_at = now
         self.last_source = address
         if self.address != address:
@@ -252,6 +254,7 @@ class Membership:
         elif was_alive and not member.alive:
             del self._ring[bisect_left(self._ring, member.tag)]
         if life is Life.DEAD:
+            member.is_direct = False
             self.dead[member.peer] = member
         else:
             self.dead.pop(member.peer, None)

@@ -170,6 +170,11 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
         return False
 
     @property
+    def is_bridge(self) -> bool:
+        """True in `kairos bridge`, which comes and goes."""
+        return False
+
+    @property
     def external_address(self) -> Address | None:
         """The external address of the node's own socket, if known. `changes` yields when it changes."""
         return None

@@ -38,6 +38,10 @@ class ExternalAddressSource:
         """Return the kind of NAT or firewall in front of the node's socket, or None if unknown. Returns quickly."""
         return None
 
+    def probing_host(self) -> str | None:
+        """Return the node's public IPv4 address if NAT probing is enabled and there are other sites. Cheap."""
+        return None
+
     def mapped(self, port: int) -> Address | None:
         """Return the external address that the router forwards to a local UDP port, or None.
 
@@ -96,6 +100,11 @@ class DiscoveryResources:
     def live_peers(self) -> frozenset[PeerId]:
         """The peers that answer, directly or through a relay. Cheap."""
         return frozenset()
+
+    @property
+    def direct_peers(self) -> Mapping[PeerId, Address]:
+        """The live peers whose last answer needed no relay, and its source address."""
+        return {}
 
     @property
     def lost_peers(self) -> frozenset[PeerId]:
@@ -163,6 +172,18 @@ class DiscoveryResources:
 
         None withdraws the address: it is no longer observed, or each remote host sees a different port.
         """
+
+    @property
+    def can_add_paths(self) -> bool:
+        """True if the node's transport supports `add_path`."""
+        return False
+
+    def add_path(self, udp: socket.socket, remote: Address) -> Callable[[], None]:
+        """Give the node a UDP socket that is connected to a member at `remote`. Return a function that closes it.
+
+        The node greets that member, and sends all datagrams for `remote` from this socket.
+        """
+        raise NetworkError("the discovery plugin cannot add a path: no Kairos node is running in this process")
 
     def lane(self, receive: Receive) -> AbstractContextManager[Send]:
         """Let the BitTorrent DHT use the node's UDP socket, so that DHT peers see that socket's external address.

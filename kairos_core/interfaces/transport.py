@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import socket
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import NetworkKey
@@ -67,6 +69,7 @@ class Transport(ABC):
     """Carries best-effort datagrams and reliable streams between peers. Opens no socket before `start`."""
 
     can_relay: bool = False  # True if the transport has the optional methods `connect_through` and `relay_stream`
+    can_add_paths: bool = False  # True if it has the optional method `add_path`
 
     @abstractmethod
     async def start(self, host: TransportHost) -> int:
@@ -94,6 +97,14 @@ class Transport(ABC):
         Buffer a bounded number of bytes. Send them to no other program: a member may have given a false address.
         """
         raise TransportError("the transport plugin cannot relay streams")
+
+    def add_path(self, udp: socket.socket, remote: Address) -> Callable[[], None]:
+        """Take over a UDP socket that is connected to `remote`, and return a function that closes it.
+
+        Use it for all datagrams and streams with that address, in place of an earlier one, and keep its NAT mapping
+        open.
+        """
+        raise TransportError("the transport plugin cannot use additional sockets")
 
     @abstractmethod
     async def close(self) -> None:

@@ -38,6 +38,7 @@ from kairos_core.runtime.leases import Leases
 from kairos_core.runtime.local_networks import LocalNetworks
 
 if TYPE_CHECKING:
+    from kairos_core.runtime.sessions import Sessions
     from kairos_core.trust.approvals import Approvals
 
 logger = logging.getLogger(__name__)
@@ -64,6 +65,7 @@ class SharedResources:
     knock: Callable[[Address], None]
     state_directory: Path
     seen: Callable[[Address | None], None] = lambda _: None
+    sessions: Sessions | None = field(default=None, kw_only=True)
 
     @contextlib.contextmanager
     def lane(self, receive: Receive) -> Iterator[Send]:
@@ -121,6 +123,7 @@ class NodeDiscoveryHost(DiscoveryHost):
         self._driver = driver
         self._found = found
         self._shared = loan
+        self._sessions = loan.sessions if loan is not None else None
         self._started = time.monotonic()
         self._callbacks = around
 
@@ -151,6 +154,11 @@ class NodeDiscoveryHost(DiscoveryHost):
     @property
     def live_peers(self) -> frozenset[PeerId]:
         return self._driver.gossip.membership.alive_peers
+
+    @property
+    def direct_peers(self) -> Mapping[PeerId, Address]:
+        alive = self._driver.gossip.membership.alive()
+        return {member.peer: member.last_source for member in alive if member.is_direct and member.last_source}
 
     @property
     def lost_peers(self) -> frozenset[PeerId]:
@@ -210,6 +218,13 @@ class NodeDiscoveryHost(DiscoveryHost):
 
     def secret(self, purpose: str) -> bytes:
         return self._keyring.secret("discovery " + purpose)
+
+    @property
+    def can_add_paths(self) -> bool:
+        return self._sessions is not None and self._sessions.can_add_paths
+
+    def add_path(self, udp: socket.socket, remote: Address) -> Callable[[], None]:
+        return self._sessions.add_path(udp, remote) if self._sessions is not None else super().add_path(udp, remote)
 
     def lane(self, receive: Receive) -> contextlib.AbstractContextManager[Send]:
         return self._shared.lane(receive) if self._shared is not None else super().lane(receive)
@@ -312,6 +327,13 @@ class NodeNetworkHost(NetworkHost):
     @property
     def external_address(self) -> Address | None:
         return self._callbacks.external_address()
+
+    @property
+    def is_bridge(self) -> bool:
+        return self._callbacks.is_bridge
+
+    def probing_host(self) -> str | None:
+        return next(filter(None, (discovery.probing_host() for discovery in self._callbacks.discoveries)), None)
 
     async def outside_of(self, udp: socket.socket) -> Address | None:
         for discovery in self._callbacks.discoveries:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import AsyncExitStack
@@ -95,6 +96,13 @@ class Sessions:
         self._driver.replica.found(address)
         self._driver.flush()
 
+    async def dial_seeds(self, seeds: Sequence[Address], interval: float) -> None:
+        """Treat the configured peer addresses as discovered, every `interval` seconds."""
+        while seeds:
+            for address in seeds:
+                self.found(address)
+            await asyncio.sleep(interval)
+
     def knock(self, address: Address) -> None:
         """Send NAT hole-punching datagrams to an address for a while. Connect only if a peer answers from there."""
         if address in self._punching or self._dialer.lives(address):
@@ -116,6 +124,17 @@ class Sessions:
                     return
         finally:
             self._punching.discard(address)
+
+    @property
+    def can_add_paths(self) -> bool:
+        return self._transport.can_add_paths
+
+    def add_path(self, udp: socket.socket, remote: Address) -> Callable[[], None]:
+        """Pass a connected socket to the transport (see `Transport.add_path`), and greet the member behind it."""
+        close = self._transport.add_path(udp, remote)
+        self.knock(remote)
+        self.reconcile(remote)  # a peer that is alive through a relay learns a new address only from a stream
+        return close
 
     def reconcile(self, address: Address, errand: SyncRequest = WHOLE) -> None:
         """Open a sync session to an address; see `Dialer.reconcile`."""

@@ -49,7 +49,9 @@ SIGNS = {
     ),
     "cluster_test": Signs(commands="test", words="cluster-test"),
     "deploy": Signs(commands="deploy build-archive init", words="build-archive install.sh", keys="deploy"),
-    "discovery_dht": Signs(commands="relay", words="dht p2p.bootstrap KAIROS_PUBLIC_DHT", keys="bootstrap metered"),
+    "discovery_dht": Signs(
+        commands="relay", words="dht p2p.bootstrap KAIROS_PUBLIC_DHT", keys="bootstrap metered nat_probing"
+    ),
     "discovery_mdns": Signs(words="mdns", is_default=True),
     "discovery_portmap": Signs(words="portmap KAIROS_PORTMAP"),
     "discovery_relay": Signs(commands="relay", words="relay relays"),

@@ -34,7 +34,7 @@ async def test_pods_and_a_relayed_laptop_work_across_sites_and_survive_a_new_add
         names = [node.name for node in nodes]
         await asyncio.gather(*map(distribution.install, nodes))
         engine = {"sections": distribution.sections(elects=False), "plugins": {"engine": distribution.engine}}
-        agents = await launch(nodes, Network(None, token=token), disable_dht=False, **engine)
+        agents = await launch(nodes, Network(None, token=token), disable_dht=False, nat_probing=False, **engine)
         seen = await until_ready(agents, STEP)
         [master] = [node for node, status in zip(nodes, seen, strict=True) if status["me"]["role"] == "master"]
         workload = Workload(Kubectl(master, distribution.admin_kubeconfig))

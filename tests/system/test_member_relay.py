@@ -18,7 +18,7 @@ async def test_the_first_commands_of_a_laptop_reach_the_master_through_a_worker(
         mobile = await internet.add_mobile_site()  # with the same private subnet
         await mobile.router.run("ip", "link", "set", "eth0", "mtu", "1280")  # larger packets to it are lost silently
         network = Network.new(2, operator=True)
-        agents = await start_agents([await home.add("master")], network.token, role="master")
+        agents = await start_agents([await home.add("master")], network.token, role="master", nat_probing=False)
         agents += await start_agents([await internet.add_public("cloud")], network.token, role="worker")
         await until_ready(agents)
         laptop = Laptop(await mobile.add("laptop"), network.token)

@@ -11,6 +11,8 @@ storage.py                         the items that this node stores for other DHT
 contacts.py                        the known DHT nodes, in k-buckets from the `kademlia` package
 policy.py  node_id.py              the public DHT's rules, bootstrap hosts and switch, and the IDs that it requires
 nat.py  external_address.py        detect the NAT type, and the external address of a socket
+probing.py  probing_slots.py       NAT probing for gossip, and its requests in an address list
+family.py                          the state that is kept once for IPv4 and once for IPv6
 rendezvous.py  driver.py           the DHT node as a state machine without I/O, and the driver that does its I/O
 bootstrap.py                       a node that only answers queries and needs no token; `kairos relay` runs it
 discovery.py                       the discovery `dht`; it imports the modules above only if a DHT is enabled

@@ -8,7 +8,8 @@ into the version in the DHT, and writes the next version. Attributes that hold a
 
 IPv4 addresses are mapped (`::ffff:a.b.c.d`). `who` identifies the member; see `record_ids`. Of two records
 with one ID, the later `since` (unix seconds by that node's clock) wins; port 0 means that the node has left. The list
-is padded to full length, to hide the number of members. Some slots may hold relay addresses (`RelayList`). No I/O.
+is padded to full length, to hide the number of members. Some slots may hold relay addresses (`RelayList`) or requests
+for NAT probing (`RequestSlot`). No I/O.
 """
 
 from __future__ import annotations
@@ -43,6 +44,11 @@ NONCE = 12
 TAG = 16
 
 _RECORD = struct.Struct("!6sI16sH")
+_REQUEST = struct.Struct("!4s2sIB15sH")
+_REQUEST_MARKS = (b"p4", 0xFF, 1)
+
+MAX_REQUESTS = 6
+"""Requests per list; the newest are kept. Each uses the slot of one member's record."""
 
 MAX_RECORDS = 24
 """Records per list; after meeting one member, a node finds the rest by gossip. A reply that also lists eight nodes must
@@ -102,6 +108,24 @@ class Record:
     address: Address | None
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class RequestSlot:
+    """A member's request for NAT probing; `probing_slots` encodes the body. A newer request replaces an older one.
+
+        author 4 | "p4" | since u32 | 0xff | body 15 | 0x0001
+
+    Up to version 0.4.0, this reads as a record with a multicast address, and is skipped.
+    """
+
+    since: int
+    author: bytes
+    body: bytes
+
+    def packed(self) -> bytes:
+        kind, multicast, port = _REQUEST_MARKS
+        return _REQUEST.pack(self.author, kind, self.since, multicast, self.body, port)
+
+
 class AddressList:
     """This node's copy of the DHT item that lists the members' addresses for one time period (epoch)."""
 
@@ -120,7 +144,8 @@ class AddressList:
         """The newest version with its signature, as nodes store it."""
         self.records: dict[bytes, Record] = {}
         self.relays = RelayList()
-        self._written: tuple[dict[bytes, Record], RelayList] = ({}, self.relays)
+        self.requests: dict[bytes, RequestSlot] = {}
+        self._written: tuple[dict[bytes, Record], RelayList, set[RequestSlot]] = ({}, self.relays, set())
 
     def __repr__(self) -> str:
         return f"AddressList({self.target.hex()[:8]}, {len(self.records)} records)"
@@ -133,18 +158,20 @@ class AddressList:
             return False
         records = list(_records(text))
         relays = _relays(text)
+        requests = set(_requests(text))
         if version > self.version:
             self.version = version
             self.item = item
-            self._written = {record.who: record for record in records}, relays
+            self._written = {record.who: record for record in records}, relays, requests
         self.relays = max(self.relays, relays)
         self.add(*records)
+        self.add_requests(*requests)
         return True
 
     @property
     def is_written(self) -> bool:
         """True if the newest signed version of this list holds all the addresses and relays that this node knows."""
-        return self._written == (self.records, self.relays)
+        return self._written == (self.records, self.relays, {*self.requests.values()})
 
     def add(self, *records: Record) -> None:
         """Merge entries into the address list. A full list drops departed nodes first, then the oldest entries."""
@@ -158,7 +185,19 @@ class AddressList:
         self.records = {record.who: record for record in order if latest[record.address or record.who] is record}
         if self.relays.since < self._newest - RECENT:  # no member publishes these relays any more
             self.relays = RelayList()
-        self.records = dict(islice(self.records.items(), MAX_RECORDS - len(self.relays.pieces())))
+        self.requests = {who: slot for who, slot in self.requests.items() if slot.since >= self._newest - RECENT}
+        self.records = dict(islice(self.records.items(), MAX_RECORDS - len(self.relays.pieces()) - len(self.requests)))
+
+    def add_requests(self, *requests: RequestSlot) -> None:
+        """Merge requests for NAT probing into the address list."""
+        newest = {slot.author: slot for slot in sorted((*self.requests.values(), *requests))}
+        self.requests = {slot.author: slot for slot in sorted(newest.values())[-MAX_REQUESTS:]}
+        self.add()
+
+    @property
+    def latest(self) -> int:
+        """The time of the newest record or request."""
+        return max([self._newest, *(slot.since for slot in self.requests.values())])
 
     def name_relays(self, addresses: Iterable[str]) -> None:
         """Replace the relay addresses in this list, unless `addresses` is empty.
@@ -189,11 +228,12 @@ class AddressList:
         """
         self.version = min((self.version // STEP + 1) * STEP + chance % STEP, MAX_VERSION)
         slots = [*map(_packed, self.records.values()), *(bytes(WHO) + piece for piece in self.relays.pieces())]
+        slots += [request.packed() for request in self.requests.values()]
         text = b"".join(slots).ljust(MAX_RECORDS * _RECORD.size, b"\0")
         value = nonce + self._cipher.encrypt(nonce, text, None)
         signature = self._key.sign(signed_text(self.version, value))
         self.item = {b"k": self._public, b"seq": self.version, b"sig": signature, b"v": value}
-        self._written = dict(self.records), self.relays
+        self._written = dict(self.records), self.relays, {*self.requests.values()}
 
     def _decrypt(self, item: Mapping[bytes, Value]) -> bytes | None:
         """Decrypt a DHT item; return None if its writer did not have this network's token.
@@ -234,6 +274,12 @@ def _records(text: bytes) -> Iterable[Record]:
         address = unpack((mapped.packed if mapped else host) + port.to_bytes(2))
         if who != bytes(WHO) and (address is not None or not port):
             yield Record(who, since, address)
+
+
+def _requests(text: bytes) -> Iterable[RequestSlot]:
+    for author, kind, since, multicast, body, port in _REQUEST.iter_unpack(text):
+        if (kind, multicast, port) == _REQUEST_MARKS:
+            yield RequestSlot(since, author, body)
 
 
 def _relays(text: bytes) -> RelayList:

@@ -7,6 +7,7 @@ import logging
 import os
 import socket
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from kairos_core import Address, Discovery, DiscoveryHost, Finding, Reachability, Settings, Severity, setting
@@ -30,6 +31,9 @@ class DhtSettings(Settings):
         default=False,
         description="Send less while idle, for a link that is paid by volume; failures are noticed later (extension).",
     )
+    nat_probing: bool = setting(
+        default=True, description="Probe for a direct path through a symmetric NAT, if hole punching fails (extension)."
+    )
 
 
 class DhtDiscovery(Discovery):
@@ -42,6 +46,7 @@ class DhtDiscovery(Discovery):
         self._policy = OWN if settings.bootstrap else PUBLIC
         if settings.metered:
             self._policy = for_metered_link(self._policy)
+        self._policy = replace(self._policy, may_probe=settings.nat_probing)
         self._bootstrap = settings.bootstrap or _test_bootstrap() or ENTRIES
         self._haste = haste
         self._is_disabled = False
@@ -69,6 +74,9 @@ class DhtDiscovery(Discovery):
 
     def reachability(self) -> Reachability | None:
         return self._driver.reachability if self._driver is not None else None
+
+    def probing_host(self) -> str | None:
+        return self._driver.probing_host if self._driver is not None else None
 
     def examine(self) -> Sequence[Finding]:
         if self._is_disabled:  # set by `run`, because a CLI process may not have the agent's environment

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from itertools import chain
 from random import SystemRandom
+from typing import TYPE_CHECKING
 
 from kairos_core import Address, DiscoveryHost, Finding, Reachability, Severity, interface_addresses
 from kairos_discovery_dht.contacts import load_contacts
@@ -21,6 +22,9 @@ from kairos_discovery_dht.policy import Policy
 from kairos_discovery_dht.record_ids import record_ids
 from kairos_discovery_dht.rendezvous import BLOCKED_AFTER, FEW, Rendezvous
 from kairos_sdk.host.files import read_or_empty
+
+if TYPE_CHECKING:
+    from kairos_discovery_dht.probing import GossipProbing
 
 log = logging.getLogger("kairos.discovery.dht")
 
@@ -77,6 +81,8 @@ class DhtDriver:
         self._timer = asyncio.Event()
         self._reported: Address | None = None  # the external address last reported to the node
         self._addresses: dict[str, tuple[Address, ...]] = {}
+        self._probing: GossipProbing | None = None
+        self._has_other_sites = asyncio.Event()
 
     async def run(self) -> None:
         """Exchange addresses with peers until cancelled, then mark this node as departed in the DHT.
@@ -95,6 +101,8 @@ class DhtDriver:
                     tasks.create_task(self._follow_hosts(), name="dht: follow hosts")
                     tasks.create_task(self._run_timers(), name="dht: timers")
                     tasks.create_task(self._save(), name="dht: save")
+                    if self._policy.may_probe and self._host.can_add_paths:
+                        tasks.create_task(self._probe(), name="dht: NAT probing")
             finally:
                 try:
                     await self._depart()
@@ -130,6 +138,11 @@ class DhtDriver:
         return (
             REACHABILITY[self._rendezvous.reports.nat(_own_hosts())] if self._rendezvous.outside is not None else None
         )
+
+    @property
+    def probing_host(self) -> str | None:
+        """This node's public IPv4 address, while it takes part in NAT probing."""
+        return self._probing.own_host if self._probing is not None else None
 
     @property
     def _is_searching(self) -> bool:
@@ -197,12 +210,21 @@ class DhtDriver:
             rendezvous.handle_timer(self._now(), time.time())
             expects_reply = not rendezvous.is_answered and self._now() < self._first_reply_due
             self._members.report(is_reading=rendezvous.is_reading or expects_reply)
+            if not self._has_other_sites.is_set() and self._members.sees_other_site():
+                self._has_other_sites.set()
             self._flush()
             self._timer.clear()
             delay = (rendezvous.next_timer(self._now()) - self._now()) / self._haste
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(max(delay, 0.005), CHECK_INTERVAL)):
                     await self._timer.wait()
+
+    async def _probe(self) -> None:
+        await self._has_other_sites.wait()
+        from kairos_discovery_dht.probing import GossipProbing  # noqa: PLC0415 - a single site never needs it
+
+        self._probing = GossipProbing(self._host, self._rendezvous, self._now, self._timer.set)
+        await self._probing.run()
 
     async def _follow_names(self) -> None:
         beacon = self._host

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from kairos_core import Address, DiscoveryHost
-from kairos_discovery_dht.policy import Policy
+from kairos_discovery_dht.krpc import is_in_a_lan
+from kairos_discovery_dht.policy import PROBING_TOPIC, Policy
 from kairos_discovery_dht.record_ids import RecordOwners, author, is_of_bridge
 from kairos_discovery_dht.rendezvous import BLOCKED_AFTER, SEARCH_INTERVAL, Rendezvous
 
@@ -84,6 +85,22 @@ class MemberWatch:
             if self._tried_forwards.get(address) != self._knock_turn:
                 self._host.knock(address)
         self._tried_forwards = dict.fromkeys(forwards, self._knock_turn)
+
+    def sees_other_site(self) -> bool:
+        """Return True if a member may be behind another NAT, or a peer has found such a member."""
+        host = self._host
+        outside = self._rendezvous.outside
+        if outside is None or outside.is_ipv6:
+            return False
+        if not host.live_peers.isdisjoint(host.published(PROBING_TOPIC)):
+            return True
+        ipv4 = {each: each.address for each in self._rendezvous.listed() if each.address and not each.address.is_ipv6}
+        elsewhere = [record for record, address in ipv4.items() if address.host != outside.host]
+        if not elsewhere:
+            return False
+        # A neighbor's record may still have the router's previous address.
+        without_nat = [peer for peer, address in host.direct_peers.items() if address.is_ipv6 or is_in_a_lan(address)]
+        return not all(map(RecordOwners(without_nat, host.addresses_of).own, elsewhere))
 
     def report(self, *, is_reading: bool) -> None:
         """Tell the node which listed members have not answered. `is_reading`: there may be more."""

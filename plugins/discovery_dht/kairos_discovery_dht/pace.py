@@ -31,6 +31,8 @@ class Search:
 
     def __init__(self, backoff: float) -> None:
         self.lost: frozenset[PeerId] = frozenset()
+        self.awaited: frozenset[str] = frozenset()
+        """The sites from which an answer to a request for NAT probing may come."""
         self._backoff = backoff
         self._started = -inf
 
@@ -40,6 +42,6 @@ class Search:
     def pause(self, now: float) -> float:
         """Return the seconds until the next lookup; infinite if there is nothing to search for."""
         elapsed = now - self._started
-        if not self.lost and elapsed > MIN_DURATION:
+        if not self.lost and not self.awaited and elapsed > MIN_DURATION:
             return inf
         return max(MIN_PAUSE, elapsed * self._backoff)

@@ -19,6 +19,9 @@ ENTRIES = ("dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bt
 FORMER_ENTRIES = ("dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bittorrent.com:6881")
 """The bootstrap hosts in contact files of older versions. The last one no longer answers."""
 
+PROBING_TOPIC = "probing"
+"""The ledger topic of the requests for NAT probing. It is empty while all members are at one site."""
+
 
 @dataclass(frozen=True, slots=True)
 class Policy:
@@ -43,6 +46,8 @@ class Policy:
     backoff: float = field(default=1 / 15, kw_only=True)
     """The pause between lookups for a lost peer, as a fraction of the time since the loss. A lower value reconnects
     sooner after a long outage, and costs more queries for a machine that stays off."""
+    may_probe: bool = field(default=True, kw_only=True)
+    """The setting `p2p.nat_probing`."""
 
 
 OWN = Policy(is_public=False, to_one=40, steady=10.0, stagger=0.2, apart=10 / 3)

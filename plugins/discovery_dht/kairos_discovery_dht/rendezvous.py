@@ -14,14 +14,14 @@ whichever family got closer first, and two sites could end in different ones.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
-from math import inf
+from dataclasses import replace
 from random import Random
 
 from kairos_core import Address, PeerId, ProtocolError, RendezvousNames
 from kairos_discovery_dht.address_record import WHO, AddressList, Record, RelayList
 from kairos_discovery_dht.contacts import Contacts
 from kairos_discovery_dht.drops import DhtDrop
+from kairos_discovery_dht.family import Family
 from kairos_discovery_dht.krpc import ID, Contact, Query, Reply, decode_message, is_in_a_lan
 from kairos_discovery_dht.nat import AddressReports
 from kairos_discovery_dht.node_id import make_node_id
@@ -73,32 +73,6 @@ UNSIGNED_TOTAL = 64
 
 UNSIGNED_PER_HOST = 3
 """Announced addresses of one host that are tried per ten seconds."""
-
-
-@dataclass(slots=True, kw_only=True)
-class Family:
-    """This node's state in the IPv4 or the IPv6 DHT."""
-
-    is_ipv6: bool
-    who: bytes
-    """The ID of this node's record. A record holds one address, so each family has its own."""
-    questions: PendingQueries
-    bootstrap: Sequence[Address] = ()
-    readings: dict[str, RecordPoller] = field(default_factory=dict)
-    """The poller for each rendezvous name."""
-    unanswered: int = 0
-    """Lookups without a reply since the last reply."""
-    replied_at: float = -inf
-
-    @property
-    def outside(self) -> Address | None:
-        """This node's external address, as the DHT nodes of this address family report it."""
-        return self.questions.reports.address
-
-    def entrance(self, mapped: Address | None) -> Address | None:
-        """Return the address to publish: the port mapping if the DHT sees the same IP, else the external address."""
-        is_last = mapped is not None and self.outside is not None and mapped.host == self.outside.host
-        return mapped if is_last else self.outside
 
 
 class Rendezvous:
@@ -208,6 +182,17 @@ class Rendezvous:
         """Whether an address list holds this node's record."""
         return any(family.who in each.page.records for family in self._families for each in family.readings.values())
 
+    @property
+    def ipv4_lists(self) -> list[AddressList]:
+        """The address lists of the IPv4 DHT that have members. After changing one, call `store_ipv4_lists`."""
+        return [poller.page for poller in self._families[0].readings.values() if poller.page.records]
+
+    def store_ipv4_lists(self, now: float) -> None:
+        """Start the lookups after which the changed lists are written."""
+        changed = (poller for poller in self._families[0].readings.values() if not poller.page.is_written)
+        for place, poller in enumerate(changed):
+            poller.due = min(poller.due, now + self._policy.stagger * place)
+
     def listed(self) -> list[Record]:
         """Return the newest records of the other members, from all address lists. Those of the IPv4 DHT come first."""
         newest: dict[bytes, Record] = {}
@@ -235,6 +220,12 @@ class Rendezvous:
             self.search(now)
         elif before and not lost:  # a neighbor may have found them, before this node has learned its own new address
             self._read_soon(now)
+
+    def set_awaited(self, hosts: frozenset[str], now: float) -> None:
+        """Set the sites that may answer in the DHT. Each new one starts a search."""
+        if hosts - self._search.awaited:
+            self.search(now)
+        self._search.awaited = hosts
 
     def search(self, now: float) -> None:
         """Read the DHT now and then less and less often, because this node or a peer may have a new address."""

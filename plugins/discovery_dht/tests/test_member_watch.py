@@ -19,6 +19,7 @@ class Node(DiscoveryResources):
     local_hosts = addresses = reported = knocked = ()
     is_bridge = is_waiting = False
     is_alone = True
+    direct_peers = None
     port = 7373
 
     def addresses_of(self, peer):
@@ -122,3 +123,12 @@ def test_a_new_local_address_starts_a_lookup_at_once(scene):
     scene.node.local_hosts = ("192.168.8.2",)
     scene.unanswered()
     assert scene.host.rendezvous.next_timer(scene.net.now) <= scene.net.now
+
+
+def test_nat_probing_is_loaded_only_for_a_member_outside_the_lan(scene):
+    assert not scene.watch.sees_other_site()
+    other = scene.add(2, OTHER)
+    scene.node.direct_peers = {OTHER: Address("192.168.1.3", 7373)}
+    assert not scene.watch.sees_other_site()
+    scene.node.direct_peers = {OTHER: other.address}
+    assert scene.watch.sees_other_site()

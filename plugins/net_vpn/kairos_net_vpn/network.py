@@ -239,6 +239,7 @@ class _AttachedNode:
             asyncio.create_task(_retry_forever("answering bridges", self.admin_requests.delegation.serve)),
             asyncio.create_task(_retry_forever("filtering guests", filtering)),
             asyncio.create_task(_retry_forever("checking the guests' port", self._watch_guest_port)),
+            asyncio.create_task(_retry_forever("NAT probing", self._probe)),
         ]
         self._publish()
         try:
@@ -278,6 +279,14 @@ class _AttachedNode:
         self._refresh()
         async for _ in changes:
             self._refresh()
+
+    async def _probe(self) -> None:
+        changes = self._host.changes()
+        while self._host.probing_host() is None:
+            await anext(changes)
+        from kairos_net_vpn.probing import VpnProbing  # noqa: PLC0415 - a single site never needs it
+
+        await VpnProbing(self._host, self._supervisor, self._udp.family).run()
 
     async def _watch_guest_port(self) -> None:
         """Publish whether this machine's firewall admits WireGuard guests, as long as there are any."""

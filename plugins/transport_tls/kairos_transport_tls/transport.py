@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from kairos_core import Address, Stream, Transport, TransportError, TransportHost
@@ -21,6 +23,7 @@ class TlsTransport(Transport):
     """A transport that carries TLS 1.3 streams and UDP datagrams on one port number. It can be started only once."""
 
     can_relay = True
+    can_add_paths = True
 
     def __init__(self, settings: TlsSettings | None = None) -> None:
         self._settings = settings or TlsSettings()
@@ -55,6 +58,11 @@ class TlsTransport(Transport):
     def send(self, datagram: bytes, destination: Address) -> None:
         if self._datagrams is not None:
             self._datagrams.send(datagram, destination)
+
+    def add_path(self, udp: socket.socket, remote: Address) -> Callable[[], None]:
+        if self._datagrams is None:
+            raise TransportError(f"cannot add a path to {remote}: the transport is not running. Start it first")
+        return self._datagrams.add_path(udp, remote)
 
     async def connect(self, address: Address) -> Stream:
         return await self._running_dialer(address).connect(address)

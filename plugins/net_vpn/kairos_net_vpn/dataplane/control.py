@@ -4,6 +4,7 @@
     Configure     ->                  over the socket pair that it was started with
                   <-  DataPlaneReady
     SetPeer, ForgetPeer, Ask  ->      in any order; each Ask gets one Stats
+    AddPath       ->                  with the descriptor of a socket
     Leave         ->                  the data plane exits immediately
     Linger        ->                  sets how long the data plane keeps running without an agent
     (end of file)                     the agent has exited: the data plane keeps running
@@ -87,6 +88,8 @@ class ControlChannel:
         """When the data plane exits unless a new agent takes it over, in monotonic seconds."""
         self.early_messages: list[Message] = []
         """Messages that arrived together with the configuration."""
+        self.passed_socket: socket.socket | None = None
+        """The socket that arrived with the last AddPath. Its user sets this to None."""
         self.poller = select.poll()
         """The poll object of the main loop. Not epoll: on some paths the kernel would trigger 44 wake-ups for each
         super-packet that the process sends (docs/explanation/vpn-fast-path.md)."""
@@ -165,7 +168,7 @@ class ControlChannel:
             self._send_more()
         if not event & ~select.POLLOUT or self._agent is None:
             return []
-        received = _receive(self._agent)
+        received = self._receive_with_socket(self._agent)
         if received is None:
             return []
         try:
@@ -177,6 +180,18 @@ class ControlChannel:
         if not received:
             self._handle_agent_end(now)
         return [message for line in lines if (message := self._read(line)) is not None]
+
+    def _receive_with_socket(self, agent: socket.socket) -> bytes | None:
+        """Like `_receive`. A read ends after the bytes that carry a descriptor, so it gets at most one (unix(7))."""
+        try:
+            received, descriptors, _, _ = socket.recv_fds(agent, 1 << 16, 1)
+        except BlockingIOError:
+            return None
+        except OSError:
+            return b""
+        if descriptors:
+            self.passed_socket = socket.socket(fileno=descriptors[0])
+        return received
 
     def _read(self, line: bytes) -> Message | None:
         try:

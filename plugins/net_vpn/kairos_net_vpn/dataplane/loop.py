@@ -25,6 +25,7 @@ from kairos_net_vpn.dataplane.confinement import shut_files
 from kairos_net_vpn.dataplane.control import ControlChannel, Handover
 from kairos_net_vpn.dataplane.inbound import InboundPipeline
 from kairos_net_vpn.dataplane.messages import (
+    AddPath,
     Ask,
     Configure,
     DataPlaneReady,
@@ -36,6 +37,7 @@ from kairos_net_vpn.dataplane.messages import (
     Stats,
 )
 from kairos_net_vpn.dataplane.outbound import OutboundPipeline
+from kairos_net_vpn.dataplane.probed_paths import ProbedPaths
 from kairos_net_vpn.dataplane.program import name_of_program
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
@@ -65,6 +67,7 @@ class DataPlane:
         self._tun = tun
         self._udp = udp
         self._endpoints = Endpoints(udp.family)
+        self._peers: dict[bytes, SetPeer] = {}
         self._poller = control.poller
         self._polling = BusyPoll(self._poller.poll, _now)
         for source in (tun, udp.fileno()):
@@ -80,6 +83,7 @@ class DataPlane:
         self._control.drops = drops = self._tunnel.drops
         self._device = Tun(self._tun, configure.allowed, drops)
         self._underlay = RelaySocket(self._udp, configure.allowed, self._tunnel, _now)
+        self._probed = ProbedPaths(self._underlay, self._poller)
         self._outbound = OutboundPipeline(self._tunnel, self._device, self._underlay)
         self._inbound = InboundPipeline(self._tunnel, self._device, self._underlay, self._outbound)
         self._poller.register(self._tun, select.POLLIN)
@@ -185,12 +189,19 @@ class DataPlane:
                     if has_waited:
                         continue
                     outbound.read(polling.woke)
+                elif source in self._probed.sockets:
+                    self._read_probed(source, polling.woke)
                 else:
                     for message in control.serve(source, event, _now()):
                         self._handle_message(message)
                 if handshakes or probes:
                     self._flush_outbox()
             now = polling.woke
+
+    def _read_probed(self, descriptor: int, now: float) -> None:
+        self._underlay.reading = self._probed.sockets[descriptor]
+        self._inbound.read(now)
+        self._underlay.reading = self._udp
 
     def _handle_timers(self, now: float) -> None:
         if self._tunnel.wake <= now:
@@ -210,6 +221,10 @@ class DataPlane:
                 self._set_peer(message)
             elif isinstance(message, ForgetPeer):
                 self._tunnel.forget_peer(message.key)
+                self._probed.remove(message.key)
+                self._peers.pop(message.key, None)
+            elif isinstance(message, AddPath):
+                self._add_path(message.key)
             elif isinstance(message, SetPods):
                 self._tunnel.table.set_own_pods(_prefixes(message.own))
             elif isinstance(message, Moved):
@@ -219,10 +234,23 @@ class DataPlane:
         except ValueError:  # the message contains an invalid address or key
             self._tunnel.drops[VpnDrop.BAD_MESSAGE] += 1
 
+    def _add_path(self, key: bytes) -> None:
+        udp = self._control.passed_socket
+        self._control.passed_socket = None
+        if udp is None:
+            self._tunnel.drops[VpnDrop.BAD_MESSAGE] += 1
+        elif key in self._peers:
+            self._probed.add(key, udp)
+            self._set_peer(self._peers[key])
+        else:
+            udp.close()
+
     def _set_peer(self, message: SetPeer) -> None:
+        probed = self._probed.endpoints.get(message.key)
+        endpoints = self._endpoints.parse_all(message.endpoints)
         state = PeerState(
             message.key,
-            self._endpoints.parse_all(message.endpoints),
+            (probed, *endpoints) if probed else endpoints,
             frozenset(ipaddress.ip_address(address).packed for address in message.addresses),
             message.eager,
             _prefixes(message.routes),
@@ -236,6 +264,8 @@ class DataPlane:
             self._tunnel.set_peer(state, _now())
         except Refused as refused:
             self._tunnel.drops[refused.drop] += 1
+        else:
+            self._peers[message.key] = message
 
     def _stats(self, now: float) -> Stats:
         peers = tuple(
@@ -255,6 +285,8 @@ class DataPlane:
         underlay = self._underlay
         used = Offloads(device.vnet, device.tso, device.uso, underlay.gso, underlay.gro, self._uses_aes)
         drops = {drop.value: count for drop, count in self._tunnel.drops.items()}
+        for key in self._probed.endpoints:  # these peers see a port that is closed to all others
+            self._tunnel.paths.forget(key)
         return Stats(peers, drops, used, self._tunnel.paths.reflexive_endpoints())
 
     def _path(self, peer: Peer) -> tuple[str | None, int | None]:

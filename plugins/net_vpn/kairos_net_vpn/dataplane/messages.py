@@ -80,6 +80,13 @@ class ForgetPeer:
 
 
 @dataclass(frozen=True, slots=True)
+class AddPath:
+    """Gives the data plane a UDP socket that is connected to a peer. The descriptor is sent with it (SCM_RIGHTS)."""
+
+    key: bytes
+
+
+@dataclass(frozen=True, slots=True)
 class SetPods:
     """Tells the data plane this machine's pod networks, so that it accepts packets for them."""
 
@@ -156,13 +163,25 @@ class Stats:
 
 
 Message: TypeAlias = (
-    Configure | SetPeer | ForgetPeer | SetPods | Moved | Ask | Leave | Linger | HandoverClaim | DataPlaneReady | Stats
+    Configure
+    | SetPeer
+    | ForgetPeer
+    | AddPath
+    | SetPods
+    | Moved
+    | Ask
+    | Leave
+    | Linger
+    | HandoverClaim
+    | DataPlaneReady
+    | Stats
 )
 
 _KINDS: dict[str, type[Any]] = {
     "configure": Configure,
     "set": SetPeer,
     "forget": ForgetPeer,
+    "path": AddPath,
     "pods": SetPods,
     "moved": Moved,
     "ask": Ask,

@@ -48,11 +48,24 @@ class Underlay:
 
     def __init__(self, udp: socket.socket, allowed: Offloads, drops: Counter[VpnDrop]) -> None:
         self._udp = udp
+        self._probed: dict[Endpoint, socket.socket] = {}  # tested for emptiness first, which is faster than a lookup
+        self.reading = udp
+        """The socket from which `receive` reads."""
         self._drops = drops
         self.gso = allowed.gso and _has_gso(udp)
         self.gro = allowed.gro and _set(udp, UDP_GRO, 1)
         if not allowed.gro:  # an earlier data plane may have switched it on
             _set(udp, UDP_GRO, 0)
+
+    def add_socket(self, endpoint: Endpoint, udp: socket.socket) -> None:
+        """Send all datagrams for an endpoint from another socket."""
+        udp.setblocking(False)
+        _set(udp, UDP_GRO, self.gro)
+        self._probed[endpoint] = udp
+
+    def remove_socket(self, endpoint: Endpoint) -> socket.socket:
+        """Undo `add_socket`, and return the socket."""
+        return self._probed.pop(endpoint)
 
     def receive(self, buffers: list[memoryview]) -> tuple[int, int, Endpoint] | None:
         """Receive a batch of datagrams into `buffers`. Return the total size, the datagram size and the source address.
@@ -61,7 +74,7 @@ class Underlay:
         """
         while True:
             try:
-                length, ancillary, _, source = self._udp.recvmsg_into(buffers, _ANCILLARY)
+                length, ancillary, _, source = self.reading.recvmsg_into(buffers, _ANCILLARY)
             except BlockingIOError:
                 return None
             except OSError:  # an ICMP error for an earlier datagram; the peer's missing answer is noticed anyway
@@ -76,8 +89,9 @@ class Underlay:
         if type(endpoint) is not tuple:
             self._send_indirect((datagram,), endpoint)
             return
+        udp = self._probed.get(endpoint, self._udp) if self._probed else self._udp
         try:  # sendmsg would take 1 us more
-            self._udp.sendto(datagram, endpoint)
+            udp.sendto(datagram, endpoint)
         except OSError as error:
             self._drops[_DROPS.get(error.errno or 0, VpnDrop.UNREACHABLE)] += 1
 
@@ -96,15 +110,16 @@ class Underlay:
 
     def send_unfragmented(self, datagram: bytes, endpoint: Endpoint) -> None:
         """Send a datagram with fragmentation forbidden. Drop it if it exceeds the MTU of the local interface."""
+        udp = self._probed.get(endpoint, self._udp)
         for level, option in _DISCOVER:
-            _set(self._udp, option, _PMTUDISC_PROBE, level)
+            _set(udp, option, _PMTUDISC_PROBE, level)
         try:
-            self._udp.sendto(datagram, endpoint)
+            udp.sendto(datagram, endpoint)
         except OSError as error:
             if error.errno != errno.EMSGSIZE:
                 self._drops[_DROPS.get(error.errno or 0, VpnDrop.UNREACHABLE)] += 1
         finally:
-            _let_fragment(self._udp)
+            _let_fragment(udp)
 
     def send_record(self, wire: memoryview, size: int, endpoint: Endpoint | None) -> int:
         """Send the datagrams in a buffer, and return the number of bytes sent.
@@ -116,8 +131,9 @@ class Underlay:
         length = len(wire)
         (control, most, limit) = _segments(size)
         if size < length <= limit and self.gso:
+            udp = self._probed.get(endpoint, self._udp) if self._probed else self._udp
             try:
-                self._udp.sendmsg((wire,), control, 0, endpoint)
+                udp.sendmsg((wire,), control, 0, endpoint)
             except OSError as error:
                 self._handle_error(error, (wire,), size, endpoint)
         else:
@@ -152,15 +168,16 @@ class Underlay:
         self, parts: Sequence[memoryview], size: int, control: AncillaryData, endpoint: Endpoint
     ) -> None:
         """Send the datagrams in the buffers `parts`. All have `size` bytes, except that the last may be shorter."""
+        udp = self._probed.get(endpoint, self._udp) if self._probed else self._udp
         is_many = len(parts) > 1 or len(parts[0]) > size
         try:
             if not is_many:
-                self._udp.sendto(parts[0], endpoint)
+                udp.sendto(parts[0], endpoint)
             elif self.gso:
-                self._udp.sendmsg(parts, control, 0, endpoint)
+                udp.sendmsg(parts, control, 0, endpoint)
             else:
                 for datagram in split(parts, size):
-                    self._udp.sendto(datagram, endpoint)
+                    udp.sendto(datagram, endpoint)
         except OSError as error:
             self._handle_error(error, parts if is_many else (), size, endpoint)
 

@@ -226,6 +226,17 @@ def open_udp(port: int, last_port: int = 0) -> socket.socket:
 
 
 def _bind(family: socket.AddressFamily, port: int) -> socket.socket:
+    udp = new_udp(family)
+    try:
+        udp.bind(("", port))
+    except OSError:
+        udp.close()
+        raise
+    return udp
+
+
+def new_udp(family: socket.AddressFamily) -> socket.socket:
+    """Return an unbound UDP socket with the options that the data plane needs. Raises OSError."""
     udp = socket.socket(family, socket.SOCK_DGRAM)
     try:
         if family == socket.AF_INET6:
@@ -234,7 +245,6 @@ def _bind(family: socket.AddressFamily, port: int) -> socket.socket:
         # Without the DF bit, routers fragment a datagram that is larger than their link; with it, they drop it.
         udp.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _PMTUDISC_DONT)
         _set_buffers(udp)
-        udp.bind(("", port))
     except OSError:
         udp.close()
         raise

@@ -26,15 +26,16 @@ def mark_sockets() -> None:
     for descriptor in os.listdir("/proc/self/fd"):
         with suppress(OSError):  # not a socket, or already closed
             borrowed = socket.socket(fileno=int(descriptor))
-            _mark(borrowed)
+            mark_socket(borrowed)
             borrowed.detach()
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     if event in _EVENTS:
-        _mark(arguments[0])
+        mark_socket(arguments[0])
 
 
-def _mark(which: socket.socket) -> None:
+def mark_socket(which: socket.socket) -> None:
+    """Mark one socket, if this process has the privilege."""
     with suppress(OSError):
         which.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from kairos_core import NetworkError
 from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.dataplane.messages import (
+    AddPath,
     Ask,
     Configure,
     DataPlaneReady,
@@ -158,6 +159,18 @@ class DataPlaneSupervisor:
         """
         self._pods = SetPods(tuple(pods))
         self._send(self._pods)
+
+    def add_path(self, key: bytes, udp: socket.socket) -> None:
+        """Give the data plane a copy of a socket that is connected to a peer. Raises OSError.
+
+        Does nothing while the data plane is starting or has unread messages, which this one must not interrupt.
+        """
+        if self._reader is None or self._writer is None or self._writer.transport.get_write_buffer_size():
+            return
+        line = messages.encode(AddPath(key))
+        with self._writer.get_extra_info("socket").dup() as control:  # asyncio cannot send descriptors
+            sent = socket.send_fds(control, [line], [udp.fileno()])
+        self._writer.write(line[sent:])
 
     def report_address_change(self) -> None:
         """Notify the data plane that this machine's addresses have changed, so that it contacts its peers."""
