@@ -144,6 +144,14 @@ async def compare(names: tuple[str, ...], other: str, rounds: int) -> dict[str, 
         return networks
 
 
+def install_with_public_pace(commit: str, directory: Path) -> str:
+    """Install a commit, and return its `kairos` executable."""
+    program = Path(install_commit(commit, directory))
+    shebang, _, code = program.read_text().partition("\n")
+    program.write_text(f"{shebang}\n{PUBLIC_PACE}{code}")
+    return str(program)
+
+
 def spread(seconds: list[float]) -> str:
     return f"{median(seconds):.1f} ({min(seconds):.0f} to {max(seconds):.0f})"
 
@@ -154,10 +162,8 @@ def spread(seconds: list[float]) -> str:
 @click.option("--change", "names", multiple=True, type=click.Choice(list(CHANGES)), help="Only this one; repeatable.")
 def main(against: str, rounds: int, names: tuple[str, ...]) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        program = Path(install_commit(against, Path(directory)))
-        shebang, _, code = program.read_text().partition("\n")
-        program.write_text(f"{shebang}\n{PUBLIC_PACE}{code}")
-        results = asyncio.run(compare(names or tuple(CHANGES), str(program), rounds))
+        program = install_with_public_pace(against, Path(directory))
+        results = asyncio.run(compare(names or tuple(CHANGES), program, rounds))
     print(f"{'median seconds':16}{'working tree':22}{against:22}{'ratio':8}idle bytes/s of a site, and their ratio")
     for name, (ours, theirs) in results.items():
         ratio = median(ours.seconds) / median(theirs.seconds)
