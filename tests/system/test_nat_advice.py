@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from kairos_testing.lab.site import Router
-from kairos_testing.sites import TIMEOUT, default_token, start_agents, until_pings
+from kairos_testing.sites import TIMEOUT, default_token, minimal_config, start_agents, until_pings
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -56,7 +56,7 @@ async def until_doctor_says(agent, pattern):
 async def test_the_advised_ports_connect_a_mobile_site_and_stay_the_same_after_a_restart(internet, kind):
     office = await internet.add_site(kind, lan="192.168.7")
     machines = [await office.add("office"), await (await internet.add_mobile_site()).add("van")]
-    agents = await start_agents(machines, default_token(), **NO_CLUSTER)
+    agents = await start_agents(machines, default_token(), nat_probing=False, **NO_CLUSTER)
     await until_doctor_says(agents[1], "on a mobile connection, forward the ports at the other site")
     router, gossip, vpn, address = (await until_doctor_says(agents[0], FORWARD)).groups()
     assert router == "192.168.7.1"
@@ -65,6 +65,24 @@ async def test_the_advised_ports_connect_a_mobile_site_and_stay_the_same_after_a
     await office.forward(address, [int(gossip), int(vpn)])
     await agents[0].start()
     await until_pings(agents)
+
+
+@pytest.mark.thorough
+async def test_two_symmetric_nats_are_named_and_the_advised_relay_connects_them(internet):
+    sites = [await internet.add_site(kind) for kind in (Router.SYMMETRIC, Router.COUNTING)]
+    token = default_token()
+    agents = await start_agents([await site.add(f"{site.router.name}-1") for site in sites], token, **NO_CLUSTER)
+    advice = r"both this site and the one at (\S+) are behind a symmetric NAT.*?each site.*?kairos install --relay"
+    assert (await until_doctor_says(agents[0], advice))[1] == sites[1].router.ipv4
+
+    relay = await internet.add_public("relay")
+    await relay.start("kairos", "relay")  # the installed service runs this
+    for agent in agents:
+        await agent.stop(signal.SIGTERM)
+        agent.configure(minimal_config(token, relays=[f"{relay.ipv4}:443"], **NO_CLUSTER))
+        await agent.start()
+    await until_pings(agents)
+    await until_doctor_says(agents[0], "NAT: the external address is")
 
 
 async def test_a_machine_whose_only_way_out_is_a_proxy_reaches_its_relay(internet):

@@ -17,7 +17,7 @@ from kairos_discovery_dht.contacts import load_contacts
 from kairos_discovery_dht.external_address import query_external_address
 from kairos_discovery_dht.lookup import LOST
 from kairos_discovery_dht.member_watch import SOURCE, MemberWatch
-from kairos_discovery_dht.nat import REACHABILITY
+from kairos_discovery_dht.nat import REACHABILITY, two_symmetric_nats
 from kairos_discovery_dht.policy import Policy
 from kairos_discovery_dht.record_ids import record_ids
 from kairos_discovery_dht.rendezvous import BLOCKED_AFTER, FEW, Rendezvous
@@ -114,6 +114,8 @@ class DhtDriver:
     def findings(self) -> Sequence[Finding]:
         """The `kairos doctor` findings: the number of responding DHT nodes, and the NAT type."""
         nat = self._rendezvous.reports.finding(_own_hosts(), self._host.port)
+        if self._probing is not None and (hosts := self._probing.hosts_beyond_probing):
+            nat = two_symmetric_nats(hosts)
         if self._rendezvous.is_answered:
             name = "public DHT" if self._policy.is_public else "DHT"
             return [Finding("DHT", Severity.OK, f"{len(self._contacts)} nodes of the {name} answer"), nat]

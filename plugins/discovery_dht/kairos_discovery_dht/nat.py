@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Collection, Container
 from enum import StrEnum
 
 from kairos_core import Address, Finding, Reachability, Severity, keep_old_names
@@ -126,6 +126,15 @@ class AddressReports:
         if len(alike) < 2:  # one report cannot show the NAT type
             return Nat.UNKNOWN
         return Nat.SAME if count > len(alike) / 2 else Nat.SYMMETRIC
+
+
+def two_symmetric_nats(hosts: Collection[str]) -> Finding:
+    """Return the finding of a node behind a symmetric NAT, about the other such sites that do not answer."""
+    message = (
+        f"both this site and the one at {min(hosts)} are behind a symmetric NAT, so they cannot connect by themselves"
+    )
+    remedy = Remedy("add a member that both sites can reach, or ", _RELAY)
+    return Finding(CHECK, Severity.NOTE, message, remedy, code="two-symmetric-nats", subject=min(hosts))
 
 
 keep_old_names(__name__)

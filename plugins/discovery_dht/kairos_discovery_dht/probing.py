@@ -62,6 +62,14 @@ class GossipProbing(ProbedService):
             return None
         return outside.host if len({each.host for each in self._rendezvous.mirrors}) > 1 else None
 
+    @property
+    def hosts_beyond_probing(self) -> frozenset[str]:
+        """The sites that do not answer, if both their NAT and this node's are symmetric."""
+        view = self._view
+        if view is None or not view.own.is_symmetric:
+            return frozenset()
+        return view.silent_hosts & {each.host for each in view.listed.values() if each.is_symmetric}
+
     async def run(self) -> None:
         """Probe until cancelled. The paths stay open, so that the node can still say goodbye on them."""
         try:
