@@ -1,4 +1,4 @@
-"""Three masters with CoreDNS, Traefik and an application of one pod. These functions raise LabError."""
+"""Three machines with CoreDNS, Traefik and an application of one pod. These functions raise LabError."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from functools import partial
 from typing import Any
 
 from cutting.clients import PAGE, Client, start_in_vpn, start_with_proxy
+from cutting.kernel import refuse_closing, require_refusal
 from kairos_testing.agents import Agent, Network, Status, until
-from kairos_testing.kubernetes import Distribution, Kubectl
+from kairos_testing.kubernetes import Distribution, K3sRelease, Kubectl
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.ingress import ingress_object
 from kairos_testing.kubernetes.k3s_addons import install_k3s_addons
@@ -39,6 +40,9 @@ _LABELS = {
     "traefik": ("app.kubernetes.io/name", "traefik"),
 }
 
+_WORKERS = {"matchExpressions": [{"key": "node-role.kubernetes.io/control-plane", "operator": "DoesNotExist"}]}
+_ON_WORKERS = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [_WORKERS]}}}
+
 _SCRIPT = f"""#!/bin/sh
 if nslookup -type=a shop.default.svc.cluster.local >/dev/null
 then printf 'Content-Type: text/plain\\r\\n\\r\\n{PAGE}'
@@ -55,7 +59,7 @@ Pod = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """`replicas` is the number of pods that CoreDNS and Traefik should each have."""
+    """`replicas` is the number of pods that CoreDNS and Traefik should each have. None runs on `only_master`."""
 
     lab: Lab
     agents: list[Agent]
@@ -63,6 +67,7 @@ class Cluster:
     kubectl: Kubectl
     clients: list[Client]
     replicas: int
+    only_master: str = ""
 
     async def until_well(self) -> None:
         """Wait until all nodes are ready, all pods run where they will stay, and the clients get steady answers."""
@@ -112,50 +117,76 @@ class Cluster:
             wanted = 1 if name == "shop" else self.replicas
             if len(pods) != wanted or len(nodes) != wanted:
                 raise LabError(f"{name} has {len(pods)} pods, and is ready on {len(nodes)} of {wanted} nodes")
+            if self.only_master in nodes:
+                raise LabError(f"{name} still has a pod on the only master")
             found[name] = pods
         return found
 
 
 @asynccontextmanager
-async def running_cluster(distribution: Distribution, *, has_failover: bool) -> AsyncIterator[Cluster]:
+async def running_cluster(
+    distribution: Distribution | K3sRelease, *, has_failover: bool, masters: int = 3, closes_connections: bool = True
+) -> AsyncIterator[Cluster]:
     """Form the cluster, and start the clients. A new cluster has failover without any setting."""
     async with Lab(3, systemd=True) as lab:
-        network = Network.new(3, 2, operator=True)
-        settings: dict[str, Any] = {**_OF_NEW_CLUSTERS, "plugins": {"engine": "kubeadm"}}
+        network = Network.new(3, masters - 1, operator=True)
+        settings: dict[str, Any] = {**_OF_NEW_CLUSTERS, "plugins": {"engine": distribution.engine}}
         if not has_failover:
             settings["failover"] = {"enable": False}
-        config = network.cloud_config(sections={"kubeadm": distribution.settings()}, **settings)
+        config = network.cloud_config(sections=distribution.sections(), **settings)
         agents = [Agent(machine) for machine in lab.machines]
+        for machine in () if closes_connections else lab.machines:
+            refuse_closing(machine)
         await asyncio.gather(*(_install(agent, distribution, config) for agent in agents))
         laptop = await Laptop.set_up(await lab.add("laptop"))
         await laptop.add_cluster("kairos", network, config)
-        await until(agents, _are_ready, TIMEOUT, "Kubernetes is ready")
+        seen = await until(agents, _are_ready, TIMEOUT, "Kubernetes is ready")
+        master = next(status["me"]["name"] for status in seen if status["me"]["role"] != "worker")
+        if not closes_connections:
+            await eventually(partial(require_refusal, agents[0].machine), 60)
         await eventually(partial(laptop.sh, "kairos https enable"), TIMEOUT)
         root = (await laptop.sh("kairos https certificate")).stdout
         kubeconfig = (await laptop.sh("kairos get-kubeconfig")).stdout
-        kubectl = Kubectl.with_kubeconfig(laptop.machine, kubeconfig, (str(distribution.kubectl),))
+        distribution.install_kubectl(laptop.machine)
+        kubectl = Kubectl.with_kubeconfig(laptop.machine, kubeconfig, ("/usr/local/bin/kubectl",))
         await kubectl.until_ready([agent.name for agent in agents], TIMEOUT)
-        async with service_lb(kubectl, interval=LOAD_BALANCER_INTERVAL, cleans_up=False):
-            await install_k3s_addons(kubectl)
-            await eventually(partial(kubectl.apply, *_application()), TIMEOUT)
+        async with _addons(distribution, kubectl):
+            await eventually(partial(kubectl.apply, *_application(avoids_master=masters == 1)), TIMEOUT)
             in_vpn = await start_in_vpn(await lab.add("vpn"), config, root)
             # Before the Ingress has an address, `kairos open` would lead straight to the Service.
             clients = [await start_with_proxy(laptop, root), in_vpn]
             replicas = 2 if has_failover else 1
             cluster = Cluster(
-                lab=lab, agents=agents, laptop=laptop, kubectl=kubectl, clients=clients, replicas=replicas
+                lab=lab,
+                agents=agents,
+                laptop=laptop,
+                kubectl=kubectl,
+                clients=clients,
+                replicas=replicas,
+                only_master=master if masters == 1 else "",
             )
             await cluster.until_well()
             yield cluster
 
 
-async def _install(agent: Agent, distribution: Distribution, config: str) -> None:
+@asynccontextmanager
+async def _addons(distribution: Distribution | K3sRelease, kubectl: Kubectl) -> AsyncIterator[None]:
+    """Give upstream Kubernetes the add-ons that k3s includes."""
+    if isinstance(distribution, K3sRelease):
+        yield
+        return
+    async with service_lb(kubectl, interval=LOAD_BALANCER_INTERVAL, cleans_up=False):
+        await install_k3s_addons(kubectl)
+        yield
+
+
+async def _install(agent: Agent, distribution: Distribution | K3sRelease, config: str) -> None:
     await distribution.install(agent.machine)
     agent.configure(config)
     await agent.machine.run("kairos", "install", timeout=TIMEOUT)
 
 
-def _application() -> list[dict[str, Any]]:
+def _application(*, avoids_master: bool) -> list[dict[str, Any]]:
     """Return a Deployment whose page needs an answer of the cluster's DNS, its Service and its Ingress."""
     metadata = {"name": "shop", "namespace": "default"}
     labels = {"app": "shop"}
@@ -167,7 +198,8 @@ def _application() -> list[dict[str, Any]]:
         "env": [{"name": "SCRIPT", "value": _SCRIPT}],
         "resources": {"requests": {"cpu": "100m"}},  # without a request, a pod gets almost no time on a busy master
     }
-    template = {"metadata": {"labels": labels}, "spec": {"containers": [container]}}
+    pod = {"containers": [container], "affinity": _ON_WORKERS if avoids_master else {}}
+    template = {"metadata": {"labels": labels}, "spec": pod}
     deployment = {"selector": {"matchLabels": labels}, "template": template}
     service = {"selector": labels, "ports": [{"port": 80, "targetPort": 8080}]}
     return [
