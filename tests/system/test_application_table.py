@@ -35,6 +35,7 @@ async def test_the_dashboard_shows_text_as_text_and_broken_applications_first(la
         *(Report(host=f"app-{n}.kairos", state=State.READY) for n in range(2000)),
         Report(host="wiki.kairos", state=State.DEGRADED, reason="the path /api is down", claims=("a/old", "a/new")),
         Report(host="*.blog.kairos", state=State.STARTING, claims=("a/new", "a/first")),
+        Report(host="shop.example.org", state=State.READY, has_certificate=True),
         odd,
     ]
     reports = [
@@ -63,6 +64,8 @@ async def test_the_dashboard_shows_text_as_text_and_broken_applications_first(la
 
         await operator.click("Show 100 more applications")
         assert await rows.count() == 110
+        await page.get_by_label("Find an application").fill("example.org")
+        assert await rows.locator("a").get_attribute("href") == "https://shop.example.org"
         await page.get_by_label("Find an application").fill("WIKI degraded")
         assert await rows.count() == 1
 

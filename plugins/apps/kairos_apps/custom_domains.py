@@ -6,9 +6,9 @@ from contextlib import suppress
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.progress import Progress
-from kairos_apps.proxy.names import SUFFIX, Wanted, first_path, parse_literally, parse_wanted
+from kairos_apps.proxy.names import SUFFIX, Wanted, parse_literally, parse_wanted
 from kairos_apps.proxy.sites import HTTP, UNVERIFIED
-from kairos_apps.report import ANSWERING, Report, matching
+from kairos_apps.report import ANSWERING, Report, first_path, matching
 from kairos_apps.table import get_reports
 from kairos_apps.waiting import Page, advice_of
 from kairos_core import ControlError

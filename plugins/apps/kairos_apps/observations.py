@@ -32,7 +32,7 @@ from kairos_sdk.kubernetes.machines import follow_nodes
 from kairos_sdk.kubernetes.pods import Pod, read_pod
 from kairos_sdk.kubernetes.readiness import WarningEvent, read_warning
 from kairos_sdk.kubernetes.tables import Table
-from kairos_sdk.kubernetes.workloads import KINDS, Workload
+from kairos_sdk.kubernetes.workloads import Workload
 from kairos_sdk.text import clean
 
 MAX_PODS = 128
@@ -89,8 +89,11 @@ _WARNINGS = Query("Event", read_warning, index=lambda each: [("events", each.uid
 _JOBS = Query("batch/v1/Job", read_job, index=lambda each: [("jobs", each.owner)])
 
 _WORKLOADS: dict[str, Query[Any]] = {
-    **{kind: Query(KINDS[kind], partial(read_unready, kind)) for kind in ("Deployment", "StatefulSet", "DaemonSet")},
-    "CronJob": Query(KINDS["CronJob"], read_cron_job),
+    **{
+        kind: Query(f"apps/v1/{kind}", partial(read_unready, kind))
+        for kind in ("Deployment", "StatefulSet", "DaemonSet")
+    },
+    "CronJob": Query("batch/v1/CronJob", read_cron_job),
     "Pod": Query("Pod", read_single_pod),
 }
 """The workloads that need a verdict, by kind."""
@@ -113,7 +116,8 @@ class Observations:
         view = follow_applications(cache, lambda _: self._wake(), labels_changed=self._touch_labels)
         self._view = await stack.enter_async_context(view)
         self._nodes = await stack.enter_async_context(follow_nodes(cache, self.find_silent_nodes))
-        for query in (_SERVICES, _SLICES, _UNREADY_PODS, _UNREADY_NODES, _WARNINGS, _JOBS, *_WORKLOADS.values()):
+        queries: tuple[Query[Any], ...] = (_SERVICES, _SLICES, _UNREADY_PODS, _UNREADY_NODES, _WARNINGS, _JOBS)
+        for query in (*queries, *_WORKLOADS.values()):
             self._tables[query] = await stack.enter_async_context(cache.follow(query, partial(self._on_change, query)))
 
     @property

@@ -6,11 +6,11 @@ import asyncio
 import math
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
 from kairos_apps.listing import WORKLOAD_HEALTH, outages_in
-from kairos_apps.probes import Probe, ProbeClient, node_addresses
+from kairos_apps.probes import Outcome, Probe, ProbeClient, node_addresses
 from kairos_core import JobHost
 
 TIME_PER_HOST = 3.0
@@ -39,7 +39,7 @@ STAGGER = 0.25
 class _Target:
     probe: Probe
     due: float
-    scheme: str = "http"
+    last: Outcome | None = None
     failures: int = 0
     reason: str = ""
 
@@ -72,13 +72,16 @@ class Prober:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with AsyncExitStack() as stack:
+            stack.callback(self._client.close)
+            tasks = await stack.enter_async_context(asyncio.TaskGroup())
             while True:
                 self._rescheduled.clear()
                 if not self._host.is_acting_master:
                     await self._stand_by()
                     self._inherited = self._read_outages()
                 await self._start_due_probes(tasks)
+                self._client.close()
                 due = min((each.due for each in self._targets.values()), default=math.inf)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(None if due == math.inf else due - time.monotonic()):
@@ -115,17 +118,26 @@ class Prober:
             self._inherited.remove(name)
             target.failures = FAILURES
         # An application may count a GET as a visit, but some hang up on a HEAD. So GET only confirms an outage.
-        outcome = await self._client.request(target.probe, "HEAD", target.scheme)
+        outcome = await self._head(target)
         is_lasting = target.failures + 1 >= FAILURES
         if outcome and outcome.is_failure and is_lasting:
             outcome = await self._client.request(target.probe, "GET", outcome.scheme)
         if outcome:
-            target.scheme = outcome.scheme
+            target.last = outcome
             target.failures = target.failures + 1 if outcome.is_failure else 0
             reason = f"its page {target.probe.path.partition('?')[0]} {outcome}"  # a query may have a secret
             self._set_reason(name, target, reason if outcome.is_failure and is_lasting else "")
         target.due = began + RETRY if target.failures else self._next_round
         self._rescheduled.set()
+
+    async def _head(self, target: _Target) -> Outcome | None:
+        last = target.last
+        if last is None:
+            return await self._client.request(target.probe, "HEAD", "http")
+        has_worked = not last.is_failure and not last.may_be_wrong_scheme
+        if has_worked and await self._client.is_unchanged(target.probe, last):
+            return last
+        return await self._client.request(target.probe, "HEAD", last.scheme)
 
     def _set_reason(self, name: str, target: _Target, reason: str) -> None:
         if reason != target.reason:

@@ -1,4 +1,4 @@
-"""Requests one page from the ingress controller, and reads only the status line of the response.
+"""Requests one page from the ingress controller, and reads no body.
 
 Any user can write an Ingress. So its host is never resolved, and its addresses only choose among the cluster's nodes.
 """
@@ -9,6 +9,7 @@ import asyncio
 import re
 import ssl
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 from http import HTTPStatus
@@ -17,8 +18,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from kairos_apps.backends import Service
-from kairos_apps.proxy.names import first_path
-from kairos_apps.report import ANSWERING, Report
+from kairos_apps.report import ANSWERING, Report, first_path
 from kairos_apps.states import HostState
 from kairos_core import Member
 
@@ -29,6 +29,9 @@ CONNECT_TIMEOUT = 5.0
 
 ANSWER_TIMEOUT = 35.0
 """Seconds to wait for the status. Traefik sends 504 after 30 s without a connection, but never for a hung pod."""
+
+SHARED_TIMEOUT = 5.0
+"""Seconds to wait on a shared connection. A slower host then gets one of its own."""
 
 MAX_NODES = 3
 """Nodes that one request tries to connect to."""
@@ -43,6 +46,8 @@ _FAILURES = (NO_ANSWER, HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, 
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])")
 _STATUS_LENGTH = len("HTTP/1.1 200")
 _HOST = re.compile(r"[-a-z0-9]{1,63}(?:\.[-a-z0-9]{1,63})*")
+
+_Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,6 +125,7 @@ class ProbeClient:
 
     def __init__(self) -> None:
         self.nodes: Sequence[str] = ()
+        self._idle: dict[tuple[str, tuple[str, int]], list[_Streams]] = {}
 
     async def request(self, probe: Probe, method: str, scheme: str) -> Outcome | None:
         """Try a scheme, and the other one if needed. Return None if no ingress controller can be reached."""
@@ -129,29 +135,60 @@ class ProbeClient:
         second = await self._request(probe, method, "https" if scheme == "http" else "http")
         return second or first
 
+    async def is_unchanged(self, probe: Probe, last: Outcome) -> bool:
+        """Return True if a HEAD request on a shared connection gets the same status as the last time.
+
+        A TLS handshake costs several times as much as a request. The connection names no server, because a controller
+        may pass a named one on to one application. Some controllers refuse that, so False proves nothing.
+        """
+        if not (found := destinations(probe, last.scheme, self.nodes)):
+            return False
+        idle = self._idle.setdefault((last.scheme, found[0]), [])
+        with suppress(OSError, EOFError, asyncio.LimitOverrunError), ExitStack() as stack:
+            reader, writer = idle.pop() if idle else await self._connect(found[0], last.scheme, "")
+            stack.callback(writer.transport.abort)
+            writer.write(_encode(probe, "HEAD", "keep-alive"))
+            async with asyncio.timeout(SHARED_TIMEOUT):
+                head = await reader.readuntil(b"\r\n\r\n")
+            status = _parse_status(head)
+            is_complete = status is not None and status >= HTTPStatus.OK
+            if is_complete and head.startswith(b"HTTP/1.1") and b"\nconnection: close" not in head.lower():
+                stack.pop_all()
+                idle.append((reader, writer))
+            return status == last.status
+        return False
+
+    def close(self) -> None:
+        """Close the shared connections that are not in use."""
+        for idle in self._idle.values():
+            while idle:
+                idle.pop()[1].transport.abort()
+
     async def _request(self, probe: Probe, method: str, scheme: str) -> Outcome | None:
-        lines = (f"{method} {probe.path} HTTP/1.1", f"Host: {probe.host}", f"User-Agent: {AGENT}", "Connection: close")
-        nodes = self.nodes
-        is_secure = scheme == "https"
-        for address, port in destinations(probe, scheme, nodes):
+        for destination in destinations(probe, scheme, self.nodes):
             try:
-                async with asyncio.timeout(CONNECT_TIMEOUT):
-                    reader, writer = await asyncio.open_connection(
-                        address,
-                        port,
-                        local_addr=(nodes[0], 0),  # without the VPN's interface, the default route would take it
-                        ssl=self._context if is_secure else None,
-                        server_hostname=probe.host if is_secure else None,
-                    )
+                reader, writer = await self._connect(destination, scheme, probe.host)
             except OSError:
                 continue
             try:
-                writer.write("\r\n".join((*lines, "", "")).encode())
+                writer.write(_encode(probe, method, "close"))
                 if (status := await _read_status(reader)) is not None:
                     return Outcome(scheme, status)
             finally:
                 writer.transport.abort()  # the body may be endless
         return None
+
+    async def _connect(self, destination: tuple[str, int], scheme: str, server_name: str) -> _Streams:
+        if not self.nodes:
+            raise ConnectionError("this master has lost its address")
+        is_secure = scheme == "https"
+        async with asyncio.timeout(CONNECT_TIMEOUT):
+            return await asyncio.open_connection(
+                *destination,
+                local_addr=(self.nodes[0], 0),  # without the VPN's interface, the default route would take it
+                ssl=self._context if is_secure else None,
+                server_hostname=server_name if is_secure else None,
+            )
 
     @cached_property
     def _context(self) -> ssl.SSLContext:
@@ -162,13 +199,22 @@ class ProbeClient:
         return context
 
 
+def _encode(probe: Probe, method: str, connection: str) -> bytes:
+    headers = f"Host: {probe.host}\r\nUser-Agent: {AGENT}\r\nConnection: {connection}\r\n"
+    return f"{method} {probe.path} HTTP/1.1\r\n{headers}\r\n".encode()
+
+
 async def _read_status(reader: asyncio.StreamReader) -> int | None:
     """Return None if the server hangs up, as it does if it wants a client certificate, or if it speaks no HTTP."""
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
-            match = _STATUS_LINE.fullmatch(await reader.readexactly(_STATUS_LENGTH))
+            return _parse_status(await reader.readexactly(_STATUS_LENGTH))
     except TimeoutError:
         return NO_ANSWER
     except (OSError, EOFError):
         return None
+
+
+def _parse_status(response: bytes) -> int | None:
+    match = _STATUS_LINE.match(response)
     return int(match[1]) if match else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
@@ -22,6 +23,8 @@ MAX_CLAIMS = 64
 
 PAGE = 200
 """Reports in one answer of a master. Reading them takes some milliseconds of the event loop."""
+
+_PLAIN_PATH = re.compile(r"/[-\w/~%@:.]*", re.ASCII)
 
 
 class State(StrEnum):
@@ -155,6 +158,19 @@ def _covers(report: Report, host: str) -> bool:
     if report.kind == "Ingress":  # its wildcard stands for one label, and that of an HTTPRoute for any number
         return host.partition(".")[2] == report.host[2:]
     return host.endswith(report.host[1:])
+
+
+def first_path(report: Report) -> str:
+    """Return the path of an application's first page: "" if it serves "/", or else its shortest working path."""
+    paths = sorted(report.paths, key=lambda each: (each.state is not State.READY, len(each.path)))
+    prefixes = [_plain_prefix(each.path) for each in paths]
+    return "" if not prefixes or "/" in prefixes else prefixes[0]
+
+
+def _plain_prefix(path: str) -> str:
+    """Cut off the pattern of a path such as /wiki(/|$)(.*) or /wiki/.*"""
+    match = _PLAIN_PATH.match(path.removeprefix("^"))
+    return match[0].rstrip(".") if match else "/"
 
 
 def _items(value: object, limit: int) -> list[Any]:

@@ -13,9 +13,9 @@ from http import HTTPStatus
 
 from kairos_app.cli.progress import Progress
 from kairos_apps import older_agents
-from kairos_apps.proxy.names import SUFFIX, Wanted, first_path
+from kairos_apps.proxy.names import SUFFIX, Wanted
 from kairos_apps.proxy.sites import ANSWER_TIMEOUT, HTTP, AdvisedError, Answer, Response, Site, Sites, UnreachableError
-from kairos_apps.report import Report, State, matching
+from kairos_apps.report import Report, State, first_path, matching
 from kairos_apps.states import NOT_ISSUED
 from kairos_apps.table import get_reports, require_contact
 from kairos_core import ControlError

@@ -14,8 +14,8 @@ from kairos_apps.authority import Authority
 from kairos_apps.proxy import browsers
 from kairos_apps.proxy.browsers import START_TIME
 from kairos_apps.proxy.connector import Network
-from kairos_apps.proxy.names import Translation, Wanted, first_path, parse_wanted
-from kairos_apps.report import PathReport, Report, State
+from kairos_apps.proxy.names import Translation, Wanted, parse_wanted
+from kairos_apps.report import PathReport, Report, State, first_path
 
 from kairos_core import ControlError, Identity
 from kairos_testing.served import served_node

@@ -4,7 +4,7 @@ import asyncio
 import random
 import re
 import ssl
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 
 import pytest
@@ -12,7 +12,7 @@ from kairos_apps import prober, probes
 from kairos_apps.backends import Port, Service
 from kairos_apps.listing import WORKLOAD_HEALTH
 from kairos_apps.prober import Prober
-from kairos_apps.probes import NO_ANSWER, Probe, ProbeClient, destinations, node_addresses, probe_of
+from kairos_apps.probes import NO_ANSWER, Outcome, Probe, ProbeClient, destinations, node_addresses, probe_of
 from kairos_apps.report import PathReport, Report, State
 from kairos_apps.states import HostState
 
@@ -71,6 +71,7 @@ class Controller:
 
     def __init__(self):
         self.statuses = {"http": 200, "https": 404}
+        self.shared_status = None  # for the requests on a shared connection
         self.requests = []
         self.server_names = []
         self.connections = 0
@@ -79,7 +80,9 @@ class Controller:
         scheme = "https" if writer.get_extra_info("ssl_object") else "http"
         self.connections += 1
         with suppress(OSError, EOFError):
-            method, path, _, _, host, *_ = (await reader.readuntil(b"\r\n\r\n")).decode().split()
+            while (head := await reader.readuntil(b"\r\n\r\n")) and self.shared_status and b"keep-alive" in head:
+                writer.write(b"HTTP/1.1 %d X\r\nContent-Length: 5\r\n\r\n" % self.shared_status)
+            method, path, _, _, host, *_ = head.decode().split()
             self.requests.append(f"{method} {scheme}://{host}{path}")
             status = self.statuses.get(method, self.statuses[scheme])
             if status:
@@ -136,6 +139,17 @@ async def test_silence_is_a_failure_but_a_refusal_has_no_result(controller, monk
     assert (await request(controller)).is_failure
 
 
+async def test_working_hosts_share_one_connection_that_names_no_server(controller):
+    controller.shared_status = 200
+    with closing(ProbeClient()) as client:
+        client.nodes = ["127.0.0.1"]
+        for host in ("a.example", "b.example"):
+            assert await client.is_unchanged(replace(controller.probe, host=host), Outcome("https", 200))
+        controller.shared_status = 502
+        assert not await client.is_unchanged(controller.probe, Outcome("https", 200))
+    assert controller.server_names == [None]
+
+
 FIRST = member(1, "127.0.0.1", alive=False)
 
 
@@ -174,6 +188,15 @@ async def test_an_application_that_fails_only_for_head_has_no_outage(controller,
     master.prober.want(SHOP.host, controller.probe)
     await until(lambda: len(controller.requests) > 8)
     assert master.news == []
+
+
+async def test_a_controller_that_refuses_shared_connections_hides_no_outage(controller, master):
+    controller.shared_status = 421
+    master.prober.want(SHOP.host, controller.probe)
+    await until(lambda: len(controller.requests) > 3)
+    assert master.news == []
+    controller.statuses["http"] = 502
+    await until(lambda: master.news)
 
 
 async def test_only_the_acting_master_probes_and_it_continues_the_outages_of_the_last_one(controller, master):

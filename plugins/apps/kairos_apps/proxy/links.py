@@ -13,10 +13,10 @@ from weakref import WeakKeyDictionary
 from kairos_app.api.client import ApiClient
 from kairos_app.api.route import Call, Refusal, json_response
 from kairos_apps.proxy.connector import Connector
-from kairos_apps.proxy.names import first_path, parse_wanted
+from kairos_apps.proxy.names import parse_wanted
 from kairos_apps.proxy.server import LocalProxy
 from kairos_apps.proxy.sites import Sites
-from kairos_apps.report import State
+from kairos_apps.report import State, first_path
 from kairos_apps.report_requests import read_reports
 from kairos_core import JobHost
 

@@ -11,7 +11,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 from urllib.parse import quote
 
-from kairos_apps.report import Report, State
+from kairos_core import keep_old_names
+
+keep_old_names(__name__)
 
 SUFFIX = ".kairos"
 LOCAL_SUFFIX = ".localhost"
@@ -26,7 +28,6 @@ _HOST = re.compile(rf"(?:{_LABEL}\.){{1,32}}kairos")
 _AUTHORITY = re.compile(r"(\[::1\]|[-.*a-z0-9]{1,254})(?::([0-9]{1,5}))?")
 _URL = re.compile(r"((?:https?:)?//)?([^/?#]*)(.*)", re.IGNORECASE | re.DOTALL)
 _REFRESH = re.compile(r"""([\d.\s]+[;,]\s*url\s*=\s*['"]?)([^'"]*)(.*)""", re.IGNORECASE)
-_PLAIN_PATH = re.compile(r"/[-\w/~%@:.]*", re.ASCII)
 _URL_CHARACTERS = "/?#[]@!$&'()*+,;=:%"  # RFC 3986, section 2.2
 
 _REQUEST_URLS = ("origin", "referer", "destination")  # WebDAV has the last
@@ -77,19 +78,6 @@ def split_authority(authority: str) -> tuple[str, int | None]:
     if match is None:
         return "", None
     return match[1].removesuffix("."), int(match[2]) if match[2] else None
-
-
-def first_path(report: Report) -> str:
-    """Return the path of an application's first page: "" if it serves "/", or else its shortest working path."""
-    paths = sorted(report.paths, key=lambda each: (each.state is not State.READY, len(each.path)))
-    prefixes = [_plain_prefix(each.path) for each in paths]
-    return "" if not prefixes or "/" in prefixes else prefixes[0]
-
-
-def _plain_prefix(path: str) -> str:
-    """Cut off the pattern of a path such as /wiki(/|$)(.*) or /wiki/.*"""
-    match = _PLAIN_PATH.match(path.removeprefix("^"))
-    return match[0].rstrip(".") if match else "/"
 
 
 def _split(url: str) -> tuple[str, str, str]:
