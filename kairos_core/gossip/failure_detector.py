@@ -23,7 +23,7 @@ from kairos_core.gossip.late_answers import MAX_DELAY, LateAnswers
 from kairos_core.gossip.membership import Membership, MemberState
 from kairos_core.gossip.membership_updates import UpdateQueue
 from kairos_core.gossip.metered_probes import MAX_INTERVAL, metered_turn
-from kairos_core.gossip.probe_targets import HELPERS, MAX_RELAYS, ask_for_help, distances, review_witness
+from kairos_core.gossip.probe_targets import HELPERS, MAX_RELAYS, ask_for_help, distances, needs_witness, review_witness
 from kairos_core.gossip.relayed_probes import RelayedProber
 from kairos_core.gossip.wire import Ack, Life, MembershipUpdate, Ping, Probe, Reached, Updates
 from kairos_core.model import Address, PeerId
@@ -179,14 +179,16 @@ class FailureDetector:
         if self._table.size > SUSPECT_PROBERS:  # our own round may not reach the member for minutes
             self._probe_later(member, now)
 
-    def receive_reached(self, reached: Reached, now: float) -> None:
-        """Handle a REACHED message, in which a peer reports that a member has answered our indirect probe.
+    def receive_reached(self, reached: Reached, now: float, helper: MemberState | None = None) -> None:
+        """Handle a REACHED message, in which `helper` reports that a member has answered our indirect probe.
 
         Raises ProtocolError (replayed).
         """
         member = self._table.by_tag(reached.tag)
         if member is None or member.probe is None or member.probe[0] != reached.nonce:
             raise ProtocolError(Drop.REPLAYED, "reached")
+        if helper is not None and needs_witness(member):
+            member.witness = helper
         member.is_direct = False
         self.saw(member, None, now, reached.incarnation)
 
@@ -387,6 +389,8 @@ class FailureDetector:
             member.probe = (nonce, now + (PROBE_INTERVAL - DIRECT_TIMEOUT) * member.timeout_scale, True)
             if member.alive:
                 self.ping(member, nonce)
+                if member.last_source and member.last_source != member.address and not member.last_source.is_detour:
+                    self._ping(member, nonce, member.last_source)  # behind a NAT, no other address may work
                 ask_for_help(member, nonce, self._send, self.some_living(HELPERS, without=(member.peer,)))
             elif self._has_room(now):
                 self.ping(member, nonce)

@@ -58,6 +58,13 @@ def ask_for_help(
             send(Probe(nonce, member.tag), helper.address)
 
 
+def needs_witness(member: MemberState) -> bool:
+    """Return True if the helper that has just reached a member should be asked in each of its probes from now on."""
+    if member.witness is None:
+        return not member.is_direct  # one lost ping is no reason
+    return not member.witness.alive or member.misses > 0
+
+
 def review_witness(member: MemberState, table: Membership) -> None:
     """Update which peer probes a member on behalf of this node.
 

@@ -212,13 +212,7 @@ class Gossip:
             case Probe():
                 self._detector.receive_probe(message, source, now)
             case Reached():
-                self._detector.receive_reached(message, now)
-                self._replace_dead_witness(message.tag, member)
-
-    def _replace_dead_witness(self, tag: bytes, helper: MemberState) -> None:
-        member = self.membership.by_tag(tag)
-        if member is not None and member.witness is not None and not member.witness.alive:
-            member.witness = helper
+                self._detector.receive_reached(message, now, member)
 
     def _merge_pushed(
         self, raws: Iterable[bytes], sender: PeerId, source: Address, now: float, unix_now: float
