@@ -2,20 +2,18 @@
 
 import asyncio
 import json
-import sys
-from pathlib import Path
 
 import pytest
 
-from kairos_testing.agents import Agent, until
+from kairos_testing.agents import Agent, Network, until
 from kairos_testing.lab import Machine
 from kairos_testing.lab.internet import Internet
 from kairos_testing.lab.site import Router
+from kairos_testing.laptop import Laptop
 from kairos_testing.sites import TIMEOUT, default_token, minimal_config, start_agents, until_pings, until_ready
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
-AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "true", sys.base_prefix)
 FOUND = "NAT probing found a path"
 
 
@@ -86,13 +84,10 @@ async def test_a_laptop_behind_a_symmetric_nat_uses_kubectl_without_root(interne
     home = await internet.add_site()
     agents = await start_agents([await home.add(f"home-{number}") for number in (1, 2)], token)
     await until_ready(agents)
-    laptop = await (await internet.add_mobile_site()).add("laptop")
-    await laptop.run("install", "-d", "-m700", "-o65534", "/run/user")
-    script = """umask 077; cd; mkdir -p .config/kairos; echo "$CONFIG" > .config/kairos/kairos.yaml
-        kairos get-kubeconfig --merge; k3s kubectl get nodes"""
-    user = {"HOME": "/run/user", "XDG_RUNTIME_DIR": "/run/user", "KUBECONFIG": "/run/user/kubeconfig"}
-    user["CONFIG"] = minimal_config(token)
-    output = await laptop.run(*AS_NOBODY, "sh", "-ec", script, env=user, timeout=2 * TIMEOUT)
+    laptop = await Laptop.set_up(await (await internet.add_mobile_site()).add("laptop"))
+    await laptop.add_cluster("kairos", Network(None, token=token), minimal_config(token))
+    await laptop.sh("kairos get-kubeconfig --merge")
+    output = await laptop.sh("kubectl get --raw /api/v1/nodes")  # the fake k3s has no API discovery
     assert "home-1" in output.stdout
     assert "home-2" in output.stdout
 

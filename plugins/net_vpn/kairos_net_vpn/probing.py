@@ -32,7 +32,7 @@ class VpnProbing(ProbedService):
         self._host = host
         self._supervisor = supervisor
         self._family = family
-        self._keys: dict[bytes, bytes] = {}  # the VPN's public keys by member ID
+        self._keys: dict[bytes, bytes] = {}  # the VPN's public keys by member ID; a dialer may not be alive here yet
         self._dead_peers = DeadPeerDetection()
         self._noted_at = 0.0
         self._published: Request | None = None
@@ -54,7 +54,7 @@ class VpnProbing(ProbedService):
         if own_host is None:
             return None
         live = {link.peer for link in host.links() if link.alive}
-        keys = ((peer, entry.get("key")) for peer, entry in host.published(VPN_TOPIC).items() if peer in live)
+        keys = ((peer, entry.get("key")) for peer, entry in host.published(VPN_TOPIC).items())
         self._keys = {member_id(peer): key for peer, key in keys if isinstance(key, bytes)}
         lacking = {key for key, peer in self._supervisor.peers.items() if peer.eager} - self._direct_keys()
         return View(
