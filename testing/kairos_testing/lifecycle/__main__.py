@@ -21,6 +21,7 @@ from kairos_testing.lab import LabError
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.ageing import age
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
+from kairos_testing.lifecycle.lasting_faults import OVERLAPPING
 from kairos_testing.lifecycle.runner import Result, play, shrink
 from kairos_testing.lifecycle.sequence import Move, generate, pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
@@ -92,7 +93,7 @@ def _adapter(name: str) -> EngineAdapter:
     "--without",
     "left_out",
     multiple=True,
-    type=click.Choice([*STEPS, *BETWEEN | DURING]),
+    type=click.Choice([*STEPS, *BETWEEN | DURING, *OVERLAPPING]),
     metavar="NAME",
     help="Leave out this step or fault; may be repeated.",
 )
@@ -107,7 +108,7 @@ def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: boo
     """
     is_virtual = given.pop("is_virtual")
     engine = given.pop("engine")
-    impossible = NEEDS_A_KERNEL if is_virtual else NEEDS_VIRTUAL_TIME
+    impossible = NEEDS_A_KERNEL if is_virtual else (*NEEDS_VIRTUAL_TIME, *OVERLAPPING)
     left_out = [*given.pop("left_out"), *impossible]
     options = _Options(**given)
     if is_virtual and engine != "fake":

@@ -7,6 +7,7 @@ import signal
 
 from kairos_testing.lab import Process
 from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.lasting_faults import Fault, cut_off, with_full_disk, without_power
 from kairos_testing.lifecycle.membership import ensure_workers, set_up_laptop, switch_off
 from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.notifications import add_destination, live_senders
@@ -28,24 +29,12 @@ async def power_cut(world: World, command: Process | None, bystanders: list[Host
 
 async def partition(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """One machine, or the laptop, is cut off from the others."""
-    await _cut_off(world, world.random.choice([world.laptop, *world.live]))
-
-
-async def _cut_off(world: World, alone: Host, seconds: float | None = None) -> None:
-    hosts = [world.laptop, *world.live]
-    await world.lab.partition([alone.machine], [host.machine for host in hosts if host is not alone])
-    alone.outages.begin()
-    await _last(world, f"{alone.name}: cut off", seconds)
-    await asyncio.gather(*(host.machine.link.block(()) for host in hosts))
-    alone.outages.end()
+    await _hold(world, cut_off, world.random.choice([world.laptop, *world.live]))
 
 
 async def full_disk(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """The disk with a machine's state directory is full."""
-    host = world.random.choice(world.live)
-    await host.fill_disk()
-    await _last(world, f"{host.name}: a full disk")
-    await host.free_disk()
+    await _hold(world, with_full_disk, world.random.choice(world.live))
 
 
 async def lost_disk(world: World, command: Process | None, bystanders: list[Host]) -> None:
@@ -109,23 +98,17 @@ async def stopped_agent(world: World, command: Process | None, bystanders: list[
 
 async def lasting_power_cut(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """A machine is off for so long that the owner must get a message."""
-    host = await _watched_machine(world)
-    await host.power_off()
-    await _last(world, f"{host.name}: no power", LOSS_TIME + 1)
-    await host.power_on()
+    await _hold(world, without_power, await _watched_machine(world), LOSS_TIME + 1)
 
 
 async def lasting_partition(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """A machine is cut off for so long that the owner must get a message. Both sides reach the webhook."""
-    await _cut_off(world, await _watched_machine(world), LOSS_TIME + 1)
+    await _hold(world, cut_off, await _watched_machine(world), LOSS_TIME + 1)
 
 
 async def lasting_full_disk(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """A disk is full for so long that the owner must get a message."""
-    host = await _watched_machine(world)
-    await host.fill_disk()
-    await _last(world, f"{host.name}: a full disk", DISK_TIME + 1)
-    await host.free_disk()
+    await _hold(world, with_full_disk, await _watched_machine(world), DISK_TIME + 1)
 
 
 async def _watched_machine(world: World) -> Host:
@@ -139,6 +122,11 @@ async def _watched_machine(world: World) -> Host:
 async def new_laptop(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """The laptop is lost. The new one has only the cluster's first file, the operator key and downloaded backups."""
     await set_up_laptop(world)
+
+
+async def _hold(world: World, fault: Fault, host: Host, seconds: float | None = None) -> None:
+    async with fault(world, host) as expected:
+        await _last(world, expected.fault, seconds)
 
 
 async def _last(world: World, what: str, seconds: float | None = None) -> None:

@@ -97,23 +97,29 @@ def record_move(world: World, began: float, *, is_troubled: bool, restarts_agent
 
 def require_reports(world: World) -> None:
     """Raise Violation unless the messages so far match the faults so far."""
-    if problems := problems_of_reports(_history_of(world)):
+    if problems := problems_of_reports(history_of(world)):
         raise Violation("\n".join(problems))
 
 
 async def require_ends(world: World) -> None:
     """Wait until the end of each problem is reported. All faults must be over. Raises Violation."""
     deadline = time.monotonic() + END_TIME
-    while remaining := open_problems(_history_of(world)):
+    while remaining := open_problems(history_of(world)):
         if time.monotonic() > deadline:
             raise Violation("\n".join(f"the end of {each} was not reported" for each in remaining))
-        if world.lab.is_virtual:  # minutes of an idle cluster would cost a tenth of the life's CPU time
-            await cast("VirtualLab", world.lab).skip(_JUMP)
-        await asyncio.sleep(_LOOK)
+        await pass_time(world, _JUMP)
     require_reports(world)
 
 
-def _history_of(world: World) -> History:
+async def pass_time(world: World, jump: float) -> None:
+    """Wait for a moment. In virtual time, skip `jump` seconds first, since an idle cluster costs CPU time too."""
+    if jump and world.lab.is_virtual:
+        await cast("VirtualLab", world.lab).skip(jump)
+    await asyncio.sleep(_LOOK)
+
+
+def history_of(world: World) -> History:
+    """Return the faults and messages so far. New messages also go to the transcript."""
     state = world.notifications
     now = time.time()
     messages = [each for each in state.received(DESTINATION) if each["event"] != "test"]

@@ -17,6 +17,9 @@ LOSS_TIME = 240.0
 DISK_TIME = 310.0
 """The same for a full disk, which its machine first reports to the senders after two checks."""
 
+REPORT_TIME = 1200.0
+"""Seconds after which any fault must be reported, even if another one could be its cause."""
+
 SHORTEST_PROBLEM = 60.0
 """Seconds of faults that can look like a problem of two minutes, since a machine also needs time to boot."""
 
@@ -55,6 +58,16 @@ class Notice:
 
     def __str__(self) -> str:
         return f'"{self.text}" ({self.code}, from {self.sender})'
+
+
+@dataclass(frozen=True, slots=True)
+class Expected:
+    """A fault, and the problem that reports it."""
+
+    fault: str
+    since: float
+    name: str  # of a machine or a workload
+    code: str = ""  # empty: any problem of that machine or workload
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,6 +131,23 @@ def _was_open(history: History, wanted: Sequence[tuple[str, str]], span: Span) -
     before = {each.key: each for each in notices if each.time < span.start}
     during = [each for each in notices if span.start <= each.time <= span.end]
     return any(each.is_open for each in (*before.values(), *during))
+
+
+def is_reported(history: History, expected: Expected) -> bool:
+    """Return True if the owner has a message about a fault, and none about its end."""
+    for notice in open_problems(history):
+        if expected.code == OFFLINE and notice.code == CUT_OFF and _is_alone(history, notice):
+            return True
+        is_about_it = expected.name in (notice.machine, notice.subject.rpartition("/")[2])
+        if is_about_it and (notice.code == expected.code if expected.code else notice.time > expected.since):
+            return True
+    return False
+
+
+def _is_alone(history: History, notice: Notice) -> bool:
+    """Return True if all machines but the sender were lost. It then reports only that it reaches none."""
+    moment = Span(notice.time - 1, notice.time)
+    return all(moment.overlap(each.outages) for name, each in history.machines.items() if name != notice.sender)
 
 
 def problems_are_reported_once(history: History) -> Iterator[str]:

@@ -19,6 +19,7 @@ from kairos_testing.lifecycle.archives import build_name
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.lasting_faults import OVERLAPPING, overlap
 from kairos_testing.lifecycle.membership import form_cluster, replace_or_remove
 from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.sequence import Move, without
@@ -79,9 +80,9 @@ async def play(  # noqa: PLR0913 - keyword options
     """Form a cluster, and play moves until one fails. Needs root. Raises LabError if no lab can be made.
 
     After a failure, the machines' logs are copied to the directory `logs`. `report` gets the transcript as it grows.
-    The faults in `NEEDS_VIRTUAL_TIME` are left out.
+    The faults in `NEEDS_VIRTUAL_TIME` and `OVERLAPPING` are left out.
     """
-    moves = without(moves, NEEDS_VIRTUAL_TIME)
+    moves = without(moves, (*NEEDS_VIRTUAL_TIME, *OVERLAPPING))
     has_services = seed % SERVICES_EVERY == 0
     needs_restic = any(move.name.startswith(("volume-", "during-", "mirror", "drill", "old-machine")) for move in moves)
     restic = str(await asyncio.to_thread(fetch_restic)) if needs_restic else ""
@@ -171,6 +172,8 @@ async def play_move(world: World, move: Move) -> None:
         world.fault = None
         if fault is not None:  # the step had no command for it
             await fault(world, None, [])
+    elif move.fault in OVERLAPPING:
+        await overlap(world, move.name, move.fault)
     else:
         await BETWEEN[move.name](world, None, [])
     while world.lost:

@@ -8,6 +8,7 @@ from itertools import count, islice, pairwise
 from random import Random
 
 from kairos_testing.lifecycle.faults import BETWEEN, DURING, LASTING
+from kairos_testing.lifecycle.lasting_faults import OVERLAPPING
 from kairos_testing.lifecycle.steps import STEPS
 
 FAULT_BEFORE = 0.25
@@ -19,7 +20,7 @@ FAULT_DURING = 0.3
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A step, or a fault between steps. `variant` seeds its choices, and `fault` strikes during a step."""
+    """A step, or a fault between steps. `variant` seeds its choices, and `fault` strikes during it."""
 
     name: str
     variant: int = 0
@@ -36,15 +37,16 @@ class Move:
         name, _, variant = rest.partition(":")
         if name not in STEPS and name not in BETWEEN:
             raise ValueError(f"{name!r} is not a step or fault. Use one of: {', '.join([*STEPS, *BETWEEN])}")
-        if fault and fault not in DURING:
-            raise ValueError(f"{fault!r} is not a fault during a step. Use one of: {', '.join(DURING)}")
+        faults = OVERLAPPING if name in LASTING else DURING
+        if fault and fault not in faults:
+            raise ValueError(f"{fault!r} is not a fault during {name}. Use one of: {', '.join(faults)}")
         return cls(name, int(variant or 0), fault)
 
 
 def generate(seed: int, steps: int) -> list[Move]:
     """Return the moves of a seed, which counts from 1. Each seed begins with the last step of the seed before.
 
-    It has one lasting fault, since that takes minutes. Later steps fill the wait for the message about its end.
+    It has one pair of lasting faults, since that takes minutes. Later steps fill the wait for the last messages.
     """
     random = Random(seed)
     first = (seed - 1) * (steps - 1)
@@ -55,7 +57,8 @@ def generate(seed: int, steps: int) -> list[Move]:
             moves.append(Move(random.choice(brief_faults), random.randrange(1000)))
         fault = random.choice(list(DURING)) if random.random() < FAULT_DURING else ""
         moves.append(Move(name, random.randrange(1000), fault))
-    lasting = Move(list(LASTING)[seed % len(LASTING)], random.randrange(1000))
+    overlapping = list(OVERLAPPING)[seed % len(OVERLAPPING)]
+    lasting = Move(list(LASTING)[seed % len(LASTING)], random.randrange(1000), overlapping)
     moves.insert(random.randint(1, len(moves) // 2), lasting)
     return moves
 

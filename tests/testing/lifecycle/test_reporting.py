@@ -4,7 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_testing.lifecycle.reporting import History, MachineHistory, Notice, open_problems, problems_of_reports
+from kairos_testing.lifecycle.reporting import (
+    Expected,
+    History,
+    MachineHistory,
+    Notice,
+    is_reported,
+    open_problems,
+    problems_of_reports,
+)
 from kairos_testing.lifecycle.spans import Span
 
 SENDER = MachineHistory(as_sender=[Span(0, 5000)])
@@ -70,3 +78,20 @@ def test_an_application_without_pods_may_stay_down_but_is_reported_only_once():
     assert open_problems(replace(LIFE, notices=[down])) == []
     assert violated(notices=[OPENED, down]) == []
     assert violated(notices=[OPENED, down, replace(down, time=3400)]) == ["problems_are_reported_once"]
+
+
+def test_a_fault_counts_as_reported_only_while_its_own_problem_is_open():
+    loss = Expected("b has no power", 1000, "b", "machine-offline")
+    during = replace(LIFE, notices=[OPENED])
+    assert is_reported(during, loss)
+    assert not is_reported(LIFE, loss)
+    assert not is_reported(during, replace(loss, name="c"))
+    assert not is_reported(during, replace(loss, code="disk-nearly-full"))
+    assert not is_reported(during, Expected("Kubernetes hangs on b", 1200, "b"))
+
+
+def test_a_sender_that_reaches_nobody_reports_a_loss_only_if_it_is_the_last_machine():
+    loss = Expected("b has no power", 1000, "b", "machine-offline")
+    alone = replace(LIFE, notices=[replace(OPENED, code="cut-off", subject="a", machine="a")])
+    assert is_reported(alone, loss)
+    assert not is_reported(replace(alone, machines={**LIFE.machines, "c": SENDER}), loss)

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from kairos_testing.lifecycle import Move, Result, generate
 from kairos_testing.lifecycle.__main__ import main
 from kairos_testing.lifecycle.faults import BETWEEN, DURING, LASTING
+from kairos_testing.lifecycle.lasting_faults import OVERLAPPING
 from kairos_testing.lifecycle.runner import shrink
 from kairos_testing.lifecycle.sequence import pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
@@ -23,12 +24,17 @@ def test_112_seeds_of_twelve_steps_make_every_step_follow_every_step():
 def test_112_seeds_have_every_fault_and_disturb_every_step():
     moves = [move for moves in SEEDS for move in moves]
     assert {move.name for move in moves} == {*STEPS, *BETWEEN}
-    assert {move.fault for move in moves} == {"", *DURING}
-    assert {move.name for move in moves if move.fault} == set(STEPS)
+    assert {move.fault for move in moves} == {"", *DURING, *OVERLAPPING}
+    assert {move.name for move in moves if move.fault in DURING} == set(STEPS)
 
 
 def test_each_seed_has_one_lasting_fault():
     assert {sum(move.name in LASTING for move in moves) for moves in SEEDS} == {1}
+
+
+def test_15_seeds_have_every_pair_of_overlapping_faults():
+    pairs = {(move.name, move.fault) for moves in SEEDS[:15] for move in moves if move.name in LASTING}
+    assert pairs == set(product(LASTING, OVERLAPPING))
 
 
 def test_a_seed_always_has_the_same_moves_and_they_can_be_read_back():
