@@ -11,8 +11,8 @@ from kairos_core import ControlError
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.destination import parse_destination
+from plugins.volumes.tests.copied_site import read_back, world
 from plugins.volumes.tests.test_export import export
-from plugins.volumes.tests.test_offsite import read_back, world
 
 __all__ = ["world"]
 
