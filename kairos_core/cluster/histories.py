@@ -52,7 +52,7 @@ class SignedGeneration:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Position:
-    """What the signed generations mean for one node."""
+    """The result of the signed generations for one node."""
 
     cluster: Decision | None = None  # the latest order in its history
     chosen: Decision | None = None  # the cluster that the administrator keeps instead

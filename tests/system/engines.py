@@ -1,4 +1,4 @@
-"""What the acceptance tests need of the selected engine. A test that lacks something is reported as not run."""
+"""The selected engine of the acceptance tests. A test that lacks something is reported as not run."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What Kairos passes to k3s and k0s, and what it reads from them. The same checks hold for a fake and its real program.
+"""The arguments and the output of k3s and k0s. The same checks hold for a fake and its real program.
 
 The plugins' own functions run the commands and parse the output. `./run test acceptance` adds the real program.
 test_engine_conformance.py does the same for restarts, snapshots and restores.

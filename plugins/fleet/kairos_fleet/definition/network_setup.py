@@ -1,4 +1,4 @@
-"""What the operator has set up in the network, as a file of each backup. Only a rebuild reads it.
+"""The operator's setup of the network, as a file of each backup. Only a rebuild reads it.
 
 kairos-setup.json   {"cluster", "masters", "signed": `JobHost.export_orders`, "values": the ledger's bucket}
 """

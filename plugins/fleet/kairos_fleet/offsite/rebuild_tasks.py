@@ -1,4 +1,4 @@
-"""What a rebuild asks of a new machine. The operator key signs each task, for one machine.
+"""The tasks of a new machine in a rebuild. The operator key signs each, for one machine.
 
 {"task": "has-file", key, digest, size}             True if the plugin of this signed value has the file
 {"task": "take-file", key, digest, size, source}    fetches it from the member `source`, and gives it to that plugin

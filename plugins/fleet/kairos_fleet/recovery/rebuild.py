@@ -51,7 +51,7 @@ _OLDER_BACKUP = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """What the operator has asked `kairos restore` for."""
+    """The arguments of `kairos restore`."""
 
     api: str | None
     client: ApiClient

@@ -40,7 +40,7 @@ VOLUMES_FOLLOW = "The volumes of lost machines are restored next, from {}. Other
 
 
 class NewNetwork(Protocol):
-    """What a rebuild adds to a restore. See `Rebuilder`."""
+    """The steps that a rebuild adds to a restore. See `Rebuilder`."""
 
     def plan(self) -> list[str]: ...
 
