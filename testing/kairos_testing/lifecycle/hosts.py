@@ -73,7 +73,7 @@ class Host:
         self.is_on = False
         self.outages = Outages()  # it was off, frozen or cut off
         self.agent_stops = Outages()
-        self.hangs = Outages()  # only its Kubernetes stood still
+        self.kubelet_outages = Outages()  # the machine was well, but no master could hear its kubelet
         self.full_disks = Outages()
         self.lost_disks: list[float] = []  # Unix times
         self.installed_with = ""  # a version of Kubernetes

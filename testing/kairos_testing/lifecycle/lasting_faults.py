@@ -43,10 +43,20 @@ async def cut_off(world: World, host: Host) -> AsyncIterator[Expected]:
     """Both sides still reach the webhook."""
     hosts = [world.laptop, *world.live]
     await world.lab.partition([host.machine], [each.machine for each in hosts if each is not host])
-    host.outages.begin()
+    outages = [host.outages]
+    if len(world.live) == 2 and host in world.live:  # to a master, this is the loss of its only worker
+        outages = [*outages, *(each.kubelet_outages for each in world.live if not _is_master(world, each))]
+    for each in outages:
+        each.begin()
     yield Expected(f"{host.name} is cut off", time.time(), host.name, OFFLINE)
     await asyncio.gather(*(each.machine.link.block(()) for each in hosts))
-    host.outages.end()
+    for each in outages:
+        each.end()
+
+
+def _is_master(world: World, host: Host) -> bool:
+    process = world.engine.running(host.machine)
+    return process is not None and process.is_master
 
 
 @asynccontextmanager
@@ -59,10 +69,10 @@ async def with_full_disk(world: World, host: Host) -> AsyncIterator[Expected]:
 @asynccontextmanager
 async def _with_hung_kubernetes(world: World, host: Host) -> AsyncIterator[Expected]:
     await _signal_kubernetes(host, "SIGSTOP")
-    host.hangs.begin()
+    host.kubelet_outages.begin()
     yield Expected(f"Kubernetes hangs on {host.name}", time.time(), host.name)
     await _signal_kubernetes(host, "SIGCONT")
-    host.hangs.end()
+    host.kubelet_outages.end()
 
 
 async def _signal_kubernetes(host: Host, name: str) -> None:

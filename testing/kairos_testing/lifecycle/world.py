@@ -138,7 +138,7 @@ class World:
         """Return the name of the pod that a machine must keep. It changes with each long outage of the machine."""
         # In a real lab, a busy host may need any time to boot a machine.
         shortest = LOST_AFTER if self.lab.is_virtual else 0.0
-        lengths = (*host.outages.lengths(), *host.hangs.lengths())
+        lengths = (*host.outages.lengths(), *host.kubelet_outages.lengths())
         return f"stateless-{host.name}-{sum(seconds >= shortest for seconds in lengths)}"
 
     def _wrongly_evicted(self) -> frozenset[str]:
