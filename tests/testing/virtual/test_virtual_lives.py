@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 
-from kairos_testing.lifecycle import Move, generate
+from kairos_testing.lifecycle import Move, generate, lasting_faults
 from kairos_testing.lifecycle.runner import play_in
 from kairos_testing.lifecycle.sequence import without
 from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, new_world, play_virtual
@@ -67,6 +67,17 @@ async def a_life_whose_senders_wait_too_long(lab):
 def test_a_lasting_problem_without_a_message_fails_a_life(runner):
     failure = runner.run(a_life_whose_senders_wait_too_long).result.failure
     assert failure.startswith("lasting_problems_are_reported: node-0"), failure
+
+
+async def a_life_in_which_a_loss_hides_other_problems(lab):
+    with mock.patch("kairos_notify.tracker.SETTLE", 86400.0), mock.patch.object(lasting_faults, "GAPS", [360.0]):
+        return await play_in(await new_world(lab, 1, is_verbose=False), 1, moves("lasting-power-cut:1+crash-loop"))
+
+
+@pytest.mark.thorough
+def test_a_second_fault_without_a_message_fails_a_life(runner):
+    failure = runner.run(a_life_in_which_a_loss_hides_other_problems).result.failure
+    assert failure.startswith("after 1200 s, no message says that the Deployment"), failure
 
 
 @pytest.mark.thorough
