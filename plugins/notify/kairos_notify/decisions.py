@@ -1,6 +1,6 @@
 """Decides what the next message says, from the tracks and from what the owner already knows. No I/O.
 
-Problems that a lost machine may have caused share its messages where they can. That delays them by at most `SETTLE`.
+Problems that a lost machine may have caused share its messages where they can. None waits for its return.
 """
 
 from __future__ import annotations

@@ -33,6 +33,9 @@ FLAPPING = 3
 SETTLE = 15 * MINUTE
 """Seconds that Kubernetes may need to recover from the loss of a machine, from its return, or from maintenance."""
 
+EFFECT_DELAY = 5 * MINUTE
+"""Seconds that a possible effect of a loss must last. A probe may need 13 minutes, and a message is due after 20."""
+
 AFTERMATH = 5 * MINUTE
 """Seconds after maintenance in which a new problem is still put down to it."""
 
@@ -72,8 +75,10 @@ class Track:
     @property
     def open_after(self) -> float:
         """The seconds for which it must last."""
-        if self.is_excused or self.cause:
+        if self.is_excused:
             return max(self.problem.delay, SETTLE)
+        if self.cause:
+            return max(self.problem.delay, EFFECT_DELAY)
         return self.problem.delay
 
     @property

@@ -65,7 +65,8 @@ def test_short_problems_and_two_reboots_in_a_row_give_no_message():
     sender = Sender()
     for pause in (3, 21, 3, 21, 3):
         assert sender.watch(1.5, FULL_ETCD, OUTAGE, states=B_OFF) == []
-        assert sender.watch(6, OUTAGE, states={"b": "starting"}) == []
+        assert sender.watch(3, OUTAGE, states={"b": "starting"}) == []
+        assert sender.watch(3, states={"b": "starting"}) == []
         assert sender.watch(pause) == []
 
 
@@ -104,11 +105,17 @@ def test_an_effect_can_end_and_begin_again_while_the_machine_is_away():
     assert sender.watch(60, OUTAGE, states=B_OFF) == [(2, "+application-outage")]
 
 
+def test_an_outage_that_a_probe_finds_after_13_minutes_is_sent_within_20_despite_a_loss():
+    sender = Sender()
+    sender.watch(13, states=B_OFF)
+    assert sender.watch(7, OUTAGE, states=B_OFF) == [(5, "+application-outage")]
+
+
 def test_an_effect_that_outlasts_the_return_is_sent():
     sender = Sender()
     sender.watch(5, states=B_OFF)
-    sender.watch(5, OUTAGE, states=B_OFF)
-    assert sender.watch(60, OUTAGE) == [(10, "+application-outage"), (20, "-machine-offline")]
+    assert sender.watch(2, OUTAGE, states=B_OFF) == []
+    assert sender.watch(60, OUTAGE) == [(3, "+application-outage"), (20, "-machine-offline")]
 
 
 def test_the_reminder_lists_the_open_problems():

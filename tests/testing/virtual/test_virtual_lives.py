@@ -70,7 +70,7 @@ def test_a_lasting_problem_without_a_message_fails_a_life(runner):
 
 
 async def a_life_in_which_a_loss_hides_other_problems(lab):
-    with mock.patch("kairos_notify.tracker.SETTLE", 86400.0), mock.patch.object(lasting_faults, "GAPS", [360.0]):
+    with mock.patch("kairos_notify.tracker.EFFECT_DELAY", 86400.0), mock.patch.object(lasting_faults, "GAPS", [360.0]):
         return await play_in(await new_world(lab, 1, is_verbose=False), 1, moves("lasting-power-cut:1+crash-loop"))
 
 
