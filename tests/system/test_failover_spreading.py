@@ -76,7 +76,7 @@ def stateful_set(name, **pod):
 
 
 async def test_dns_and_traefik_are_spread_and_the_laptop_names_the_remaining_risks(forks):
-    async with cluster_of(forks, 2, elects=False) as cluster:
+    async with cluster_of(forks, 3, elects=False) as cluster:
         kubectl = cluster.kubectl
         laptop = cluster.laptop
         upgrade = await install_traefik_with_helm(kubectl)
@@ -91,6 +91,7 @@ async def test_dns_and_traefik_are_spread_and_the_laptop_names_the_remaining_ris
 
         await kubectl.run("scale", SYSTEM, "deployment/traefik", "deployment/coredns", "--replicas=1")
         codes = {"loss-of-only-master", "loss-stops-dns", "loss-stops-ingress", "loss-of-volume", "loss-of-statefulset"}
+        codes.add("loss-breaks-service")  # the lab's own workload has a pod on each node
         notes = await until_notes(laptop, lambda notes: notes.keys() == codes and is_explained(notes))
 
         await kubectl.run(*notes["loss-stops-dns"]["commands"][0].split()[1:])
