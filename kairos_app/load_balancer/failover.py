@@ -174,7 +174,7 @@ class Failover:
         if not self._closes_all or decision is None or not decision.masters or not kernel_lacks_closing():
             return []
         message = (
-            "this kernel cannot close the connections to a lost master, so applications recover later after such a loss"
+            "this kernel cannot close the connections to a lost master, so applications may recover later from its loss"
         )
         remedy = "if that matters, use a kernel with CONFIG_INET_DIAG_DESTROY"
         return [Finding("kernel", Severity.NOTE, message, remedy, code="cannot-close-connections")]
