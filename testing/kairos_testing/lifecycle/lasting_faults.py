@@ -68,9 +68,15 @@ async def with_full_disk(world: World, host: Host) -> AsyncIterator[Expected]:
 
 @asynccontextmanager
 async def _with_hung_kubernetes(world: World, host: Host) -> AsyncIterator[Expected]:
+    """Soon after a restore, Kairos ends this fault itself, because it then restarts a Kubernetes that fails."""
+    starts = len(world.engine.starts(host.machine))
+
+    def was_restarted() -> bool:
+        return len(world.engine.starts(host.machine)) > starts
+
     await _signal_kubernetes(host, "SIGSTOP")
     host.kubelet_outages.begin()
-    yield Expected(f"Kubernetes hangs on {host.name}", time.time(), host.name)
+    yield Expected(f"Kubernetes hangs on {host.name}", time.time(), host.name, has_ended=was_restarted)
     await _signal_kubernetes(host, "SIGCONT")
     host.kubelet_outages.end()
 
@@ -137,7 +143,7 @@ async def overlap(world: World, lasting: str, other: str) -> None:
 
 
 async def _require_messages(world: World, faults: Sequence[Expected]) -> None:
-    while missing := [each for each in faults if not is_reported(history_of(world), each)]:
+    while missing := [each for each in faults if not (each.has_ended() or is_reported(history_of(world), each))]:
         if time.time() > missing[0].since + REPORT_TIME:
             raise Violation(f"after {REPORT_TIME:.0f} s, no message says that {missing[0].fault}")
         await _wait_a_little(world, faults[-1])

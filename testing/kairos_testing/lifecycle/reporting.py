@@ -6,7 +6,7 @@ Kairos says about itself.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kairos_testing.lifecycle.spans import Span
@@ -68,6 +68,7 @@ class Expected:
     since: float
     name: str  # of a machine or a workload
     code: str = ""  # empty: any problem of that machine or workload
+    has_ended: Callable[[], bool] = lambda: False  # without the test
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
