@@ -6,10 +6,13 @@ import asyncio
 import json
 import platform
 import time
+from unittest.mock import AsyncMock
 
 import pytest
-from kairos_fleet.inventory import reboot_required, usage
+from kairos_fleet.inventory import publisher, reboot_required, usage
 from kairos_fleet.messages import ask
+
+from kairos_core import EngineError
 
 
 async def test_each_machine_has_the_details_of_the_other_machines(network):
@@ -17,6 +20,18 @@ async def test_each_machine_has_the_details_of_the_other_machines(network):
     details = one.jobs["fleet"].machine_details()[two.peer]
     assert (details["kubernetes"], details["kernel"]) == ("fake 1.0", platform.release())
     assert details["boot_time"] == pytest.approx(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME), abs=5)
+
+
+async def test_a_version_that_could_not_be_read_is_read_again(network, monkeypatch):
+    monkeypatch.setattr(publisher, "FIRST_RETRY", 0.01)
+    one, two = await network.with_master("two")
+    two.engine.installed = AsyncMock(side_effect=[EngineError("no answer"), None, "v1.34.2"])
+    await two.stop()
+    task = asyncio.create_task(publisher.Inventory(two, holds_backups=True).run())
+    try:
+        await network.until(lambda: one.published(publisher.TOPIC)[two.peer]["kubernetes"] == "v1.34.2")
+    finally:
+        task.cancel()
 
 
 async def test_invalid_details_from_a_peer_are_dropped_or_shortened(network):

@@ -38,6 +38,9 @@ SMALL_NETWORK = 5
 LONGEST_START = 30.0
 """Seconds after which a machine publishes its inventory although Kubernetes is not ready on it."""
 
+FIRST_RETRY = 10.0
+"""Seconds until a version that could not be read, as on a stalled machine, is read again. Each failure doubles it."""
+
 
 class Inventory:
     """The versions and resources (inventory) of the cluster's machines. Only agents with this plugin report any."""
@@ -66,13 +69,18 @@ class Inventory:
         with suppress(TimeoutError):
             async with asyncio.timeout(LONGEST_START):
                 await self._host.wait_until(self._is_ready)
+        retry = FIRST_RETRY
         while True:
             spread = SPREAD * max(0, len(self._host.members()) - SMALL_NETWORK)
             await asyncio.sleep(random.uniform(0, spread))  # noqa: S311 - not a secret
             is_ready = self._is_ready()
-            await self._publish(is_ready=is_ready)
+            version = await self._read_version() if is_ready else ""
+            self._publish(version)
             if is_ready:
-                await self._host.wait_until(lambda: not self._is_ready())
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(None if version_numbers(version) else retry):
+                        await self._host.wait_until(lambda: not self._is_ready())
+            retry = 2 * retry if is_ready and self._is_ready() else FIRST_RETRY
             await self._host.wait_until(self._is_ready)
 
     def add(self, name: str, value: Any) -> None:
@@ -115,16 +123,23 @@ class Inventory:
     def _is_ready(self) -> bool:
         return self._host.engine_state is EngineState.READY
 
-    async def _publish(self, *, is_ready: bool) -> None:
+    async def _read_version(self) -> str:
+        """Return the installed version of Kubernetes, or ""."""
+        if (engine := self._host.engine) is None:
+            return ""
+        upgrader = engine.upgrader()
+        with suppress(KairosError):
+            installed = await upgrader.installed() if upgrader else None
+            return installed if installed and version_numbers(installed) else await engine.installed() or ""
+        return ""
+
+    def _publish(self, version: str) -> None:
         host = self._host
         me = self._host.me
-        version = host.published(TOPIC).get(me.peer, {}).get("kubernetes", "")
+        version = version or host.published(TOPIC).get(me.peer, {}).get("kubernetes", "")
         upgrader = host.engine.upgrader() if host.engine else None
         problem = ""
         with suppress(KairosError):
-            if is_ready and host.engine is not None:
-                installed = await upgrader.installed() if upgrader else None
-                version = installed if installed and version_numbers(installed) else await host.engine.installed() or ""
             problem = upgrader.minor_upgrade_problem(version) if upgrader else ""
         entry = {
             "name": me.name,
