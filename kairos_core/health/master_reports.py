@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -18,6 +19,9 @@ MAX_DELETED = 256
 
 MAX_EXPIRED = 8
 """Maximum expired machines in that entry. Further ones appear when these are back or removed."""
+
+STALE_ROUNDS = 4
+"""Calls of `DeletedNodes.find` for which the list may lack a new Node, as while a health check hangs."""
 
 MAX_CORDONS = 4
 """Maximum stale cordons in that entry, and in the status. Further ones appear when these are gone."""
@@ -89,13 +93,14 @@ class DeletedNodes:
 
     A missing name proves nothing: the machine may have died before it registered, a restored backup may be older than
     its Node, and an engine's arguments can give a Node another name. So the Node must have been listed earlier, in the
-    same data. If there was no restore and all names are known, it is enough that the machine was ready. A lost master
-    always counts, because the restore that has replaced it deletes its Node.
+    same data. If there was no restore and all names are known, it is enough that the machine was ready well before
+    the list was read. A lost master always counts, because the restore that has replaced it deletes its Node.
     """
 
     def __init__(self, earlier: Collection[PeerId] = ()) -> None:
         self._listed = set(earlier)
         self._origin: str | None = None
+        self._were_ready: deque[set[PeerId]] = deque(maxlen=STALE_ROUNDS + 1)
 
     def find(self, view: View, node_names: Collection[str], decision: Decision | None = None) -> frozenset[PeerId]:
         """Return the offline machines whose Node is gone. `node_names` must be those since the latest restore."""
@@ -108,8 +113,9 @@ class DeletedNodes:
         missing = {peer for peer in members if view.nodes[peer].node.lower() not in present}
         # A restored Node may be that of an earlier machine with the name, or from the machine's time as a master.
         owners = {peer for peer in members - missing if not origin or _is_ready_since_restore(view, peer)}
+        self._were_ready.append({peer for peer in members if view.reports[peer].engine == EngineState.READY})
         if not origin and present <= {view.nodes[peer].node.lower() for peer in members}:
-            self._listed |= {peer for peer in missing if view.reports[peer].engine == EngineState.READY}
+            self._listed |= missing.intersection(*self._were_ready)
         deleted = {peer for peer in missing & self._listed if not _is_registering(view, peer)}
         self._listed = owners | deleted
         lost = {peer for peer in missing if decision and _is_lost_master(view, decision, peer)}

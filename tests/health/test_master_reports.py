@@ -48,6 +48,13 @@ def test_a_machine_that_was_ready_has_had_a_node_unless_there_was_a_restore() ->
     assert DeletedNodes().find(view, WITHOUT_NODE, RESTORED) == set()
 
 
+def test_a_machine_that_has_just_become_ready_may_be_newer_than_the_list() -> None:
+    nodes = DeletedNodes()
+    nodes.find(online("starting"), WITHOUT_NODE, FIRST)
+    found = [nodes.find(offline(online("ready")), WITHOUT_NODE, FIRST) for _ in range(5)]
+    assert found == [set(), set(), set(), set(), {C}]
+
+
 def test_a_machine_that_the_backup_lacks_does_not_count_as_deleted() -> None:
     nodes = DeletedNodes()
     nodes.find(VIEW, WITH_NODE, FIRST)

@@ -39,6 +39,7 @@ def test_a_life_keeps_the_invariants(runner, seed):
         pytest.param(3, "restore-in-place:618 during-volume-move:620", id="a removal right after a volume's move"),
         pytest.param(518, "volume-move:858 wrong-clock:616 volume-export:121", id="an export after clocks were ahead"),
         pytest.param(7, "lasting-power-cut:2 blackout:3", id="the end of a problem after two days without power"),
+        pytest.param(2142, "image-push:837 lasting-power-cut:792+hung-kubernetes", id="a loss while the master hangs"),
         pytest.param(1009, "lasting-partition:862 revoke:885", id="the revocation of a machine with an open problem"),
     ],
 )
