@@ -148,7 +148,8 @@ def _custom_states(seen: Snapshot) -> Iterator[HostState]:
     routes = (as_custom_ingress(each, seen.gateways) for each in seen.routes)
     for host, ingresses in custom_hosts((*seen.ingresses, *routes)).items():
         problems = [_routing_problem(host, each, seen.classes) for each in ingresses]
-        routed = ingresses[problems.index(None) if None in problems else 0]
+        served = [each for each, problem in zip(ingresses, problems, strict=True) if problem is None]
+        routed = next((each for each in served if each.addresses), ingresses[0])
         yield HostState(
             host=host,
             kind=ingresses[0].kind,

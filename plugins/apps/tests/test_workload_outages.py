@@ -101,8 +101,8 @@ async def test_a_host_that_is_down_stands_for_its_workload(cluster):
 async def test_a_degraded_host_does_not_hide_a_workload_and_a_failed_controller_is_no_second_problem(cluster):
     second = ingress_object("api", "blog.example.org")
     second["spec"]["rules"][0]["http"]["paths"][0]["path"] = "/api"
-    await cluster.add(own_domain("blog"), service("blog"), endpoints("blog", "node-1"))
-    await cluster.add(second, *broken("api", CRASH)[1:])
+    await cluster.add(second, own_domain("blog"), service("blog"), endpoints("blog", "node-1"))
+    await cluster.add(*broken("api", CRASH)[1:])
     await until_notified(cluster, "Deployment default/api")
     await cluster.add(*broken("traefik", CRASH)[2:])
     await until_notified(cluster, "Deployment default/api", "Deployment default/traefik")
