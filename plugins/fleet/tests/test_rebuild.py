@@ -65,8 +65,8 @@ def test_values_return_but_not_work_in_progress_or_orders_for_old_machines():
 
 def test_an_order_of_a_former_key_is_named_and_not_signed():
     old, new = network(b"old"), network(b"new")
-    old.book.restore(sign_order(Order("guest", "key", 1, {"name": "stranger"}), FORMER_KEY, b"old").raw)
-    assert "has not signed them: stranger" in rebuild(new, backup_of(old))
+    old.book.restore(sign_order(Order("guest", "key", 1, {"name": "unknown-guest"}), FORMER_KEY, b"old").raw)
+    assert "has not signed them: unknown-guest" in rebuild(new, backup_of(old))
     assert not list(new.book)
 
 

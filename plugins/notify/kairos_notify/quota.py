@@ -1,7 +1,7 @@
 """Keeps the signs of life within ntfy's daily quota, so that it still accepts the alarms. No I/O.
 
 ntfy counts each postponement as a message. Without a paid plan, everything behind one IP address shares the quota,
-which begins anew at midnight UTC. Source: ntfy, docs/publish.md ("Limitations") and server/types.go.
+which is reset at midnight UTC. Source: ntfy, docs/publish.md ("Limitations") and server/types.go.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ async def perform(order: Order) -> Result:
 
 
 def give_up_privileges() -> None:
-    """Change from root to the user `nobody`, and drop all capabilities for good. Raises OSError."""
+    """Change from root to the user `nobody`, and drop all capabilities permanently. Raises OSError."""
     if os.geteuid() == 0:
         os.setgroups([])
         os.setgid(NOBODY)
