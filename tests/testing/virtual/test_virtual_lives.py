@@ -40,6 +40,12 @@ def test_a_life_keeps_the_invariants(runner, seed):
         pytest.param(518, "volume-move:858 wrong-clock:616 volume-export:121", id="an export after clocks were ahead"),
         pytest.param(7, "lasting-power-cut:2 blackout:3", id="the end of a problem after two days without power"),
         pytest.param(2142, "image-push:837 lasting-power-cut:792+hung-kubernetes", id="a loss while the master hangs"),
+        pytest.param(
+            2196,
+            "suspend:663 revoke:161 lasting-power-cut:955+second-full-disk remove:703+killed-command",
+            id="the only place for a backup had a full disk",
+            marks=pytest.mark.thorough,
+        ),
         pytest.param(1009, "lasting-partition:862 revoke:885", id="the revocation of a machine with an open problem"),
     ],
 )

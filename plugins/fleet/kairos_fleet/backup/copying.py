@@ -25,6 +25,9 @@ FIRST_RETRY = 5.0
 LAST_RETRY = 1800.0
 """Seconds at which that pause stops growing."""
 
+URGENT_RETRY = 60.0
+"""The longest pause while the newest backup has no copy at all."""
+
 
 class Copier:
     """Copies this master's backups to other machines."""
@@ -37,7 +40,7 @@ class Copier:
         self._catalogue = holdings.catalogue
         self._inventory = inventory
         self._save = holdings.save
-        self._retries: dict[tuple[PeerId, bool], tuple[float, float]] = {}  # (pause, until); also by "is the newest"
+        self._retries: dict[tuple[PeerId, bool], tuple[float, float]] = {}  # (pause, since); also by "is the newest"
         self._unreliable: set[PeerId] = set()
         self._audited = self._offsite_checked = ""
 
@@ -53,10 +56,16 @@ class Copier:
             return True
         for record, member in self._wanted(own):
             is_newest = record is own[0]
-            if self._retries.get((member.peer, is_newest), (0.0, 0.0))[1] <= time.monotonic():
+            if self._is_due(record, member, is_newest=is_newest):
                 await self._copy(record, member, is_newest=is_newest)
                 return True
         return False
+
+    def _is_due(self, record: Record, member: Member, *, is_newest: bool) -> bool:
+        pause, since = self._retries.get((member.peer, is_newest), (0.0, 0.0))
+        if is_newest and not self._count(record, is_newest=True):
+            pause = min(pause, URGENT_RETRY)
+        return since + pause <= time.monotonic()
 
     def _wanted(self, own: list[Record]) -> Iterator[tuple[Record, Member]]:
         """Yield the backups that need another copy, most important first, with the machines that could store them."""
@@ -101,7 +110,7 @@ class Copier:
         except KairosError as error:
             reason = f"{safe_name(member.name, member.peer)} cannot hold it: {error}"
             pause = min(2 * self._retries[place][0], LAST_RETRY) if place in self._retries else FIRST_RETRY
-            self._retries[place] = pause, time.monotonic() + pause
+            self._retries[place] = pause, time.monotonic()
             logger.info("backup %s: %s", record.id, reason)
             if is_newest and pause > 2 * FIRST_RETRY and not self._count(record, is_newest=True):
                 self.error = reason
