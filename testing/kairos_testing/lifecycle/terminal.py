@@ -26,6 +26,10 @@ _ONLY_OLDER_BACKUPS = re.compile(
     r"(?P<claim>\S+) has had newer data than any online machine holds: .*\n"
     r" +The newest that is online, .*: kairos (?P<advice>volume restore .*)"
 )
+_ONLY_OUTSIDE = re.compile(
+    r"no online machine has a backup of (\S+), but the copy outside the cluster has one .*\n"
+    r"Error: not restored: \1\. "
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +102,8 @@ class Terminal:
         Only the operator can accept older data. The invariants then fail if a live machine has had newer data.
         """
         outcome = await self._follow(line, process)
+        if _ONLY_OUTSIDE.search(outcome.text):  # the machine is removed, and `repair_volumes` restores the volume
+            return Outcome(outcome.line, 0, outcome.text)
         found = _ONLY_OLDER_BACKUPS.search(outcome.text)
         if found is None or not last_line(outcome.text).startswith(f"not restored: {found['claim']}. "):
             return outcome
