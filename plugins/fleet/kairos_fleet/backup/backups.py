@@ -172,6 +172,9 @@ class Backups:
         machines = self.inventory.machines()
         holders = list(filter(seen.is_reachable, seen.holders(newest))) if newest else []
         master = newest.master if newest else None
+        # After a day offline, a machine has no inventory, but the cluster still expects it.
+        reports = self.host.published("master-reports")
+        has_expired = any(reports.get(peer, {}).get("expired") for peer in entries)
 
         def name(peer: PeerId) -> str:
             return machines[peer].name if peer in machines else peer.short
@@ -189,7 +192,7 @@ class Backups:
             is_expected=any(entry.get("interval") for entry in entries.values()),
             is_enabled=self.settings.enable and not (entries and not any(e.get("interval") for e in entries.values())),
             is_starting=self.host.engine is not None and time.monotonic() < self._started + GRACE,
-            has_other_machines=any(each.holds_backups for peer, each in machines.items() if peer != master),
+            has_other_machines=has_expired or any(it.holds_backups for peer, it in machines.items() if peer != master),
         )
 
     def examine(self) -> list[Finding]:
