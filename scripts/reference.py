@@ -2,8 +2,7 @@
 
 A line such as `<!-- generated: classes Engine Datastore -->` calls one of the `GENERATORS` with these arguments.
 
-Run as a program, it writes docs/reference/public-modules.md. That page is checked in, so that a review shows each
-new public name.
+Run as a program, it writes tests/public_names.txt. That is checked in, so that a review shows each new public name.
 """
 
 from __future__ import annotations
@@ -26,15 +25,7 @@ from kairos_app.cli import kairos
 from kairos_core.registry.registry import load_plugins
 
 ROOT = Path(__file__).parents[1]
-PUBLIC_MODULES = ROOT / "docs/reference/public-modules.md"
-
-PUBLIC_MODULES_INTRODUCTION = """\
-# Public modules
-
-This page lists every [public name](plugins.md#public-names), and the module to import it from.
-`python -m pydoc MODULE.NAME` shows a name's signature and docstring.
-Do not edit this page: `./run python scripts/reference.py` writes it.
-"""
+PUBLIC_NAMES = ROOT / "tests/public_names.txt"
 
 
 def inline(text: str) -> str:
@@ -151,21 +142,6 @@ def members(interface: type) -> Iterator[str]:
             yield f"- `{keyword}{signature}{ast.unparse(node.returns)}`{note}<br>{inline(ast.get_docstring(node))}"
 
 
-GENERATORS: dict[str, Callable[..., Iterator[str]]] = {
-    generator.__name__: generator for generator in (commands, routes, drops, limits, classes)
-}
-
-
-def on_page_markdown(markdown: str, **_: object) -> str:
-    """Return a page in which each `generated` comment is replaced with its generator's text."""
-
-    def generate(comment: re.Match[str]) -> str:
-        name, *arguments = comment[1].split()
-        return "\n".join(GENERATORS[name](*arguments))
-
-    return re.sub(r"^<!-- generated: (.+?) -->$", generate, markdown, flags=re.MULTILINE | re.DOTALL)
-
-
 def summary(docstring: str | None) -> str:
     """Return the first sentence of a docstring as Markdown."""
     return re.split(r"(?<=\.) ", inline((docstring or "").partition("\n\n")[0]))[0]
@@ -183,27 +159,45 @@ def flat_exports() -> Iterator[str]:
             yield f"| {module.removeprefix('kairos_core.')} | {quoted(names.split())} |"
 
 
-def modules(package: str) -> Iterator[str]:
-    """Yield a table of the modules below a package that have an `__all__`, except those of built-in plugins."""
-    yield "| module | names | subject |\n|---|---|---|"
+def public_modules(package: str) -> Iterator[ModuleType]:
+    """Yield the modules below a package that have an `__all__`, except those of built-in plugins."""
     for path in sorted((ROOT / package).rglob("*.py")):
         name = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
         if name != package and not name.startswith("kairos_app.builtin.") and "\n__all__" in path.read_text():
-            module = import_module(name)
-            yield f"| `{name}` | {quoted(module.__all__)} | {summary(module.__doc__)} |"
+            yield import_module(name)
 
 
-def public_modules() -> str:
-    """Return the text of the page `PUBLIC_MODULES`."""
-    sections = {
-        "Import from kairos_core": flat_exports(),
-        "Modules of kairos_core": modules("kairos_core"),
-        "Modules of kairos_sdk": modules("kairos_sdk"),
-        "Modules of kairos_app": modules("kairos_app"),
-    }
-    parts = [f"## {title}\n\n" + "\n".join(lines) + "\n" for title, lines in sections.items()]
-    return "\n".join([PUBLIC_MODULES_INTRODUCTION, *parts])
+def modules(package: str) -> Iterator[str]:
+    """Yield a table of a package's public modules, with their names."""
+    yield "| module | names | subject |\n|---|---|---|"
+    for module in public_modules(package):
+        yield f"| `{module.__name__}` | {quoted(module.__all__)} | {summary(module.__doc__)} |"
+
+
+GENERATORS: dict[str, Callable[..., Iterator[str]]] = {
+    generator.__name__: generator for generator in (commands, routes, drops, limits, classes, flat_exports, modules)
+}
+
+
+def on_page_markdown(markdown: str, **_: object) -> str:
+    """Return a page in which each `generated` comment is replaced with its generator's text."""
+
+    def generate(comment: re.Match[str]) -> str:
+        name, *arguments = comment[1].split()
+        return "\n".join(GENERATORS[name](*arguments))
+
+    return re.sub(r"^<!-- generated: (.+?) -->$", generate, markdown, flags=re.MULTILINE | re.DOTALL)
+
+
+def public_names() -> str:
+    """Return the text of `PUBLIC_NAMES`. Each name has its own line, so that changes rarely conflict."""
+    names = [f"kairos_core:{name}" for name in kairos_core.__all__]
+    for package in ("kairos_core", "kairos_sdk", "kairos_app"):
+        for module in public_modules(package):
+            names += [f"{module.__name__}:{name}" for name in module.__all__]
+    heading = "# The names that plugins may import. To update: ./run python scripts/reference.py"
+    return "\n".join([heading, *sorted(names), ""])
 
 
 if __name__ == "__main__":
-    PUBLIC_MODULES.write_text(public_modules())
+    PUBLIC_NAMES.write_text(public_names())

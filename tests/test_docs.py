@@ -338,10 +338,15 @@ def test_the_page_for_plugin_authors_explains_every_member_without_generated_tex
     assert missing == set(), "add these to docs/reference/jobs-and-routes.md"
 
 
-def test_the_list_of_public_modules_is_current() -> None:
+def test_the_list_of_public_names_is_current() -> None:
     script = runpy.run_path(str(ROOT / "scripts/reference.py"))
-    is_current = script["PUBLIC_MODULES"].read_text() == script["public_modules"]()
+    is_current = script["PUBLIC_NAMES"].read_text() == script["public_names"]()
     assert is_current, "run: ./run python scripts/reference.py"
+
+
+def test_the_reference_lists_every_public_module() -> None:
+    modules = set(re.findall(r"^(\w+\.[\w.]+):", (ROOT / "tests/public_names.txt").read_text(), re.MULTILINE))
+    assert rows(DOCS / "reference" / "public-modules.md").keys() == modules
 
 
 def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> None:
