@@ -1,6 +1,6 @@
-"""Prints the Kairos modules and the libraries that `kairos start` has loaded when its node is about to run.
+"""Prints the Kairos packages and the libraries that `kairos start` has loaded when its node is about to run.
 
-`test_lean.py` compares the output with `idle_agent.txt`, so that each new import shows in review. The list is the same
+`test_lean.py` compares the output with `idle_agent.txt`, so that each new one shows in review. The list is the same
 on every machine and Python version. So it ends before the node runs, when imports start to depend on privileges, the
 LAN and the init system. It also omits the standard library, and libraries that only other libraries import.
 """
@@ -28,15 +28,17 @@ def libraries() -> set[str]:
     return {name for path in sources for name in pattern.findall(path.read_text())} - sys.stdlib_module_names
 
 
-async def print_modules(node: Node, serve: object) -> None:
+async def print_packages(node: Node, serve: object) -> None:
     AgentControl(node)
-    others = libraries() | LARGE_PARTS
-    print("# The modules that an idle agent loads. To update: ./run python tests/idle_agent.py > tests/idle_agent.txt")
-    print(*sorted(name for name in sys.modules if name.startswith("kairos_") or name in others), sep="\n")
+    ours = {name for name in sys.modules if name.startswith("kairos_")}
+    packages = {name for name in ours if hasattr(sys.modules[name], "__path__")}
+    others = sys.modules.keys() & (libraries() | LARGE_PARTS)
+    print("# The packages that an idle agent loads. To update: ./run python tests/idle_agent.py > tests/idle_agent.txt")
+    print(*sorted(packages | others), sep="\n")
 
 
 if __name__ == "__main__":
-    Node.run = print_modules
+    Node.run = print_packages
     with tempfile.TemporaryDirectory() as directory:
         config = Path(directory, "config.yaml")
         token = format_token(new_token(min))

@@ -29,14 +29,14 @@ def test_gossip_imports_neither_pydantic_nor_x509() -> None:
     assert not modules & {*NOT_IMPORTED, "click", "starlette", "uvicorn", "sqlite3", "zeroconf"}
 
 
-def test_an_idle_agent_loads_exactly_the_listed_modules() -> None:
+def test_an_idle_agent_loads_exactly_the_listed_packages() -> None:
     done = subprocess.run([sys.executable, IDLE_AGENT], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     found, listed = set(done.stdout.splitlines()), set(IDLE_AGENT.with_suffix(".txt").read_text().splitlines())
     changes = [f"{'+' if name in found else '-'} {name}" for name in sorted(found ^ listed)]
     assert not changes, (
-        "\n".join(["The modules that every agent loads have changed:", *changes])
-        + "\nImport a new module where it is used, unless an idle agent needs it. Then update the list:\n"
+        "\n".join(["The packages that every agent loads have changed:", *changes])
+        + "\nImport a new package where it is used, unless an idle agent needs it. Then update the list:\n"
         "./run python tests/idle_agent.py > tests/idle_agent.txt"
     )
 
