@@ -64,6 +64,7 @@ async def test_a_secret_setting_reaches_only_selected_machines_including_late_jo
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos rollout undo")
 async def test_applied_settings_can_be_combined_removed_and_undone(lab: Lab) -> None:
     fleet = await LabFleet.create(lab)
     master, worker = await fleet.add("master", site="hq"), await fleet.add("worker", site="shop")

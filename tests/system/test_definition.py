@@ -55,6 +55,7 @@ async def test_a_machine_has_the_definition_when_it_first_starts_and_when_it_bec
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos apply")
 async def test_apply_repairs_an_edited_file_and_a_restore_brings_back_the_settings_of_the_backup(lab: Lab) -> None:
     fleet, master = await start_master(lab)
     without_settings = await back_up(fleet)

@@ -74,6 +74,7 @@ async def by_check(machine: Machine) -> dict[str, dict[str, str]]:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", FIREWALLS)
+@pytest.mark.remedy("nft insert", "firewall-cmd")
 async def test_firewall_advice_opens_ports_and_allows_forwarding_on_a_subnet_router(lab: Lab, name: str) -> None:
     variant, script, who = FIREWALLS[name]
     gate = await configured(lab, Network.new(1).cloud_config(vpn={"routes": ["192.168.5.0/24"]}))

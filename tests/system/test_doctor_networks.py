@@ -17,6 +17,7 @@ WG_QUICK = (
 )
 
 
+@pytest.mark.remedy("ip rule")
 async def test_doctor_reports_whether_an_overlapping_route_overrides_the_vpn_route(lab: Lab) -> None:
     machine = await lab.add("node-1")
     wide = "; ".join(f"ip route add {each} dev corp" for each in ("0.0.0.0/1", "128.0.0.0/1", "10.0.0.0/8"))

@@ -1,4 +1,4 @@
-"""Running the command that `kairos doctor` prints clears the finding. tests/test_remedies.py lists all commands."""
+"""Running the command that `kairos doctor` prints clears the finding."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ async def ready(agents: list[Agent]) -> list[str]:
 
 
 @pytest.mark.parametrize("command", FAULTS)
+@pytest.mark.remedy("chmod", "sysctl", "ip route", "ip link")
 async def test_the_command_that_doctor_suggests_fixes_each_host_problem(lab: Lab, command: str) -> None:
     machine = await configured(lab, Network.new(1).cloud_config(vpn={"routes": ["192.168.77.0/24"]}))
     check, script = FAULTS[command]
@@ -34,6 +35,7 @@ async def test_the_command_that_doctor_suggests_fixes_each_host_problem(lab: Lab
     assert (await follow_advice(machine, check, command))["remedy"].startswith(command)
 
 
+@pytest.mark.remedy("kairos start", "kairos engine start")
 async def test_doctor_advice_starts_a_stopped_agent_and_stopped_kubernetes(lab: Lab) -> None:
     machine = await configured(lab, Network.new(1).cloud_config())
     agent = Agent(machine)
@@ -73,6 +75,7 @@ async def test_the_advice_after_refusing_a_second_master_keeps_the_data(lab: Lab
     assert "kept" in await names(agents[2], "namespaces")
 
 
+@pytest.mark.remedy("kairos role set")
 async def test_the_suggested_command_demotes_a_second_manually_configured_master(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(1)

@@ -47,6 +47,7 @@ async def attached(*agents: Agent) -> None:
 
 
 @pytest.mark.parametrize("router", [Router.USUAL, Router.NO_UDP])
+@pytest.mark.remedy("kairos vpn exit")
 async def test_a_machine_behind_nat_routes_through_a_node_that_allows_exit_traffic(lab: Lab, router: Router) -> None:
     web, gate, shop = await lab.add("web"), await lab.add("gate"), await add_site(lab, "shop", router=router)
     await web.start(sys.executable, "-c", MIRROR)

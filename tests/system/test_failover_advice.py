@@ -15,6 +15,7 @@ from tests.system.test_restore import form
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1200)]
 
 
+@pytest.mark.remedy("kairos cluster grow")
 async def test_the_advice_makes_an_upgraded_cluster_survive_the_loss_of_any_machine(lab: Lab, tmp_path) -> None:
     cluster = await form(lab, 3)
     laptop = cluster.admin

@@ -25,6 +25,7 @@ async def until_remedies(machine, check, *, exist, env=None):
     return await eventually(attempt, 90)
 
 
+@pytest.mark.remedy("kairos bridge")
 async def test_the_doctor_on_a_laptop_starts_a_bridge_or_advises_one():
     async with Lab(1) as lab:
         [laptop], home = lab.machines, {"HOME": "/var/lib/kairos/home", "XDG_CONFIG_HOME": ""}

@@ -36,6 +36,7 @@ async def ledger_finding(agent: Agent) -> dict[str, str]:
     return next((finding for finding in json.loads(answer.stdout) if finding["check"] == "ledger"), {})
 
 
+@pytest.mark.remedy("kairos ledger delete")
 async def test_a_cluster_forms_and_grows_with_a_full_ledger(lab: Lab) -> None:
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(4)])

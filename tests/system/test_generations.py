@@ -24,6 +24,7 @@ async def doctor(agent: Agent) -> tuple[int, dict[str, str]]:
     return answer.code, {finding["check"]: finding["verdict"] for finding in json.loads(answer.stdout)}
 
 
+@pytest.mark.remedy("kairos cluster new-generation", "kairos cluster adopt")
 async def test_a_new_cluster_generation_replaces_a_permanently_lost_master(lab: Lab) -> None:
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(3)])

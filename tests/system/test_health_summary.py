@@ -102,6 +102,7 @@ async def test_kairos_bridge_reports_a_missing_tunnel_between_two_other_machines
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kubectl delete")
 async def test_the_health_summary_ignores_a_deleted_worker_but_not_a_lost_master(lab: Lab) -> None:
     install_engine(lab)
     agents = await launch([await lab.add(f"node-{number}") for number in range(1, 5)], Network.new(4))

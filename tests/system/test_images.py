@@ -104,6 +104,7 @@ async def test_an_image_is_pushed_updated_repaired_and_removed(lab: Lab) -> None
 
 @pytest.mark.thorough
 @pytest.mark.timeout(400)
+@pytest.mark.remedy("kairos image")
 async def test_holders_are_replaced_and_the_advice_of_the_doctor_works(lab: Lab) -> None:
     fleet, nodes = await cluster(lab, "", "", "")
     squatter = await nodes[0].start(sys.executable, "-c", SQUAT)

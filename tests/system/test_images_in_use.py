@@ -162,6 +162,7 @@ async def test_a_node_of_0_3_0_keeps_images_in_use_and_serves_them_after_its_upg
 @pytest.mark.thorough
 @pytest.mark.timeout(1500)
 @pytest.mark.kubernetes
+@pytest.mark.remedy("kubectl set")
 async def test_workloads_get_a_new_image_without_a_conflict_and_the_advice_of_the_doctor_works(forks) -> None:
     async with cluster_of(forks, 2, elects=False) as cluster:
         operator = Operator(cluster.laptop)

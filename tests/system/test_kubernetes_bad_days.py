@@ -56,6 +56,7 @@ async def test_etcd_keeps_its_quorum_if_the_second_master_loses_power_at_the_end
         assert await cluster.uid() == uid
 
 
+@pytest.mark.remedy("kairos cluster defragment")
 async def test_a_full_etcd_is_reported_and_repaired(forks):
     settings = (await asyncio.to_thread(fetch_kubernetes)).settings()
     settings["cluster"]["etcd"]["local"]["extraArgs"].append({"name": "quota-backend-bytes", "value": str(16 << 20)})

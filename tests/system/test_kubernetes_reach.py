@@ -66,6 +66,7 @@ async def until_finding(cluster, text):
     await until(doctor, lambda output: text in " ".join(output.split()))
 
 
+@pytest.mark.remedy("kubectl edit")
 async def test_applications_are_reached_by_load_balancer_forward_and_exposing_pod(forks):
     """One cluster serves all steps, since forming it takes most of the time."""
     async with cluster_of(forks, 3, elects=False, p2p={"site": "home"}) as cluster:

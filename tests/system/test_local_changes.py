@@ -69,6 +69,7 @@ async def test_a_misspelt_flag_stops_the_rolling_restart_of_the_masters(lab: Lab
     await until(masters, lambda seen: are_ready(seen) and "did not start" not in str(seen), 120, "no warning")
 
 
+@pytest.mark.remedy("kairos engine stop")
 async def test_the_suggested_command_restarts_a_master_that_waits_for_other_masters(lab: Lab) -> None:
     """The finding appears only after 15 minutes, so this test watches the status line that has the same text."""
     install_engine(lab)

@@ -78,6 +78,7 @@ async def until_replaceable(observer: Agent, name: str) -> str:
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos node remove")
 async def test_a_master_removes_an_offline_worker_which_leaves_on_its_return_and_can_rejoin(lab: Lab) -> None:
     install_engine(lab)
     machines = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "node-3")))

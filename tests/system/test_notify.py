@@ -75,6 +75,7 @@ async def wait_for_codes(fleet: LabFleet, *expected: str) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos notify add")
 async def test_ntfy_gets_messages_and_reports_the_silence_of_the_whole_cluster(lab: Lab) -> None:
     fleet, master, ntfy = await start(lab)
     login = f"owner:{quote(PASSWORD, safe='')}"

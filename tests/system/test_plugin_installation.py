@@ -113,6 +113,7 @@ def test_uninstalling_a_plugin_leaves_the_others_available(outside_venv: Path) -
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos plugins install")
 def test_the_advice_for_a_missing_plugin_installs_it(outside_venv: Path) -> None:
     pip = (outside_venv / "bin/python", "-m", "pip", "install", "-q", "--no-deps", "--force-reinstall")
     subprocess.run(

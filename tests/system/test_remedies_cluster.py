@@ -25,6 +25,7 @@ from tests.system.test_secret_rotation import (
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)]
 
 
+@pytest.mark.remedy("kairos cluster confirm")
 async def test_doctor_advice_merges_two_competing_clusters_into_one(lab: Lab) -> None:
     install_engine(lab)
     machines = one, two = await add_machines(lab, 2)
@@ -41,6 +42,7 @@ async def test_doctor_advice_merges_two_competing_clusters_into_one(lab: Lab) ->
     await until_roles({agents[0]: "master", agents[1]: "worker"})
 
 
+@pytest.mark.remedy("kairos role spare")
 async def test_doctor_advice_marks_a_worker_as_the_replacement_for_a_lost_master(lab: Lab) -> None:
     install_engine(lab)
     network, (*masters, worker) = Network.new(2, 1, operator=True), await add_machines(lab, 3)
@@ -50,6 +52,7 @@ async def test_doctor_advice_marks_a_worker_as_the_replacement_for_a_lost_master
     await follow_advice(masters[0], "spares", "kairos role spare", NODE=worker.name)
 
 
+@pytest.mark.remedy("kairos rotate")
 async def test_doctor_advice_fixes_conflicting_secret_rotations_and_a_revoked_machine(lab: Lab) -> None:
     machines = one, two = await add_machines(lab, 2)
     agents = await launch(machines, new_network(2), peers=[f"{one.ipv4}:7373"], **GOSSIP_ONLY)
@@ -73,6 +76,7 @@ async def test_doctor_advice_fixes_conflicting_secret_rotations_and_a_revoked_ma
     await together(agents, "the machine is back with a new identity")
 
 
+@pytest.mark.remedy("kairos leave")
 async def test_doctor_advice_replaces_a_master_with_high_network_latency(lab: Lab) -> None:
     install_engine(lab)
     network, (*near, spare) = Network.new(3, 2), await add_machines(lab, 3)
@@ -92,6 +96,7 @@ async def test_doctor_advice_replaces_a_master_with_high_network_latency(lab: La
     await cleared(near[0], "distance", "far (")
 
 
+@pytest.mark.remedy("kairos cluster move-master", "kairos restore")
 async def test_doctor_advice_fixes_an_interrupted_master_move_and_a_lost_master(lab: Lab) -> None:
     cluster = await form(lab, 2)
     laptop, master, [worker] = cluster.admin, cluster.master, cluster.workers

@@ -22,6 +22,8 @@ async def share_a_service(machine: Machine) -> None:
     await machine.run("k3s", "kubectl", "label", "service", "db", "kairos.io/share=yes")
 
 
+@pytest.mark.remedy("kairos name remove", "kubectl create", "kubectl label")
+@pytest.mark.remedy("kairos forward")  # a workaround: the finding stays
 async def test_doctor_advice_fixes_problems_with_dns_names_and_shared_services(lab: Lab) -> None:
     install_fake_k3s(lab.programs)
     home, shop, network = await lab.add("home-1"), await lab.add("shop-1"), Network.new(1)
@@ -43,6 +45,7 @@ async def test_doctor_advice_fixes_problems_with_dns_names_and_shared_services(l
     await cleared(home, "shares")
 
 
+@pytest.mark.remedy("useradd")
 async def test_doctor_advice_creates_the_missing_k0s_system_users(lab: Lab) -> None:
     install_fake_k0s(lab.programs)
     machine = await lab.add("node-1")
@@ -53,6 +56,8 @@ async def test_doctor_advice_creates_the_missing_k0s_system_users(lab: Lab) -> N
     await ready(agents)
 
 
+@pytest.mark.remedy("kairos backup create")
+@pytest.mark.remedy("kairos backup download")  # a workaround: the finding stays
 async def test_doctor_advice_fixes_failed_backups_and_a_missing_backup_copy(lab: Lab) -> None:
     """This test is idle for three minutes, because the master warns only after its third failure."""
     install_engine(lab)

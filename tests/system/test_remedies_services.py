@@ -48,6 +48,8 @@ def write_unit(machine: Machine, name: str, command: str = "sleep 600") -> None:
     machine.path(f"{UNITS}/{name}.service").write_text(unit)
 
 
+@pytest.mark.remedy("sed", "systemctl daemon-reload", "systemctl disable", "systemctl restart")
+@pytest.mark.remedy("kairos engine restart", "kairos join")
 async def test_doctor_advice_fixes_systemd_services_and_rejoins_a_machine_that_left(lab: Lab) -> None:
     machine = await configured(lab, Network.new(1).cloud_config(vpn=NO_VPN))
     agent = Agent(machine)
@@ -78,6 +80,7 @@ async def test_doctor_advice_fixes_systemd_services_and_rejoins_a_machine_that_l
     await ready([agent])
 
 
+@pytest.mark.remedy("mkdir", "mv")
 async def test_doctor_advice_fixes_the_problems_on_an_upstream_kairos_os_image(lab: Lab) -> None:
     machine = await configured(lab, Network.new(1).cloud_config())
     for name in ("kairos-agent", "edgevpn@", "kairos"):
@@ -97,6 +100,7 @@ async def test_doctor_advice_fixes_the_problems_on_an_upstream_kairos_os_image(l
     assert not list(examine_image([root / "etc/kairos/kairos.yaml", root / "oem/kairos.yaml"], root))
 
 
+@pytest.mark.remedy("kairos install", "kairos uninstall")
 async def test_doctor_advice_gives_a_cloned_machine_its_own_identity(lab: Lab) -> None:
     install_engine(lab)
     agents = original, copy = [Agent(await lab.add(name)) for name in ("original", "copy")]
@@ -118,6 +122,7 @@ async def test_doctor_advice_gives_a_cloned_machine_its_own_identity(lab: Lab) -
         await cleared(agent.machine, "identity")
 
 
+@pytest.mark.remedy("systemctl enable")
 async def test_doctor_advice_starts_a_stopped_containerd(lab: Lab) -> None:
     machine = await configured(lab, Network.new(1).cloud_config(plugins={"engine": "kubeadm"}))
     write_unit(machine, "containerd", str(fetch_containerd() / "containerd"))

@@ -280,6 +280,7 @@ async def test_systemd_does_not_start_an_empty_cluster_on_a_master_that_lost_its
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kubectl uncordon")
 async def test_the_advice_for_the_cordon_of_an_abandoned_removal_clears_the_finding(lab: Lab) -> None:
     cluster = await form(lab, 2)
     [worker] = cluster.workers

@@ -77,6 +77,7 @@ async def test_a_rolling_restart_continues_after_a_crash_and_without_the_admin_m
         assert "Restart Kubernetes: apply" in agent.process.last_lines(1000)
 
 
+@pytest.mark.remedy("kairos rollout abort", "kairos rollout resume")
 async def test_a_failed_machine_halts_the_rollout_until_the_operator_skips_that_machine(lab: Lab) -> None:
     [master], workers, laptop = await start_fleet(lab, 3, 0)
     first, second = (agent.name for agent in workers)

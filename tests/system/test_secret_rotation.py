@@ -144,6 +144,7 @@ async def test_after_a_secret_rotation_the_old_token_alone_admits_no_new_machine
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos admit")
 async def test_machines_that_require_approval_form_no_cluster_until_they_are_approved(lab: Lab) -> None:
     install_engine(lab)
     agents = one, other = [Agent(machine) for machine in await add_machines(lab, 2)]
@@ -288,6 +289,7 @@ async def test_revoking_a_node_under_load_does_not_disturb_the_other_nodes(lab: 
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos operator adopt")
 async def test_a_lost_operator_key_can_be_replaced_in_a_running_cluster(lab: Lab) -> None:
     install_engine(lab)
     network, machines = new_network(1), await add_machines(lab, 4)

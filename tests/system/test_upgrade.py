@@ -110,6 +110,7 @@ async def test_a_kubernetes_upgrade_overrides_the_configured_version_even_on_new
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos upgrade")
 async def test_the_suggested_command_downgrades_a_machine_that_joined_after_a_rollback(forks, tmp_path):
     publish(tmp_path, PATCH)
     async with Lab(forks=forks, containers=True) as lab:

@@ -61,6 +61,7 @@ async def replace_everything(lost):
     return cluster
 
 
+@pytest.mark.remedy("kairos backup mirror")
 async def test_the_volume_of_a_single_machine_returns_from_the_outside_copy(lab: Lab) -> None:
     cluster = await Cluster.form(lab, 1)
     [old] = cluster.nodes

@@ -184,6 +184,7 @@ async def test_a_volume_comes_back_from_a_machine_that_cannot_read_it(lab: Lab) 
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos volume enable", "kubectl annotate")
 async def test_an_upgraded_cluster_is_asked_first_and_then_names_each_unprotected_volume(lab: Lab) -> None:
     cluster = await Cluster.form(lab, 2, interval=10, quota_mb=2)
     master, worker = cluster.nodes
@@ -220,6 +221,7 @@ async def test_an_upgraded_cluster_is_asked_first_and_then_names_each_unprotecte
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos operator create")
 async def test_the_advice_for_a_network_without_an_operator_key_clears_the_finding(lab: Lab) -> None:
     install_engine(lab)
     network, agent = Network.new(1), Agent(await lab.add("node-1"))
@@ -264,6 +266,7 @@ async def check_named(agent, reasons):
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos volume backup")
 async def test_backups_survive_full_disks_and_bad_holders(lab: Lab) -> None:
     cluster = await Cluster.form(lab, 3, quota_mb=5)
     master, owner, other = cluster.nodes
@@ -315,6 +318,7 @@ async def test_backups_survive_full_disks_and_bad_holders(lab: Lab) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos volume export")  # a workaround: the finding stays
 async def test_a_single_machine_keeps_old_backups_through_a_prune_and_a_deleted_claim(lab: Lab) -> None:
     cluster = await Cluster.form(lab, 1)
     [node] = cluster.nodes
@@ -405,6 +409,7 @@ async def test_a_pod_thaws_when_its_agent_hangs_or_is_killed(forks) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.remedy("kairos volume restore")
 async def test_each_command_that_gives_up_a_machine_brings_its_volumes_back(lab: Lab) -> None:
     cluster = await Cluster.form(lab, 4)
     master, returning, removed, last = cluster.nodes
