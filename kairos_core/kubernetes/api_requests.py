@@ -10,7 +10,9 @@ from functools import lru_cache
 from http import HTTPStatus
 from typing import TypeAlias
 
-from kairos_core.kubernetes.connections import Connection, Server, current_pool
+import h11
+
+from kairos_core.kubernetes.connections import Connection, Request, Server, current_pool
 from kairos_core.kubernetes.credentials import Credentials
 from kairos_core.model import Address
 from kairos_core.system.tls import load_certificate
@@ -72,7 +74,7 @@ async def exchange(
     """
     is_get = request.startswith("GET ")
     length = {} if is_get and not body else {"Content-Length": len(body.encode())}
-    message = _message(f"{request} HTTP/1.1", {"Host": server.address, **length, **headers}, body)
+    message = _request(request, {"Host": server.address, **length, **headers}, body)
     pool = current_pool() if is_get else None
     connection = pool.take(server) if pool else None
     status = None
@@ -142,6 +144,15 @@ async def read_response(
 def read_events(connection: Connection) -> AsyncIterator[bytearray]:
     """Yield the events of a watch, as JSON. Raises OSError, and ValueError for an object that is too large."""
     return connection.lines(MAX_OBJECT)
+
+
+def _request(request: str, fields: Mapping[str, object], body: str) -> Request:
+    method, _, target = request.partition(" ")
+    headers = [(name, str(value)) for name, value in fields.items()]
+    try:
+        return Request(h11.Request(method=method, target=target, headers=headers), body.encode())
+    except (h11.LocalProtocolError, UnicodeError):  # their messages quote the header, which may have a token
+        raise OSError("the request has a character that HTTP does not allow") from None
 
 
 def _message(line: str, fields: Mapping[str, object], body: str) -> bytes:

@@ -1,6 +1,6 @@
 """HTTP/1.1 connections to Kubernetes' programs, and the pool in which an agent keeps them between requests.
 
-A TLS handshake has ten times the bytes of a health check, and takes most of its CPU time. Source: RFC 9112.
+A TLS handshake has ten times the bytes of a health check, and takes most of its CPU time.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ from collections.abc import AsyncIterator, Hashable
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple, Protocol
+
+import h11
 
 from kairos_core.model import Address
 
@@ -30,7 +32,6 @@ KEEPALIVE_PROBES = 3
 """Unanswered TCP keepalive probes after which a watch's connection counts as dead."""
 
 _BLOCK = 1 << 16
-_WITHOUT_BODY = (204, 304)
 
 
 class Server(NamedTuple):
@@ -38,6 +39,13 @@ class Server(NamedTuple):
 
     address: Address
     context: ssl.SSLContext | None
+
+
+class Request(NamedTuple):
+    """A request. Its head has the length of its body."""
+
+    head: h11.Request
+    body: bytes
 
 
 class Connection:
@@ -48,9 +56,8 @@ class Connection:
         self._writer = writer
         self._opened_at = time.monotonic()
         self._unix_expiry = _expiry(writer.get_extra_info("peercert"))
-        self._left: int | None = None  # bytes of the body or the chunk; None if the body ends with the connection
-        self._has_more_chunks = False
-        self._is_persistent = False
+        self._http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_BLOCK)
+        self._status = 0
 
     @classmethod
     async def open(cls, server: Server) -> Connection:
@@ -61,21 +68,27 @@ class Connection:
     def is_reusable(self) -> bool:
         """True if the response was read to its end, and the connection may take another request."""
         is_open = not self._writer.is_closing() and not self._reader.at_eof()
-        is_read = self._left == 0 and not self._has_more_chunks
+        unread, _ = self._http.trailing_data
+        is_read = self._http.their_state is h11.DONE and not unread
         is_current = time.monotonic() < self._opened_at + MAX_AGE and time.time() < self._unix_expiry
-        return is_open and is_read and self._is_persistent and is_current
+        # After a server's error, a load balancer may give a new connection to a better server.
+        return is_open and is_read and is_current and self._status < 500
 
-    async def send(self, request: bytes) -> int:
+    async def send(self, request: Request) -> int:
         """Send a request, and return the status code of the response."""
-        self._is_persistent = False
-        self._writer.write(request)
+        events = (request.head, h11.Data(request.body), h11.EndOfMessage())
+        self._writer.write(b"".join(self._http.send(event) for event in events))
         try:
-            return self._parse_head((await self._reader.readuntil(b"\r\n\r\n")).decode("latin-1").lower())
-        except (EOFError, ValueError, asyncio.LimitOverrunError):
+            while not isinstance(response := await self._next_event(), h11.Response):
+                pass  # an informational response, such as 100 Continue
+        except h11.RemoteProtocolError:
             raise OSError("the answer is not HTTP") from None
+        self._status = response.status_code
+        return self._status
 
-    async def send_again(self, request: bytes) -> int:
+    async def send_again(self, request: Request) -> int:
         """Like `send`, but fail after `ACK_TIMEOUT` if the connection has died silently since its last use."""
+        self._http.start_next_cycle()
         self._set_option(socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", int(ACK_TIMEOUT * 1000))
         status = await self.send(request)
         self._set_option(socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", 0)
@@ -91,17 +104,16 @@ class Connection:
 
     async def read(self) -> bytes:
         """Return the next part of the response's body, or b"" at its end."""
-        if self._left is None:
-            return await self._reader.read(_BLOCK)
-        if self._left == 0 and self._has_more_chunks:
-            self._left = await self._begin_chunk()
-        if self._left == 0:
+        if self._http.their_state in (h11.DONE, h11.MUST_CLOSE):
             return b""
-        part = await self._reader.read(min(self._left, _BLOCK))
-        if not part:
-            raise OSError("the connection was closed before the end of the answer")
-        self._left -= len(part)
-        return part
+        try:
+            event = await self._next_event()
+        except h11.RemoteProtocolError:
+            _, is_closed = self._http.trailing_data
+            if is_closed:
+                raise OSError("the connection was closed before the end of the answer") from None
+            raise OSError("the answer is not HTTP") from None
+        return bytes(event.data) if isinstance(event, h11.Data) else b""
 
     async def lines(self, limit: int) -> AsyncIterator[bytearray]:
         """Yield the complete lines of the body. Raises ValueError if one has more than `limit` bytes."""
@@ -117,39 +129,12 @@ class Connection:
 
     def close(self) -> None:
         """Close the connection at once. HTTP needs no TLS shutdown."""
-        self._is_persistent = False
         self._writer.transport.abort()
 
-    def _parse_head(self, head: str) -> int:
-        first, *lines = head.split("\r\n")
-        version, code, *_ = first.split()
-        status = int(code)
-        fields = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
-        self._has_more_chunks = fields.get("transfer-encoding") == "chunked"
-        if self._has_more_chunks or status in _WITHOUT_BODY:
-            self._left = 0
-        elif "content-length" in fields:
-            self._left = _size(fields["content-length"], 10)
-        else:
-            self._left = None
-        # After a server's error, a load balancer may give a new connection to a better server.
-        self._is_persistent = version == "http/1.1" and "close" not in fields.get("connection", "") and status < 500
-        return status
-
-    async def _begin_chunk(self) -> int:
-        try:
-            line = (await self._reader.readuntil(b"\r\n")).strip()
-            line = line or await self._reader.readuntil(b"\r\n")  # an empty line ends the previous chunk
-            size = _size(line.partition(b";")[0].decode(), 16)
-            if size == 0:
-                has_trailer = await self._reader.readuntil(b"\r\n") != b"\r\n"
-                self._is_persistent = self._is_persistent and not has_trailer
-                self._has_more_chunks = False
-        except EOFError:
-            raise OSError("the connection was closed before the end of the answer") from None
-        except (ValueError, asyncio.LimitOverrunError):
-            raise OSError("the answer is not HTTP") from None
-        return size
+    async def _next_event(self) -> object:
+        while (event := self._http.next_event()) is h11.NEED_DATA:
+            self._http.receive_data(await self._reader.read(_BLOCK))
+        return event
 
     def _set_option(self, level: int, name: str, value: int) -> None:
         with suppress(AttributeError, OSError):  # the system lacks the option, or the connection has just ended
@@ -159,13 +144,6 @@ class Connection:
 def _expiry(certificate: dict[str, Any] | None) -> float:
     """Return the Unix time at which a server's certificate expires. Without TLS, there is no certificate."""
     return ssl.cert_time_to_seconds(certificate["notAfter"]) if certificate else math.inf
-
-
-def _size(text: str, base: int) -> int:
-    size = int(text, base)
-    if size < 0:
-        raise ValueError("a size is negative")
-    return size
 
 
 class BackgroundWatch(Protocol):

@@ -62,6 +62,22 @@ async def test_answers_with_a_length_in_chunks_or_without_a_body_share_one_conne
     assert server.requests == [0, 0, 0, 0]
 
 
+async def test_a_trailer_and_an_informational_answer_are_skipped() -> None:
+    with_trailer = CHUNKS + b"2\r\nok\r\n0\r\nTrailer: x\r\n\r\n"
+    async with serving(with_trailer, b"HTTP/1.1 100 Continue\r\n\r\n" + OK, OK) as server:
+        assert [await server.ask() for _ in range(3)] == [(200, "ok")] * 3
+    assert server.requests == [0, 0, 0]
+
+
+@pytest.mark.parametrize(("path", "token"), [("/a b", "secret"), ("/ä", "secret"), ("/", "secret\r\nUser: admin")])
+async def test_an_invalid_request_is_neither_sent_nor_quoted(path: str, token: str) -> None:
+    async with serving() as server:
+        with pytest.raises(OSError, match="does not allow") as refusal:
+            await read_response(exchange(Server(server.address, None), f"GET {path}", {"Authorization": token}))
+    assert "secret" not in str(refusal.value)
+    assert not server.handlers
+
+
 @pytest.mark.parametrize("end", [HANG_UP, OK.replace(b"200 OK", b"408 Request Timeout")])
 async def test_a_get_is_repeated_if_the_server_has_given_up_the_kept_connection(end: bytes) -> None:
     async with serving(OK, end, OK) as server:
@@ -103,7 +119,7 @@ async def test_one_timeout_closes_all_kept_connections(monkeypatch: pytest.Monke
         OK.replace(b"200 OK", b"503 Service Unavailable"),
         OK.replace(b"OK\r\n", b"OK\r\nConnection: Close\r\n"),
         OK.replace(b"1.1", b"1.0"),
-        CHUNKS + b"0\r\nTrailer: x\r\n\r\n",
+        OK + OK,
     ],
 )
 async def test_some_answers_end_the_use_of_a_connection(answer: bytes) -> None:
