@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -12,9 +11,11 @@ import click
 
 from kairos_app.api.client import AgentError, ApiClient, LeftError
 from kairos_app.cli.examples import examples
+from kairos_app.cli.local_agent import has_agent_identity
 from kairos_app.cli.options import PLACES, api_option, complete_nodes, config_option, json_option
 from kairos_app.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
 from kairos_app.cli.sudo import runnable, sudo_command
+from kairos_app.doctor.agent_checks import examine_operator_key, is_bridge, waiting_guest_port
 from kairos_core import older_agents
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.model import Command, Finding, Severity
@@ -73,13 +74,14 @@ def doctor(  # noqa: PLR0913 - the options of the command
     agent = [_document(answer)] if isinstance(answer, Finding) else answer
     may_be_node = IS_LINUX and (paths or machine_only or not api)
     has_agent = answer is agent
-    guest_port = _guest_port(api) if may_be_node and has_agent and not machine_only else 0
-    machine = _machine(paths, has_agent=has_agent, guest_port=guest_port) if may_be_node else []
+    client = ApiClient(api) if has_agent and not machine_only else None
+    machine = _machine(paths, has_agent=has_agent, client=client) if may_be_node else []
     # The agent repeats these findings for a network that it could not start.
     own = set(map(_text_of, machine))
     findings = [*machine, *(finding for finding in agent if _text_of(finding) not in own)]
-    if has_agent and not (machine_only or no_loss_risks):
+    if client and not no_loss_risks:
         findings += _loss_risks(api)
+        findings += map(_document, examine_operator_key(client))
     if bundle is not None:
         _write(bundle, paths, findings, api)
     _report(findings, as_json=as_json, is_local=True)
@@ -131,20 +133,7 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
         raise SystemExit(1)
 
 
-def _guest_port(api: str | None) -> int:
-    """Return the UDP port of the running VPN if a WireGuard guest is not connected to it, or else 0."""
-    client = ApiClient(api)
-    with suppress(KairosError):  # the agent's own findings say why
-        for name in client.get("status").get("networks", ()):
-            state = client.get("networks", name)
-            guests = (member for member in state.get("members", ()) if member.get("kind") == "guest")
-            # A router with a fixed endpoint connects through a closed firewall, because the node sends first.
-            if any(guest.get("state") != "up" for guest in guests):
-                return int(state.get("port", 0))
-    return 0
-
-
-def _machine(paths: tuple[Path, ...], *, has_agent: bool, guest_port: int = 0) -> list[dict[str, Any]]:
+def _machine(paths: tuple[Path, ...], *, has_agent: bool, client: ApiClient | None = None) -> list[dict[str, Any]]:
     """Check this machine. Without a configuration, as on an administrator's laptop, there are no findings."""
     from kairos_app.install.network_files import with_applied
     from kairos_core.host.files import read_documents
@@ -167,7 +156,10 @@ def _machine(paths: tuple[Path, ...], *, has_agent: bool, guest_port: int = 0) -
         return []
     from kairos_app.doctor.host_checks import examine_host
 
-    return [_document(finding) for finding in examine_host(documents, has_agent=has_agent, guest_port=guest_port)]
+    guest_port = waiting_guest_port(client) if client else 0
+    is_only_bridge = client is not None and is_bridge(client) and not has_agent_identity()
+    findings = examine_host(documents, has_agent=has_agent, guest_port=guest_port, is_only_bridge=is_only_bridge)
+    return [_document(finding) for finding in findings]
 
 
 def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]], api: str | None) -> None:

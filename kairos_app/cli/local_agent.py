@@ -24,6 +24,17 @@ BRIDGE_RUN = Path("/run/kairos-bridge")
 """The directory of a bridge's API socket while an agent uses the default one."""
 
 
+def has_agent_identity() -> bool:
+    """Return True if this machine is a node, even if its agent is stopped."""
+    try:
+        AGENT_IDENTITY.stat()
+    except PermissionError:  # only an agent creates that private directory
+        return True
+    except OSError:
+        return False
+    return True
+
+
 @dataclass(frozen=True, slots=True)
 class LocalAgent:
     """The agent of this machine. `status` is None if the agent is stopped, or if this user may not query it."""
@@ -38,14 +49,7 @@ class LocalAgent:
         try:
             return cls(ApiClient(f"unix://{AGENT_SOCKET}", {}).get("status"))
         except ControlError:
-            pass
-        try:
-            AGENT_IDENTITY.stat()
-        except PermissionError:  # only an agent creates that private directory
-            pass
-        except OSError:
-            return None
-        return cls(None)
+            return cls(None) if has_agent_identity() else None
 
     def bridge_flags(self, p2p: Mapping[str, Any], sections: Collection[str]) -> dict[str, Any]:
         """Return the settings for `kairos bridge`, with a name, ports and an interface that differ from the agent's."""

@@ -78,10 +78,13 @@ class MachineFacts:
     lost_node_ip: str = field(default="", kw_only=True)  # the saved node IP, if no interface has it any more
 
 
-def examine_host(documents: Sequence[Document], *, has_agent: bool, guest_port: int = 0) -> Iterator[Finding]:
+def examine_host(
+    documents: Sequence[Document], *, has_agent: bool, guest_port: int = 0, is_only_bridge: bool = False
+) -> Iterator[Finding]:
     """Validate this machine's configuration files, run all checks on this machine, and yield the findings.
 
     `guest_port` is the UDP port of the running VPN if a WireGuard guest is not connected to it, or else 0.
+    A machine that runs only a bridge needs nothing for Kubernetes, and the bridge reports on its own tunnel.
     """
     installed = load_plugins()
     try:
@@ -110,8 +113,13 @@ def examine_host(documents: Sequence[Document], *, has_agent: bool, guest_port: 
     warnings = [replace(each, check="configuration") for each in advice]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
     yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]
-    previews = possible_previews(config, plugins)
     machine = look(documents, DEFAULT_STATE)
+    if is_only_bridge:
+        yield from (_lan(machine), _clock(machine), secrecy(machine.public, config), _firewall(machine, config, ()))
+        yield from examine_traffic(machine, config, ())
+        yield from _discoveries(config, plugins)
+        return
+    previews = possible_previews(config, plugins)
     yield from examine_machine(machine, config, previews)
     yield from examine_guests(machine, config, guest_port)
     yield from examine_kubernetes_ports(machine, config, plugins, previews)

@@ -243,11 +243,15 @@ def test_the_printable_function_escapes_control_characters_but_keeps_letters() -
 
 def test_doctor_prints_the_fix_and_exits_with_1_on_a_problem(agent: ServedNode) -> None:
     well = _run(agent, doctor_command.doctor)
-    assert well.stdout == "ok     clock: the clock is right\n"
+    first, *key_note = well.stdout.splitlines()
+    assert first == "ok     clock: the clock is right"
+    assert key_note[0].startswith("note   operator key:")
+    assert "backups of volumes" in key_note[0]
+    assert well.stderr == "Found no problems, and 1 note.\n"
     agent.control.findings = (Finding("one cluster", Severity.WRONG, "two", "kairos cluster adopt k-2"),)
     ill = CliRunner().invoke(doctor_command.doctor, ["--api", agent.unix])
-    assert (ill.exit_code, ill.stderr, well.stderr) == (1, "Found 1 problem.\n", "Found no problems.\n")
-    assert ill.stdout.splitlines() == ["WRONG  one cluster: two", "       -> kairos cluster adopt k-2"]
+    assert (ill.exit_code, ill.stderr) == (1, "Found 1 problem, and 1 note.\n")
+    assert ill.stdout.splitlines() == ["WRONG  one cluster: two", "       -> kairos cluster adopt k-2", *key_note]
     as_json = CliRunner().invoke(doctor_command.doctor, ["--json", "--api", agent.unix])
     assert (as_json.exit_code, json.loads(as_json.stdout)[0]["verdict"]) == (1, "wrong")
 
@@ -255,8 +259,9 @@ def test_doctor_prints_the_fix_and_exits_with_1_on_a_problem(agent: ServedNode) 
 def test_doctor_prints_a_problem_once_even_if_the_summary_repeats_it(agent: ServedNode) -> None:
     agent.control.findings = tuple(Finding(check, Severity.WRONG, "full", "delete") for check in ("network", "ledger"))
     said = CliRunner().invoke(doctor_command.doctor, ["--api", agent.unix])
-    assert said.stdout.splitlines() == ["WRONG  ledger: full", "       -> delete"]
-    assert len(json.loads(CliRunner().invoke(doctor_command.doctor, ["--json", "--api", agent.unix]).stdout)) == 2
+    assert said.stdout.partition("note   operator key")[0].splitlines() == ["WRONG  ledger: full", "       -> delete"]
+    found = json.loads(CliRunner().invoke(doctor_command.doctor, ["--json", "--api", agent.unix]).stdout)
+    assert [each["check"] for each in found] == ["network", "ledger", "operator key"]
 
 
 def test_the_command_for_a_new_cluster_generation_asks_for_confirmation(agent: ServedNode) -> None:

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from kairos_testing.agents import Agent, Network, install_engine
+from kairos_testing.agents import CONFIG, Agent, Network, install_engine
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError, Machine
 
@@ -25,9 +25,9 @@ async def configured(lab: Lab, cloud_config: str) -> Machine:
 
 
 async def findings(machine: Machine) -> list[dict[str, str]]:
-    """Return the findings about the present. Even a healthy cluster has notes on what a loss would stop."""
+    """Return the findings about the present. Even a healthy cluster has notes on losses, and on the operator key."""
     found: list[dict[str, str]] = json.loads((await machine.run("kairos", "doctor", "--json", check=False)).stdout)
-    return [each for each in found if each["check"] != "machine loss"]
+    return [each for each in found if each["check"] not in ("machine loss", "operator key")]
 
 
 async def complaints(machine: Machine) -> list[str]:
@@ -120,3 +120,21 @@ async def test_with_an_elastic_ip_the_firewall_advice_opens_the_masters_api_port
     remedy = (await firewall(machine))["remedy"]
     assert "7443" in remedy
     assert "6443" not in remedy
+
+
+async def test_a_machine_that_runs_only_a_bridge_needs_no_kubernetes(lab: Lab) -> None:
+    laptop = await lab.add("laptop")
+    Agent(laptop).configure(Network.new(1, operator=True).cloud_config())
+    await laptop.start("kairos", "bridge", "--config", CONFIG)
+    await eventually(lambda: laptop.run("kairos", "ledger", "get"), 60)
+
+    async def problems(*options: str) -> str:
+        found = json.loads((await laptop.run("kairos", "doctor", "--json", *options, check=False)).stdout)
+        assert "no-operator-key" not in {each["code"] for each in found}
+        assert "LAN" in {each["check"] for each in found}
+        return "\n".join(each["message"] for each in found if each["verdict"] == "wrong")
+
+    assert "k3s" not in await problems()
+    assert "k3s" in await problems("--machine-only")
+    await laptop.run("install", "-D", "/dev/null", "/var/lib/kairos/identity")  # a node whose agent is stopped
+    assert "k3s" in await problems()

@@ -33,6 +33,7 @@ async def test_a_new_cluster_generation_replaces_a_permanently_lost_master(lab: 
     await until(agents, lambda seen: all(each["verdict"]["verdict"] == "ok" for each in seen), FORMED, "all know it")
     code, verdicts = await doctor(agents[0])
     assert verdicts.pop("machine loss") == "note"  # it has only one master
+    assert verdicts.pop("operator key") == "note"
     verdicts.pop("kernel modules", None)  # a note if the host has no list of its modules
     assert (code, {check for check, verdict in verdicts.items() if verdict != "ok"}) == (0, set())
 

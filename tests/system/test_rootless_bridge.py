@@ -53,7 +53,8 @@ async def test_a_non_root_user_can_get_the_kubeconfig_through_kairos_bridge(lab:
     assert "this bridge has no tunnel" in bridge.last_lines(50)
 
     findings = json.loads((await laptop.run(*KAIROS, "doctor", "--json", env=session)).stdout)
-    assert {finding["verdict"] for finding in findings if finding["check"] != "machine loss"} == {"ok"}
+    notes = [each for each in findings if each["verdict"] != "ok" and each["check"] != "machine loss"]
+    assert [each["code"] for each in notes] == ["no-operator-key"]
     assert "client-key-data" in (await laptop.run(*KAIROS, "get-kubeconfig", env=session)).stdout
     assert "direct via" in (await laptop.run(*KAIROS, "ping", "node", "-c", "1", env=session)).stdout
     await laptop.run(*KAIROS, "ledger", "set", "values", "site", "north", env=session)

@@ -1,0 +1,47 @@
+"""The questions that `kairos doctor` asks the running agent or bridge, apart from its own findings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from kairos_app.api.client import ApiClient
+from kairos_core.errors import KairosError
+from kairos_core.model import Command, Finding, Remedy, Severity
+
+
+def is_bridge(client: ApiClient) -> bool:
+    """Return True if a bridge answers instead of an agent."""
+    try:
+        return bool(client.get("status")["me"]["kind"] == "operator")
+    except KairosError:
+        return False
+
+
+def waiting_guest_port(client: ApiClient) -> int:
+    """Return the UDP port of the running VPN if a WireGuard guest is not connected to it, or else 0."""
+    with suppress(KairosError):  # the agent's own findings say why
+        for name in client.get("status").get("networks", ()):
+            state = client.get("networks", name)
+            guests = (member for member in state.get("members", ()) if member.get("kind") == "guest")
+            # A router with a fixed endpoint connects through a closed firewall, because the node sends first.
+            if any(guest.get("state") != "up" for guest in guests):
+                return int(state.get("port", 0))
+    return 0
+
+
+def examine_operator_key(client: ApiClient) -> Iterator[Finding]:
+    """Say what an operator key would add. Having none is a valid choice, so the status and the dashboard do not."""
+    with suppress(KairosError):  # an agent of a version without orders
+        if client.get("orders")["operator"] is None:
+            yield Finding(
+                "operator key",
+                Severity.NOTE,
+                "this network has none, so anyone with its token has full control. A key adds backups of volumes, "
+                "a copy outside the cluster, upgrades, notifications, HTTPS, and the revocation of machines",
+                Remedy(
+                    'read "Add a key to a network that has none" in the manual, then run: ',
+                    Command("kairos operator create"),
+                ),
+                code="no-operator-key",
+            )
