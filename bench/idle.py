@@ -5,7 +5,7 @@ These networks idle at the same time, so that all see the same load. Their agent
 - Three nodes of upstream Kubernetes, with an application that has a pushed image, a volume and an Ingress with HTTPS.
 - The same with the setting for metered links.
 - Nodes without Kubernetes.
-- With --against, the first and the last again, with that commit of this repository.
+- The first and the last again, with the commit of --against. `--against ""` leaves them out.
 
     traffic      IP packets on the LAN interface, in both directions, including those of Kubernetes
     programs     started by the agent or its children, counted by `perf`
@@ -101,7 +101,7 @@ async def measure(
 
 
 @click.command(help=__doc__)
-@click.option("--against", metavar="COMMIT", default="", help="Also measure this commit, at the same time.")
+@click.option("--against", default="52c48c7f", show_default=True, metavar="COMMIT", help="The commit to compare with.")
 @click.option("--seconds", type=click.FloatRange(1), default=WINDOW, show_default=True, help="How long to measure.")
 @click.option("--kubernetes/--no-kubernetes", default=True, help="Whether to measure the clusters too.")
 @click.option("--nodes", type=click.IntRange(1), default=3, show_default=True, help="Nodes without Kubernetes.")

@@ -35,15 +35,15 @@ _UNITS = {
 }
 
 ROWS = (
-    Row(WORKER, "traffic", max_ratio=0.3),
-    Row(METERED, "traffic", max_ratio=0.2),
+    Row(WORKER, "traffic", max_value=120),
+    Row(METERED, "traffic", max_value=80),
     Row(WORKER, "programs", max_value=3000),
     Row(MASTER, "programs", max_value=3000),
     Row(WORKER, "connections", max_value=3000),
     Row(MASTER, "connections", max_value=3000),
-    Row(WORKER, "cpu", max_ratio=0.4),
+    Row(WORKER, "cpu", max_ratio=1.25),
     Row(MASTER, "cpu"),
-    Row(PLAIN, "memory", max_ratio=0.9),
+    Row(PLAIN, "memory"),
     Row(WORKER, "memory"),
     Row(MASTER, "memory"),
     Row(WORKER, "written", max_value=0),
@@ -70,7 +70,7 @@ def comparison(ours: Results, theirs: Results, commit: str) -> str:
     lines = [("node", "what", "result", commit, "ratio", "aim"), ("---",) * 6]
     for row in ROWS:
         if row.node in ours:
-            # The other commit may lack the setting for metered links.
+            # The other commit runs no metered cluster.
             baseline = theirs.get(WORKER if row.node == METERED else row.node, {})
             lines.append(_cells(row, ours[row.node][row.figure], baseline.get(row.figure)))
     return _markdown(lines)

@@ -1,4 +1,4 @@
-"""The gossip benchmark's statistics, which docs/performance.md quotes."""
+"""The gossip benchmark's statistics."""
 
 from __future__ import annotations
 

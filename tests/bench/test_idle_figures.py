@@ -40,13 +40,15 @@ def test_a_file_that_is_changed_twice_is_named_once() -> None:
 
 def test_a_metered_worker_is_compared_with_a_usual_one_and_a_missed_aim_is_bold() -> None:
     table = import_module("idling.table")
-    ours = {table.WORKER: figures(25), table.METERED: figures(25)}
-    lines = table.comparison(ours, {table.WORKER: figures(100)}, "old").splitlines()
-    assert "| worker | traffic, MB a day | 25 | 100 | 0.25 | ratio ≤ 0.3 |" in lines
-    assert "| metered worker | traffic, MB a day | 25 | 100 | **0.25** | ratio ≤ 0.2 |" in lines
-    assert "| worker | disk writes, MB a day | **25** | 100 | 0.25 | ≤ 0 |" in lines
+    ours = {table.WORKER: figures(100), table.METERED: figures(100)}
+    lines = table.comparison(ours, {table.WORKER: figures(50)}, "old").splitlines()
+    assert "| worker | traffic, MB a day | 100 | 50 | 2.00 | ≤ 120 |" in lines
+    assert "| metered worker | traffic, MB a day | **100** | 50 | 2.00 | ≤ 80 |" in lines
+    assert "| worker | disk writes, MB a day | **100** | 50 | 2.00 | ≤ 0 |" in lines
+    assert "| worker | CPU time, s a day | 100 | 50 | **2.00** | ratio ≤ 1.25 |" in lines
+    assert "| worker | CPU time, s a day | 100 | 100 | 1.00 | ratio ≤ 1.25 |" in table.comparison(ours, ours, "old")
 
 
 def test_without_another_commit_there_is_no_ratio() -> None:
     table = import_module("idling.table")
-    assert "| worker | traffic, MB a day | 25 |  |  |  |" in table.comparison({table.WORKER: figures(25)}, {}, "")
+    assert "| worker | CPU time, s a day | 25 |  |  |  |" in table.comparison({table.WORKER: figures(25)}, {}, "")
