@@ -1,4 +1,4 @@
-"""A real cluster of release 0.3.0 is upgraded, uses the new version, and goes back, while its database runs."""
+"""A real cluster of an earlier release is upgraded, uses the new version, and goes back, while its database runs."""
 
 import asyncio
 import json
@@ -20,26 +20,31 @@ from kairos_testing.volumes import (
     import_host_image,
     volume_object,
 )
+from kairos_testing.webhook import Webhook
 from tests.system.conftest import build_released_archive
 from tests.system.deploy.conftest import TIMEOUT
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(3000)]
 
-RELEASE = "672f4b32"
 PYTHON = "/usr/bin/python3"
 DATA = "/var/lib/data/db"
 ROWS = 2000
 
 
-async def install_on_laptop(site, archive):
-    """Make the archive's `kairos` the user's command. Return the archive's path on the laptop."""
+async def copy_to_laptop(site, archive):
+    """Copy and unpack an archive, and return its path on the laptop."""
     directory = archive.parent.name
     if not site.file(directory).exists():
         shutil.copytree(archive.parent, site.file(directory))
         await site.laptop.run("chown", "-R", "admin", f"{site.home}/{directory}")
         await site.sh(f"tar -xzf {directory}/{archive.name} -C {directory}")
-    await site.sh(f"ln -sf ~/{directory}/kairos/bin/kairos bin/kairos")
     return f"{site.home}/{directory}/{archive.name}"
+
+
+async def install_on_laptop(site, archive):
+    """Make the archive's `kairos` the user's command."""
+    await copy_to_laptop(site, archive)
+    await site.sh(f"ln -sf ~/{archive.parent.name}/kairos/bin/kairos bin/kairos")
 
 
 async def deploy_database(site):
@@ -99,37 +104,73 @@ def builds(site):
     return {each.path("/opt/kairos/current").readlink().name for each in site.machines}
 
 
-async def test_a_cluster_of_the_last_release_is_upgraded_and_goes_back(site, libraries, tmp_path):
-    old = await asyncio.to_thread(build_released_archive, RELEASE, tmp_path / "release", libraries)
-    new = site.archive
-    new_on_laptop = await install_on_laptop(site, new)
-    await install_on_laptop(site, old)
-    kubectl = await deploy_database(site)
-    assert builds(site) == {old.parent.name}
-    container = await audit(kubectl)
-    old_backups = await back_up(site)
-
-    await site.sh(f"kairos upgrade agent {new_on_laptop} --yes")
-    assert builds(site) == {new.parent.name}
-    assert await audit(kubectl) == container
-    await install_on_laptop(site, new)
-    await require_usable(site, kubectl, old_backups)
-
+async def set_up_outside_copy(site):
+    """Return the arguments that name the copy."""
     server = await SeaweedFS.start(await site.lab.add("provider"))
     site.env["AWS_ACCESS_KEY_ID"], site.env["AWS_SECRET_ACCESS_KEY"] = credentials()
-    await site.sh(f"kairos backup mirror s3://{BUCKET}/home --endpoint {server.endpoint} --yes")
-    new_backups = await back_up(site)
-    container = await audit(kubectl)
+    destination = f"s3://{BUCKET}/home --endpoint {server.endpoint}"
+    await site.sh(f"kairos backup mirror {destination} --yes")
+    return destination
 
+
+async def upgrade(site, kubectl, old):
+    """Upgrade with the old version's command, and then the laptop."""
+    assert builds(site) == {old.parent.name}
+    container = await audit(kubectl)
+    backups = await back_up(site)
+    await site.sh(f"kairos upgrade agent {await copy_to_laptop(site, site.archive)} --yes")
+    assert builds(site) == {site.archive.parent.name}
+    assert await audit(kubectl) == container
+    await install_on_laptop(site, site.archive)
+    await require_usable(site, kubectl, backups)
+
+
+async def go_back(site, kubectl, old, new_setting):
+    """Undo the upgrade, which halts until the setting that the old version does not know is removed."""
+    backups = await back_up(site)
+    container = await audit(kubectl)
     refused = await site.sh("kairos rollout undo agent --yes", check=False)
     print(refused.stdout, refused.stderr)
     assert refused.code == 1
-    assert "p2p.offsite is an unknown key" in refused.stderr
+    assert f"{new_setting} is an unknown key" in refused.stderr
     assert "kairos apply --unset" in refused.stderr
-    assert builds(site) == {new.parent.name}
-    await site.sh("kairos apply --unset p2p.offsite --yes")
+    assert builds(site) == {site.archive.parent.name}
+    await site.sh(f"kairos apply --unset {new_setting} --yes")
     await site.sh("kairos rollout resume agent")
     assert builds(site) == {old.parent.name}
     assert await audit(kubectl) == container
     await install_on_laptop(site, old)
-    await require_usable(site, kubectl, new_backups)
+    await require_usable(site, kubectl, backups)
+
+
+async def test_a_cluster_of_0_3_0_is_upgraded_and_goes_back(site, libraries, tmp_path):
+    old = await asyncio.to_thread(build_released_archive, "672f4b32", tmp_path / "release", libraries)
+    await install_on_laptop(site, old)
+    kubectl = await deploy_database(site)
+    await upgrade(site, kubectl, old)
+    await set_up_outside_copy(site)
+    await go_back(site, kubectl, old, "p2p.offsite")
+
+
+async def test_a_cluster_of_0_4_0_keeps_its_outside_copy_and_notifications_both_ways(site, libraries, tmp_path):
+    old = await asyncio.to_thread(build_released_archive, "52c48c7f", tmp_path / "release", libraries)
+    await install_on_laptop(site, old)
+    kubectl = await deploy_database(site)
+    destination = await set_up_outside_copy(site)
+    webhook = await Webhook.start(await site.lab.add("phone"))
+    await site.sh(f"kairos notify add {webhook.url}/first --name first --format json")
+
+    async def require_copy_and_message(name):
+        backup = json.loads((await site.sh("kairos backup create --json")).stdout)["id"]
+        new_kairos = f"~/{site.archive.parent.name}/kairos/bin/kairos"  # 0.4.0 cannot list a destination
+        await eventually(lambda: site.sh(f"{new_kairos} backup list {destination} | grep {backup}"), 180)
+        await site.sh(f"kairos notify add {webhook.url}/{name} --name {name} --format json")
+        assert f"/{name}" in {each.target for each in webhook.requests()}
+        listing = json.loads((await site.sh("kairos notify list --json")).stdout)
+        return {each["name"] for each in listing["destinations"]}
+
+    await upgrade(site, kubectl, old)
+    assert await require_copy_and_message("second") == {"first", "second"}
+    await site.sh("echo 'p2p: {nat_probing: false}' > change.yaml && kairos apply change.yaml --yes")
+    await go_back(site, kubectl, old, "p2p.nat_probing")
+    assert await require_copy_and_message("third") == {"first", "second", "third"}
