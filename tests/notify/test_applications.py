@@ -73,7 +73,7 @@ async def broken_applications(lab):
 
     controller.answer(200)
     await story.wait(90)
-    assert "502" not in await story.world.terminal.read("open")
+    assert "502" not in (await attempt("open")).text
 
 
 def test_each_outage_is_one_problem_and_changes_no_exit_code(runner):

@@ -106,7 +106,7 @@ async def test_a_master_and_a_bridge_of_release_0_3_0_are_enough(lab, tmp_path, 
     assert (await laptop.sh(f"{CURL} {link}")).stdout == "shop"
     await process.kill(signal.SIGINT)
     table = await laptop.sh("kairos open")
-    assert "Kairos on the master node is too old to report the state" in table.stdout
+    assert "Kairos on the master node is too old to report the state" in table.stderr
     assert "kairos upgrade agent" in table.stderr
 
     computer = await lab.add("computer")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -61,7 +62,7 @@ def require_contact(client: ApiClient) -> None:
 
 
 def show_applications(client: ApiClient, as_json: bool) -> None:
-    """Print each application on a line that starts with its URL, the broken ones first. Raises ControlError."""
+    """Print the applications, the broken ones first. A pipe or a file gets only their URLs. Raises ControlError."""
     reports = sorted(get_reports(client), key=lambda each: (each.state.rank, each.host))
     if not reports:
         require_contact(client)
@@ -75,10 +76,11 @@ def show_applications(client: ApiClient, as_json: bool) -> None:
     if not reports:
         click.echo(_EMPTY)
         return
-    header, _, lines = format_columns(_HEADERS, list(map(_row, reports, backups))).partition("\n")
-    # Scripts read a URL from each line of the standard output.
-    click.echo(header, err=True)
-    click.echo(lines)
+    is_piped = not sys.stdout.isatty()
+    click.echo(format_columns(_HEADERS, list(map(_row, reports, backups))), err=is_piped)
+    if is_piped:
+        for url in filter(None, (each.url for each in reports)):
+            click.echo(printable(url))
     if advice := _advice(reports):
         click.echo("\n".join(["", *map(printable, advice)]), err=True)
 

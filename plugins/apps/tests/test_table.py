@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import sys
 import time
 from dataclasses import replace
 
@@ -99,17 +100,26 @@ def test_without_an_answer_the_api_lists_the_ledger_with_an_unknown_state(tmp_pa
     assert wildcard["reason"].startswith(reason)
 
 
-def test_each_line_of_the_table_starts_with_a_url_and_broken_applications_come_first(capsys):
+def test_each_line_of_the_table_starts_with_a_url_and_broken_applications_come_first(capsys, monkeypatch):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     broken = Report(host="wiki.kairos", state=State.DOWN, reason="no \x1b[2J", remedy="fix it", claims=("default/db",))
     volumes = [{"claim": "default/data", "report": {"time": int(time.time()) - 630}}, {"claim": "default/db"}]
     show_applications(Answers(apps=[SHOP.to_json(), broken.to_json()], volumes={"volumes": volumes}), False)
     output = capsys.readouterr()
     assert [" ".join(line.split()) for line in output.out.splitlines()] == [
+        "URL STATE NODES IMAGE BACKUP REASON",
         "http://wiki.kairos down - - never no ?[2J",
         "https://shop.kairos ready node-1,node-2,+1 shop@sha256:aaaaaaaaaaaa 10 min ago -",
     ]
-    assert output.err.split()[:6] == ["URL", "STATE", "NODES", "IMAGE", "BACKUP", "REASON"]
     assert "wiki.kairos -> fix it" in output.err
+
+
+def test_a_script_reads_only_urls(capsys):
+    ignored = Report(host="taken.kairos", state=State.IGNORED)
+    show_applications(Answers(apps=[SHOP.to_json(), ignored.to_json()]), False)
+    output = capsys.readouterr()
+    assert output.out == "https://shop.kairos\n"
+    assert "taken.kairos" in output.err
 
 
 def test_a_master_that_lists_applications_but_lacks_the_service_needs_an_upgrade(tmp_path):
@@ -126,7 +136,8 @@ def test_a_master_that_lists_applications_but_lacks_the_service_needs_an_upgrade
     assert "kairos upgrade agent" in report.remedy
 
 
-def test_what_concerns_several_applications_is_said_once(capsys):
+def test_what_concerns_several_applications_is_said_once(capsys, monkeypatch):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     plain = Report(
         host="", https_problem="HTTPS is not enabled", https_remedy="kairos https enable", https_code=NO_AUTHORITY
     )
@@ -136,7 +147,7 @@ def test_what_concerns_several_applications_is_said_once(capsys):
     output = capsys.readouterr()
     assert "HTTPS" not in output.out
     assert "the certificate of own.kairos has expired" in output.out
-    assert output.err.splitlines()[2:] == [
+    assert output.err.splitlines()[1:] == [
         "app-0.kairos and 1 more -> step 1",
         *(f"app-{n}.kairos -> step {n}" for n in range(2, 6)),
         "the other applications -> kairos open --json",
