@@ -38,12 +38,14 @@ class PluginProblems:
 
     An agent with this installation's plugins refuses to start if there are `errors` or `missing` plugins. A machine
     that has other plugins may accept the `missing` ones. `turned_off` has the kind and name of each disabled provider.
+    `misspelt` has the missing names that resemble an installed one.
     """
 
     errors: list[str] = field(default_factory=list)
     missing: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     turned_off: set[tuple[str, str]] = field(default_factory=set)
+    misspelt: list[str] = field(default_factory=list, kw_only=True)
 
 
 def check_plugin_settings(documents: Documents) -> PluginProblems:
@@ -63,7 +65,11 @@ def plugin_problems(documents: Documents, config: Config, installed: PluginRegis
     problems.turned_off.update((offer.kind.value, offer.name) for offer in plugins.turned_off)
     for kind in _CHOSEN_KINDS:
         key = kind.setting.removeprefix("p2p.plugins.")
-        for message, is_missing in _refusals(kind, getattr(config.p2p.plugins, key), config, plugins):
+        wanted = getattr(config.p2p.plugins, key)
+        names = [wanted] if isinstance(wanted, str) else wanted
+        offered = list(installed.offers(kind))
+        problems.misspelt.extend(name for name in names or () if name not in offered and nearest(name, offered))
+        for message, is_missing in _refusals(kind, names, config, plugins):
             found = problems.missing if is_missing else problems.errors
             found.append(_located(root, key, message))
     if IS_LINUX and not problems.errors and not problems.missing:  # a node's providers need Linux
@@ -75,14 +81,13 @@ def plugin_problems(documents: Documents, config: Config, installed: PluginRegis
 
 
 def _refusals(
-    kind: Kind, wanted: str | Sequence[str] | None, config: Config, plugins: PluginRegistry
+    kind: Kind, names: Sequence[str] | None, config: Config, plugins: PluginRegistry
 ) -> Iterator[tuple[str, bool]]:
     """Yield each reason for which the agent refuses the choice of one kind, and whether a plugin is only missing.
 
     The agent stops at the first reason, so each name is looked up on its own.
     """
     assert config.p2p is not None
-    names = [wanted] if isinstance(wanted, str) else wanted
     for name in dict.fromkeys(names or ()):
         try:
             plugins.get(kind, name)

@@ -158,11 +158,16 @@ def test_apply_refuses_a_choice_of_plugins_that_machines_cannot_try(tmp_path: Pa
         _read(file, machines)
 
 
+def test_apply_accepts_a_name_that_looks_misspelt_on_request(tmp_path: Path) -> None:
+    (file := tmp_path / "change.yaml").write_text("p2p: {plugins: {discovery: [mdns2]}}")
+    assert list(_read(file, [], allow_missing_plugins=True)) == [("p2p", "plugins", "discovery")]
+
+
 async def test_a_machine_refuses_a_plugin_that_it_lacks_although_the_laptop_allows_it(
     network: Any, tmp_path: Path
 ) -> None:
     (file := tmp_path / "change.yaml").write_text("p2p: {plugins: {discovery: [owl]}}")
-    values = _read(file, [], allow_missing_plugins=True)
+    values = _read(file, [])
     master, _ = await network.with_master("laptop")
     (own := tmp_path / "own.yaml").write_text(Network.new(1).cloud_config())
     master.config_paths = (str(own),)

@@ -58,7 +58,7 @@ _EXAMPLES = examples(
 @click.option(
     "--allow-missing-plugins",
     is_flag=True,
-    help="Accept names of plugins that are not installed here. Each machine still checks them.",
+    help="Accept names of plugins that look misspelt. Each machine still checks them.",
 )
 @click.option("--reset", is_flag=True, help="First remove all applied settings from all machines.")
 @rollout_options
@@ -188,7 +188,7 @@ def _check_plugins(file: Path, engine: str, *, allow_missing_plugins: bool) -> l
         )
     if problems.errors:
         raise FleetError("\n".join(problems.errors))
-    if problems.missing and not allow_missing_plugins:
+    if problems.misspelt and not allow_missing_plugins:  # each machine checks the other missing names itself
         advice = "If the machines have plugins that this computer lacks, add --allow-missing-plugins"
         raise FleetError("\n".join((*problems.missing, advice)))
     return [*problems.warnings, *problems.missing]
