@@ -231,7 +231,6 @@ async def restore_a_pod_that_names_its_node(cluster, source, target):
     claim = claim_object("pinned", storageClassName="")
     await cluster.kubectl.apply(volume_object("pinned", source.name, path), claim, deployment)
     await until_running(cluster, "pinned", source.name)
-    assert "cannot run on" in await failure_of(cluster, "volume", "move", "pinned", target.name, "--yes")
     await kairos(cluster.laptop, "volume", "backup", "pinned")
     source.machine.path(f"{path}/file").unlink()
     await kairos(cluster.laptop, "volume", "restore", "pinned", "--yes")
@@ -242,6 +241,12 @@ async def restore_a_pod_that_names_its_node(cluster, source, target):
     await cluster.kubectl.run("patch", "deploy/pinned", "--type=merge", f"--patch={json.dumps(selecting)}")
     said = await failure_of(cluster, "volume", "move", "pinned", target.name, "--force", "--yes")
     assert re.search("is in place, but Deployment default/pinned is not ready: .*0/2 nodes are available", said)
+
+    await kairos(cluster.laptop, "volume", "move", "pinned", source.name, "--yes")
+    assert "stay Pending" in await kairos(cluster.laptop, "volume", "move", "pinned", target.name, "--yes")
+    selecting["spec"]["template"]["spec"]["nodeSelector"] = {HOST_NAME: target.name}
+    await cluster.kubectl.run("patch", "deploy/pinned", "--type=merge", f"--patch={json.dumps(selecting)}")
+    await until_running(cluster, "pinned", target.name)
 
 
 async def back_up_within_a_liveness_probe(cluster):

@@ -58,7 +58,7 @@ async def test_a_break_in_the_data_is_reported_until_the_operator_decides(lab: L
     await until_status(master, is_well=False)
     doubt = await cluster.roll_back("db", code=1)
     assert re.search(f"Before that, {good['id']} .*\n +The newest, ", doubt)
-    await cluster.follow(await cluster.restore("db", good["id"], code=1), "To go on without")
+    assert "The replaced directory stays" in await cluster.restore("db", good["id"])
     assert (volume / "file").read_text() == CUSTOMERS
     await until_status(master, is_well=True)
     assert "break" not in await cluster.kairos("volume", "backup", "db")
@@ -163,7 +163,8 @@ async def test_all_kinds_of_files_survive_moves_back_and_forth_and_a_copy(lab: L
     assert (moved / "becomes a file").read_text() == "a file"
 
     oldest = (await cluster.backups("db"))[-1]["id"]
-    assert "has data that the backup lacks: the file becomes a file" in await cluster.restore("db", oldest, code=1)
+    refusal = await cluster.restore("db", oldest, "--into", "db", code=1)  # --into replaces no files unasked
+    assert "has data that the backup lacks: the file becomes a file" in refusal
     directory_of(first, "look").mkdir()
     await add_fake_volume(first.machine, "look", first.name, f"{DATA}/look")
     await cluster.until_row("look", lambda row: row["node"] == first.name)

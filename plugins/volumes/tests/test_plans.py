@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_volumes import orders
-from kairos_volumes.cli import directing
+from kairos_volumes.cli import directing, restoring
 from kairos_volumes.cli.choices import Doubt, choose_backups
 from kairos_volumes.cli.client import Application, VolumeClient
 from kairos_volumes.cli.plans import describe_restore, plan_restore
@@ -95,6 +95,27 @@ def test_keeping_only_one_claim_restores_the_others_with_a_warning():
     plan = plan_of(backups_of(db=[(10, "both")], wal=[(10, "both")]), DB, WAL, only=True).decided(orders.KEEP)
     assert [each.action for each in plan.items] == [orders.KEEP, orders.CHECK]
     assert "from different moments" in "".join(describe_restore(plan))
+
+
+def test_a_rollback_sets_aside_only_the_files_of_the_named_claim():
+    backups = backups_of(db=[(10, "both")], wal=[(10, "both")])
+    plan = plan_of(backups, DB, WAL, nodes=[1], names=["both"]).rolled_back()
+    assert [each.action for each in plan.items] == [orders.REPLACE, orders.CHECK]
+    with pytest.raises(ControlError, match=r"restore default/db both --to node-1 --only\n.* --replace-existing"):
+        directing._decide(plan, orders.WOULD_REPLACE, "/wal has changed", yes=True)
+
+
+def test_only_pods_that_were_announced_as_pending_may_stay_so(monkeypatch, capsys):
+    monkeypatch.setattr(directing.time, "sleep", lambda seconds: None)
+    pods = {"is_stuck": True, "is_scheduled": False}
+    arguments = SimpleNamespace(pods=lambda claim: pods), plan_of(backups_of(db=[1]), DB), 600
+    restoring._wait_after_restore(*arguments, may_stay_pending=True)
+    assert "stay Pending until you let them run on node-2" in capsys.readouterr().err
+    with pytest.raises(ControlError, match="is not ready"):
+        restoring._wait_after_restore(*arguments, may_stay_pending=False)
+    pods["is_scheduled"] = True
+    with pytest.raises(ControlError, match="is not ready"):
+        restoring._wait_after_restore(*arguments, may_stay_pending=True)
 
 
 def wait(monkeypatch, *states):

@@ -179,6 +179,8 @@ def _decide(plan: Plan, word: str, message: str, *, yes: bool) -> str:
     advice = [f"To go on without that data, which stays on the disk: {command} --replace-existing"]
     if may_keep:
         advice.insert(0, f"To use that data, and not the backup: {command} --keep-existing")
+    if plan.items[0].action == orders.REPLACE and is_on(plan.application.volume, plan.target):
+        advice.insert(0, f"To restore only {claim}: {_command(replace(plan, items=plan.items[:1]))} --only")
     if word == orders.WOULD_LEAVE:
         advice.insert(0, f"To take that data along: kairos volume move {claim} {target}")
     raise ControlError("\n  ".join([f"nothing was changed, because {message}.", *advice]))

@@ -62,6 +62,13 @@ class Plan:
             self, items=[each._replace(action=action) if each.claim in claims else each for each in self.items]
         )
 
+    def rolled_back(self) -> Plan:
+        """Return this plan with consent to set aside the present files of the named claim, but not of the others."""
+        first, *others = self.items
+        if first.action != orders.CHECK:
+            return self
+        return replace(self, items=[first._replace(action=orders.REPLACE), *others])
+
 
 def plan_restore(
     application: Application,

@@ -88,7 +88,8 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     """Restore a volume with the other claims of its pods, and wait until the pods are ready.
 
     BACKUP is an ID from `kairos volume list CLAIM`. Without it, the newest backup is used, unless that is doubtful. The
-    volume's node may be lost. If a node has data that the backup lacks, the command stops, also with --yes.
+    volume's node may be lost. If a node has data that the backup lacks, the command asks. With --yes, it sets the data
+    of CLAIM aside if you name a BACKUP, and otherwise stops.
     Claims of the pods that have separate backups can each get a BACKUP.
     """
     if keep_existing and replace_existing:
@@ -114,6 +115,8 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     plan = replace(plan, options=options)
     if keep_existing or replace_existing:
         plan = plan.decided(orders.KEEP if keep_existing else orders.REPLACE)
+    elif backup and into is None and not can_ask(yes=yes):
+        plan = plan.rolled_back()
     explain(plan)
     if not (names or directory):
         warn_of_offline_holders(client, plan)
@@ -124,7 +127,22 @@ def restore(  # noqa: PLR0913 - one parameter for each option
         return
     with ExitStack() as stack:
         carry_out(client, source.serve(plan, stack), wait, yes=yes)
-    wait_for_pods(client, plan, wait)
+    _wait_after_restore(client, plan, wait, may_stay_pending=bool(node) and not plan.target["suits_pods"])
+
+
+def _wait_after_restore(client: VolumeClient, plan: Plan, wait: float, *, may_stay_pending: bool) -> None:
+    """Wait for the pods even if the node does not suit them, because the obstacle may pass, as on a new node."""
+    try:
+        wait_for_pods(client, plan, wait)
+    except ControlError:
+        if not may_stay_pending or client.pods(plan.items[0].claim).get("is_scheduled"):
+            raise
+        _warn_of_pending_pods(plan)
+
+
+def _warn_of_pending_pods(plan: Plan) -> None:
+    warning = f"Warning: the pods of {plan.claims} stay Pending until you let them run on {plan.target['name']}."
+    click.echo(printable(warning), err=True)
 
 
 def _open_source(client: VolumeClient, place: Path | str | None, service: Mapping[str, str]) -> Source:
@@ -225,7 +243,7 @@ def _destination(client: VolumeClient, claim: str, backup: Backup, node: str | N
 @click.command()
 @claim_argument
 @click.argument("node", shell_complete=complete_nodes)
-@click.option("--force", is_flag=True, help="Move it even if its pods cannot run on NODE.")
+@click.option("--force", is_flag=True, help="Move it and wait for its pods, even if they cannot run on NODE yet.")
 @_replace_option
 @yes_option()
 @_timeout_option
@@ -251,7 +269,8 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
     target = choose_node(application.volume, application.nodes, node, ())
     if not (volumes := [each for each in application.volumes if not is_on(each, target)]):
         raise ControlError(f"{claim} is already on {target['name']}")
-    if application.expects_pods and not (target["suits_pods"] or force):
+    stays_pending = application.expects_pods and not (target["suits_pods"] or force)
+    if stays_pending and can_ask(yes=yes):  # a script may change the pods' node selector next
         why = target["why"].rstrip(".")
         raise ControlError(f"the pods of {claim} cannot run on {target['name']}: {why}. To move it anyway, use --force")
     copied = [each for each in volumes if each["mode"] != "no" or each["claim"] == claim]
@@ -284,7 +303,9 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
             carry_out(client, plan, wait, yes=yes)
     for volume in volumes:
         say(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
-    if not no_wait:
+    if stays_pending:
+        _warn_of_pending_pods(plan)
+    elif not no_wait:
         wait_for_pods(client, plan, wait)
 
 

@@ -40,10 +40,9 @@ async def restore(world: World) -> None:
         await membership.switch_off(world, host, loses_disk=True)
         world.lost.append(host)
         arguments = []
-    else:  # the last write is in no backup
-        await world.refuse("volume", "restore", claim, *arguments, "--yes")
+    else:  # the last write is in no backup, so only a named backup may replace it
+        await world.refuse("volume", "restore", claim, "--to", target.name, "--yes")
         await require_data(world, claim, written)
-        arguments.append("--replace-existing")
     needs = [*_holders(world, claim), host, target] if arguments else world.live
     has_fault = world.fault is not None
     await perform(world, "volume", "restore", claim, *arguments, "--yes", seconds=5, needs=needs)
