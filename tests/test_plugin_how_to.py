@@ -9,6 +9,7 @@ import re
 import shlex
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 
 import kairos_core
@@ -39,6 +40,7 @@ def create_project(page: str, directory: Path) -> Path:
     return project
 
 
+@pytest.mark.integration
 def test_the_complete_example_passes_the_tests_that_are_printed_with_it(tmp_path, run_project_tests) -> None:
     project = create_project(PLUGIN, tmp_path)
     [test] = project.glob("tests/test_*.py")
@@ -46,6 +48,7 @@ def test_the_complete_example_passes_the_tests_that_are_printed_with_it(tmp_path
     assert "4 passed" in run_project_tests(project)
 
 
+@pytest.mark.integration
 def test_the_discovery_example_passes_the_generated_test(tmp_path, run_project_tests) -> None:
     assert "1 passed" in run_project_tests(create_project(BACKEND, tmp_path))
 
@@ -71,6 +74,7 @@ def test_the_checks_on_the_page_about_omitting_plugins_work_as_printed(tmp_path,
     assert load_plugins(names).warnings == ()
 
 
+@pytest.mark.integration
 def test_the_example_in_the_readme_passes_the_generated_test(tmp_path, run_project_tests) -> None:
     project = create_project(README, tmp_path)
     assert (tmp_path / re.findall(r"save the code as (\S+)", README)[0]).read_text() == examples(README)[0]

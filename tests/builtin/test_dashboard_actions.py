@@ -28,6 +28,8 @@ from kairos_core.registry.registry import load_plugins
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.served import ServedNode
 
+pytestmark = pytest.mark.integration
+
 INSTALLED = {each.name: each for offer in load_plugins().offers("actions").values() for each in offer.create()}
 ADDED = (
     DashboardAction("put", "ledger set values", (ActionParameter("key"), ActionParameter("value", ".+"))),

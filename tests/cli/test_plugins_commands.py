@@ -139,6 +139,7 @@ def test_each_plugin_template_calls_an_existing_conformance_check_correctly(kind
     assert inspect.iscoroutinefunction(check) is PATTERNS[kind].is_async
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", ["job", "peer_service", "routes", "commands", "actions", "loss_handler"])
 def test_the_generated_test_passes_for_every_kind_that_is_not_a_backend(
     kind: str, tmp_path: Path, run_project_tests: Callable[[Path], str]

@@ -16,6 +16,8 @@ import pytest
 from kairos_core.crypto.token import format_token, new_token
 from kairos_testing.ports import free_port
 
+pytestmark = pytest.mark.integration
+
 TOKEN = format_token(new_token(lambda alphabet: alphabet[2]))
 ALONE = f"p2p: {{network_token: {TOKEN}, role: none, vpn: {{create: false}}, plugins: {{discovery: []}}}}\n"
 

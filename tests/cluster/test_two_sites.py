@@ -15,7 +15,7 @@ SETTLE = 10
 KEPT = ["others-fenced-off"] * 2 + ["fenced-off"] * 3
 OPEN = ["cluster-disputed"] * 5
 
-pytestmark = pytest.mark.timeout(1500)
+pytestmark = [pytest.mark.simulation, pytest.mark.timeout(1500)]
 
 
 @pytest.fixture(scope="module")

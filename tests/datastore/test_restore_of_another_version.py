@@ -10,6 +10,8 @@ from kairos_testing.agents import CONFIG, Agent, Network, launch, until
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.virtual import run
 
+pytestmark = pytest.mark.simulation
+
 OLD = "v1.33.4+k3s1"
 NEW = "v1.34.2+k3s1"
 KEY_FILE = "/etc/kairos/operator.key"

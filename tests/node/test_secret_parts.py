@@ -165,6 +165,7 @@ def test_older_machines_that_do_not_fit_are_reported_and_all_others_get_the_secr
     master.share(range(1, 301), older=range(11, 251))
 
 
+@pytest.mark.integration
 def test_a_machine_of_the_release_still_recognizes_newer_workers(released):
     master = Master()
     master.share(range(1, 200))
@@ -174,6 +175,7 @@ def test_a_machine_of_the_release_still_recognizes_newer_workers(released):
     assert answer["is_recipient"]
 
 
+@pytest.mark.integration
 def test_workers_get_the_secret_from_a_master_that_has_gone_back_to_the_release(released):
     master = Master()
     master.share(range(1, 100))

@@ -15,7 +15,7 @@ from kairos_testing.lifecycle.sequence import Move
 from kairos_testing.lifecycle.virtual import new_world
 from kairos_testing.webhook import Webhook
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.simulation, pytest.mark.timeout(900)]
 
 MINUTE = 60
 DAY = 86400

@@ -6,6 +6,8 @@ import pytest
 
 from kairos_testing.virtual import run
 
+pytestmark = pytest.mark.simulation
+
 PROGRAM = """
 import asyncio, pathlib, time
 from kairos_sdk.errors import OperationError

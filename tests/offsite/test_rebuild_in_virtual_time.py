@@ -17,7 +17,7 @@ from kairos_testing.volumes import fake_kubectl
 from kairos_testing.webhook import Webhook
 from tests.offsite.mirrored import ACCESS_KEY, FETCH, Mirrored
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 
 NAS = "/var/lib/nas"
 

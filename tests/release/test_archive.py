@@ -197,6 +197,7 @@ def test_a_plugin_written_for_the_last_release_survives_an_archive_upgrade(
     assert "acme" not in output(command, "plugins", "list")
 
 
+@pytest.mark.integration
 def test_the_agent_upgrade_reads_version_and_architecture_from_a_real_archive(archive: Path) -> None:
     found = read_archive(archive, [file_digest(archive)])
     assert (found.arch, found.build.partition("-")[0]) == (os.uname().machine, __version__)

@@ -26,6 +26,8 @@ from kairos_core.runtime.peer_services import PeerServices, request_status
 from kairos_core.runtime.plugin_hosts import NodeTransportHost
 from kairos_testing.transports import token_for_test, within
 
+pytestmark = pytest.mark.integration
+
 
 class BehindRouter(TlsTransport):
     """Reaches no address in `blocked`: a connection there hangs forever. Records the bytes that it relays."""

@@ -135,5 +135,6 @@ async def seconds_until_deploy_gives_up(_lab: Lab, bridge: Bridge) -> list[float
     return seconds
 
 
+@pytest.mark.simulation
 def test_deploy_waits_45_seconds_for_a_failed_machine_and_30_for_a_missing_one(bridge: Bridge) -> None:
     assert run(seconds_until_deploy_gives_up, bridge).result == pytest.approx([45, 30, 30], abs=4)

@@ -15,6 +15,8 @@ from kairos_discovery_dht.rendezvous import Rendezvous
 
 from kairos_core import Address, RendezvousNames
 
+pytestmark = pytest.mark.simulation
+
 BITS = {4: 23, 6: 20}
 """A family has 2 ** BITS nodes. The number of a node is the first bits of its ID."""
 

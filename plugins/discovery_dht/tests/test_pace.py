@@ -8,6 +8,8 @@ from kairos_discovery_dht.record_ids import RecordOwners, record_ids
 
 from kairos_core import Address, PeerId, RendezvousNames
 
+pytestmark = pytest.mark.simulation
+
 LIBTORRENT_LIMIT = 50  # datagrams from one address in ten seconds
 
 

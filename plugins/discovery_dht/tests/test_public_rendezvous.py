@@ -10,6 +10,8 @@ from kairos_discovery_dht.storage import _Stored
 
 from kairos_core import Address, ProtocolError, RendezvousNames
 
+pytestmark = pytest.mark.simulation
+
 SEEDS = range(8)
 
 

@@ -8,6 +8,8 @@ from kairos_discovery_dht.krpc import encode_query
 
 from kairos_core import Address, RendezvousNames
 
+pytestmark = pytest.mark.simulation
+
 SEEDS = range(12)
 
 

@@ -1,5 +1,6 @@
 """Changing the version of k0s."""
 
+import pytest
 from kairos_engine_k0s import K0sEngine
 
 from kairos_core import EngineState, Role
@@ -9,6 +10,7 @@ from kairos_testing.machines import reached
 NEW = "v1.34.3+k0s.0"
 
 
+@pytest.mark.integration
 async def test_a_version_switch_restarts_k0s_with_the_new_binary_and_images(machine, tmp_path):
     node = machine("a")
     engine, plan = node.engine(), node.plan(Role.MASTER)

@@ -132,6 +132,7 @@ def error_of(result: Result) -> str:
     return str(result.exception)
 
 
+@pytest.mark.integration
 async def test_the_backup_commands_print_their_results_as_json(cluster) -> None:
     async with cluster(operator=True) as agents:
         created = json.loads((await agents.backup("one", "create", "-o", "json")).stdout)
@@ -144,6 +145,7 @@ async def test_the_backup_commands_print_their_results_as_json(cluster) -> None:
         assert key.startswith("AGE-SECRET-KEY-")
 
 
+@pytest.mark.integration
 async def test_kairos_bridge_can_download_and_decrypt_a_backup_after_the_master_is_lost(cluster) -> None:
     async with cluster(operator=True) as agents:
         assert agents.control("one").status().facts["versions"] == f"Kairos {__version__}; Kubernetes fake 1.0"
@@ -173,6 +175,7 @@ async def test_kairos_bridge_can_download_and_decrypt_a_backup_after_the_master_
         assert "encrypted for another key" in error_of(await agents.backup("one", "verify", file))
 
 
+@pytest.mark.integration
 async def test_without_an_operator_key_any_member_can_decrypt_a_backup(cluster) -> None:
     async with cluster(operator=False) as agents:
         assert (await agents.backup("two", "create")).exit_code == 0

@@ -79,6 +79,7 @@ def of_cluster(node, uid):
     return node.record(snapshot=replace(node.record().snapshot, cluster_uid=uid))
 
 
+@pytest.mark.integration
 async def test_a_missing_directory_is_reported_until_the_copy_has_caught_up(network, nas):
     boss, store = await network.with_master("store")
     nas.rmdir()
@@ -114,6 +115,7 @@ async def test_a_failed_copy_is_repeated_after_15_seconds(network, tmp_path):
         assert stored(nas) == {record.id}
 
 
+@pytest.mark.integration
 async def test_the_daily_check_reports_a_damaged_file_and_the_writer_replaces_it(network, nas, monkeypatch):
     [boss] = await network.with_master()
     await restart_with(boss, settings_for(nas, network.operator))
@@ -128,6 +130,7 @@ async def test_the_daily_check_reports_a_damaged_file_and_the_writer_replaces_it
     await network.until(lambda: file.read_bytes() == boss.store.path(record.blob).read_bytes())
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("deleted", ["*/datastore/*.age", "*/indexes/*/*.json"])
 async def test_the_next_copy_reports_that_somebody_has_deleted_files(network, nas, deleted):
     [boss] = await network.with_master()
@@ -141,6 +144,7 @@ async def test_the_next_copy_reports_that_somebody_has_deleted_files(network, na
     assert await download(nas) == second.id
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("keep_all", [False, True])
 async def test_old_backups_expire_except_the_last_before_a_restore(network, nas, keep_all):
     [boss] = await network.with_master()
@@ -150,6 +154,7 @@ async def test_old_backups_expire_except_the_last_before_a_restore(network, nas,
     assert await download(nas) == records[-1].id
 
 
+@pytest.mark.integration
 async def test_a_new_cluster_with_the_same_file_leaves_the_old_copy_alone(network, nas):
     [boss] = await network.with_master()
     settings = settings_for(nas, network.operator)
@@ -163,6 +168,7 @@ async def test_a_new_cluster_with_the_same_file_leaves_the_old_copy_alone(networ
     assert await download(nas, lost.id) == lost.id
 
 
+@pytest.mark.integration
 async def test_the_backup_of_another_cluster_is_not_copied(network, nas):
     [boss] = await network.with_master()
     record = await boss.take()
@@ -171,6 +177,7 @@ async def test_the_backup_of_another_cluster_is_not_copied(network, nas):
     assert writer.Writer(boss.backups, settings, lambda: "uid")._next() == record
 
 
+@pytest.mark.integration
 async def test_the_backup_of_an_empty_cluster_is_not_copied_while_a_restore_replaces_it(network, nas):
     [boss] = await network.with_master()
     record = await boss.take()
@@ -180,6 +187,7 @@ async def test_the_backup_of_an_empty_cluster_is_not_copied_while_a_restore_repl
     assert part._next() is None
 
 
+@pytest.mark.integration
 async def test_a_restore_accepts_only_what_a_valid_index_names(network, nas):
     [boss] = await network.with_master()
     await copy_all(boss, settings_for(nas, OUTSIDER), [of_cluster(boss, "planted")])
@@ -200,6 +208,7 @@ async def test_a_restore_accepts_only_what_a_valid_index_names(network, nas):
         await download(nas)
 
 
+@pytest.mark.integration
 async def test_the_backups_of_a_copy_are_listed_without_a_cluster(network, nas):
     [boss] = await network.with_master()
     settings = settings_for(nas, network.operator)
@@ -219,6 +228,7 @@ async def test_the_backups_of_a_copy_are_listed_without_a_cluster(network, nas):
     assert "Warning" not in result.output
 
 
+@pytest.mark.integration
 async def test_an_upload_that_fails_leaves_the_last_copy_whole(network, nas):
     [boss] = await network.with_master()
     settings = settings_for(nas, network.operator)
@@ -232,6 +242,7 @@ async def test_an_upload_that_fails_leaves_the_last_copy_whole(network, nas):
     assert await download(nas) == good.id
 
 
+@pytest.mark.integration
 async def test_the_clusters_file_needs_the_operators_signature(network, nas):
     [boss] = await network.with_master()
     await copy_all(boss, settings_for(nas, network.operator), [boss.record()])
@@ -285,6 +296,7 @@ async def test_after_a_day_a_master_notes_that_all_backups_are_at_one_site(netwo
     assert not codes(boss)
 
 
+@pytest.mark.integration
 async def test_a_master_that_was_off_does_not_pass_its_old_backup_off_as_the_newest(network, nas):
     [boss] = await network.with_master()
     old = boss.record(time=1)
@@ -299,6 +311,7 @@ async def test_a_master_that_was_off_does_not_pass_its_old_backup_off_as_the_new
     assert await download(nas) == corrected.id
 
 
+@pytest.mark.integration
 async def test_many_forged_indexes_are_named_by_the_writer_and_by_a_restore(network, nas, monkeypatch, capsys):
     monkeypatch.setattr("kairos_sdk.offsite.index.MAX_REFUSED", 3)
     [boss] = await network.with_master()
@@ -323,6 +336,7 @@ async def test_many_forged_indexes_are_named_by_the_writer_and_by_a_restore(netw
     assert await download(nas, first.id) == first.id
 
 
+@pytest.mark.integration
 async def test_the_old_mirror_and_the_outside_copy_share_a_directory(network, nas):
     [boss] = await network.with_master(mirror=str(nas))
     await restart_with(boss, settings_for(nas, network.operator))

@@ -22,6 +22,8 @@ from plugins.volumes.tests.copied_site import KEY, read_back, world
 from plugins.volumes.tests.records import identity
 from tests.virtual_clock import virtual_clock
 
+pytestmark = pytest.mark.integration
+
 __all__ = ["world"]
 
 

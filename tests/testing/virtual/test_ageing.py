@@ -9,6 +9,8 @@ from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lifecycle.ageing import age
 from kairos_testing.lifecycle.years import BRIEF_LIFE, calendar_of
 
+pytestmark = pytest.mark.simulation
+
 
 @pytest.mark.timeout(600)
 def test_a_cluster_outlives_its_first_certificates(runner):

@@ -15,6 +15,8 @@ from kairos_testing.lifecycle.runner import play_in, play_move
 from kairos_testing.lifecycle.stateless_pods import stored_pods
 from kairos_testing.lifecycle.virtual import new_world
 
+pytestmark = pytest.mark.simulation
+
 PODS = "/api/v1/namespaces/default/pods"
 MARK = "/api/v1/namespaces/kube-system/configmaps/kairos-failover-on-by-default"
 

@@ -17,6 +17,8 @@ from kairos_testing.lifecycle.runner import form_cluster, play_move
 from kairos_testing.lifecycle.sequence import Move
 from kairos_testing.lifecycle.virtual import new_world
 
+pytestmark = pytest.mark.simulation
+
 DAY = 86400
 MAX_PER_DAY = 3000
 

@@ -24,6 +24,8 @@ from kairos_sdk.host.linux import pidfd_open
 from kairos_testing.lab import LabError
 from kairos_testing.virtual import run
 
+pytestmark = pytest.mark.simulation
+
 
 def observe():
     with tempfile.TemporaryDirectory() as directory:

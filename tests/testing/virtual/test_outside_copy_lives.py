@@ -9,6 +9,8 @@ from kairos_testing.lifecycle import Move
 from kairos_testing.lifecycle.runner import play_in
 from kairos_testing.lifecycle.virtual import new_world, play_virtual
 
+pytestmark = pytest.mark.simulation
+
 
 def moves(text):
     return [Move.parse(word) for word in text.split()]

@@ -13,7 +13,7 @@ from kairos_testing.agents import SOCKET, Network, install_engine, launch, until
 from kairos_testing.fleets import LabFleet
 from kairos_testing.images import oci_archive
 
-pytestmark = pytest.mark.timeout(1500)
+pytestmark = [pytest.mark.simulation, pytest.mark.timeout(1500)]
 
 MINUTE = 60
 NO_VPN = {"create": False}

@@ -370,6 +370,7 @@ async def test_on_the_real_system(name, tmp_path_factory):
     await CHECKS[name](tmp_path_factory.mktemp("short"))  # the path of a socket has at most 107 bytes
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("name", CHECKS)
 def test_on_a_simulated_machine(runner, name):
     runner.run(on_a_machine, name)

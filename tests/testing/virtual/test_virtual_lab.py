@@ -17,6 +17,8 @@ from kairos_testing.lab import LabError
 from kairos_testing.transports import TRANSPORT_CHECKS, check_a_sender_waits_for_its_reader
 from kairos_testing.virtual import VirtualRunner, run
 
+pytestmark = pytest.mark.simulation
+
 DAY = 86400
 PORT = 5000
 

@@ -10,7 +10,10 @@ from kairos_testing.lifecycle.sequence import without
 from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, new_world, play_virtual
 from kairos_testing.virtual import VirtualRunner
 
-pytestmark = pytest.mark.timeout(2400)  # beside the system tests, a life may get a sixth of a CPU
+pytestmark = [
+    pytest.mark.simulation,
+    pytest.mark.timeout(2400),  # beside the system tests, a life may get a sixth of a CPU
+]
 
 
 def moves(text):
