@@ -90,4 +90,8 @@ def read_config(documents: Callable[[], Documents], plugins: PluginRegistry) -> 
     import kairos_app.api.server
     import kairos_app.control.agent_control  # noqa: F401
 
+    if IS_LINUX:
+        from kairos_core.host.netlink_requests import message_classes
+
+        message_classes()  # once a thread has started, this would import all of pyroute2
     return reading.result()

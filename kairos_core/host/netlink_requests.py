@@ -88,7 +88,7 @@ def read_table(
 
 def parse(kind: int, reply: bytes) -> Any:
     """Return pyroute2's message for a reply."""
-    message = _message_classes()[kind](reply)
+    message = message_classes()[kind](reply)
     message.decode()
     return message
 
@@ -103,7 +103,7 @@ def _trim(reply: bytes, start: int, wanted: frozenset[int]) -> bytes:
 @cache
 def _layout(kind: int, attributes: str) -> tuple[int, frozenset[int]]:
     """Return the offset of a message's first attribute, and the type numbers of the named attributes."""
-    message = _message_classes()[kind]
+    message = message_classes()[kind]
     start = _HEADER_SIZE + struct.calcsize("=" + "".join(code for _, code in message.fields))
     # An entry is (number, name, type), or (name, type) if its position is its number.
     entries = (each if isinstance(each[0], int) else (at, *each) for at, each in enumerate(message.nla_map))
@@ -111,7 +111,7 @@ def _layout(kind: int, attributes: str) -> tuple[int, frozenset[int]]:
 
 
 @cache
-def _message_classes() -> dict[int, Any]:
+def message_classes() -> dict[int, Any]:
     """Import pyroute2's message classes. The whole package would cost 7 MB more, for databases, Wi-Fi and others."""
     modules = import_parts("pyroute2", [f"netlink.rtnl.{name}" for name in _MESSAGES.values()])
     return {kind: getattr(module, name) for (kind, name), module in zip(_MESSAGES.items(), modules, strict=True)}
@@ -148,7 +148,7 @@ def _encode_dump(kind: int, **values: int) -> bytes:
 
 
 def _encode(kind: int, operation: tuple[int, int], values: Mapping[str, Any]) -> bytes:
-    message = _message_classes()[kind]()
+    message = message_classes()[kind]()
     message["header"].update(type=kind + operation[0], flags=operation[1])
     message.update({key: value for key, value in values.items() if key.islower()})
     message["attrs"] = [(key, value) for key, value in values.items() if key.isupper() and value is not None]

@@ -9,26 +9,23 @@ from importlib import import_module
 from importlib.util import find_spec, module_from_spec
 from types import ModuleType
 
-_IMPORTING = threading.Lock()
-
 
 def import_parts(package: str, names: Sequence[str]) -> list[ModuleType]:
     """Import modules of a package without running its `__init__.py`. `names` are relative to the package.
 
     The modules do not stay in `sys.modules`, so a plugin that imports the package later gets all of it, in the usual
-    order. If the package is imported already, its modules are used. Raises ImportError.
+    order. Another thread could see the incomplete package, so a process with threads imports all of it. Raises
+    ImportError.
     """
-    with _IMPORTING:
-        spec = None if package in sys.modules else find_spec(package)
-        if spec is not None:
-            sys.modules[package] = module_from_spec(spec)
-            try:
-                return _import(package, names)
-            except (ImportError, AttributeError):
-                pass  # in this version of the library, a module needs a name from `__init__.py`
-            finally:
-                _forget(package)
-        return _import(package, names)
+    if threading.active_count() == 1 and package not in sys.modules and (spec := find_spec(package)):
+        sys.modules[package] = module_from_spec(spec)
+        try:
+            return _import(package, names)
+        except (ImportError, AttributeError):
+            pass  # in this version of the library, a module needs a name from `__init__.py`
+        finally:
+            _forget(package)
+    return _import(package, names)
 
 
 def _import(package: str, names: Sequence[str]) -> list[ModuleType]:

@@ -83,6 +83,16 @@ def test_a_read_loads_only_the_messages_of_pyroute2_and_a_plugin_still_gets_all_
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+def test_a_process_with_threads_imports_pyroute2_in_the_usual_way():
+    code = """if True:
+        import asyncio, sys
+        from kairos_core import netlink
+        asyncio.run(asyncio.to_thread(netlink.all_routes))
+        assert sys.modules["pyroute2"].WireGuard
+    """
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
 async def test_netlink_reads_in_the_event_loop_leak_no_socket_or_thread():
     before = set(os.listdir("/proc/self/fd")), set(threading.enumerate())
     assert netlink.find_interface("lo").is_up

@@ -7,8 +7,6 @@ different clocks, several would replace each other's certificates forever.
 from __future__ import annotations
 
 import asyncio
-import gc
-import sys
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import aclosing, suppress
@@ -20,7 +18,7 @@ from kairos_apps.certificates import Signer
 from kairos_apps.entry import with_problems
 from kairos_apps.ingresses import OWNER
 from kairos_apps.listing import AUTHORITIES, TOPIC, applications, responsible_master
-from kairos_apps.plan import ROOT_NAME, Plan, Snapshot, make_plan
+from kairos_apps.plan import ROOT_NAME, Snapshot, make_plan
 from kairos_apps.states import ENABLE, NO_AUTHORITY, HostState, Problem
 from kairos_apps.writer import Writer
 from kairos_core import EngineError, JobHost
@@ -46,29 +44,8 @@ REST = 4
 MAX_REST = 2.0
 """Seconds. A plan also takes long if the machine is busy with something else."""
 
-SWITCH_INTERVAL = 0.0002
-"""Seconds that the event loop waits for the GIL after each system call, during a plan. Python's default is 5 ms."""
-
 _NOT_ENABLED = Problem("HTTPS is not enabled", ENABLE, code=NO_AUTHORITY)
 _NO_KEY = Problem("no certificates are issued: the cluster's CA has no key yet", ENABLE, code=NO_AUTHORITY)
-
-
-def _plan_for(seen: Snapshot) -> Plan:
-    """Make a plan in a thread, in a way that leaves the event loop free.
-
-    The garbage collector is paused. It would take the plan's temporary objects for long-lived ones, and then start a
-    full collection every few plans, which stops all threads.
-    """
-    was_enabled = gc.isenabled()
-    interval = sys.getswitchinterval()
-    gc.disable()
-    sys.setswitchinterval(SWITCH_INTERVAL)
-    try:
-        return make_plan(seen)
-    finally:
-        sys.setswitchinterval(interval)
-        if was_enabled:
-            gc.enable()
 
 
 class IngressPublisher:
@@ -128,7 +105,7 @@ class IngressPublisher:
             self._report(self.states, is_current=False)
             return
         issuer = self._issuer()
-        plan = await asyncio.to_thread(_plan_for, self._snapshot(issuer))  # with thousands of hosts, it takes a while
+        plan = await asyncio.to_thread(make_plan, self._snapshot(issuer))  # with thousands of hosts, it takes a while
         self._holders = plan.holders
         self._users_secrets = plan.users_secrets
         self._host.publish(TOPIC, plan.entry or None)

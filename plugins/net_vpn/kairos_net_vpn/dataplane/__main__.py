@@ -5,12 +5,6 @@ from __future__ import annotations
 import signal
 import socket
 import sys
-from importlib.util import find_spec
-
-if __name__ == "__main__" and find_spec("_md5"):
-    # hashlib would load a second OpenSSL, which costs 0.5 MB. WireGuard needs only BLAKE2s, which Python has built in.
-    # A Python that was built without its own hashes, such as `_md5`, would log an error for each.
-    sys.modules["_hashlib"] = None  # type: ignore[assignment]
 
 from kairos_net_vpn.dataplane.confinement import give_up_privileges
 from kairos_net_vpn.dataplane.control import ControlChannel
