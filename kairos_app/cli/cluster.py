@@ -14,7 +14,7 @@ from kairos_app.cli.output import format_columns, print_json, print_result, prin
 from kairos_app.cli.plugin_commands import find_plugin_command, plugin_command_names
 from kairos_app.cli.progress import yes_option
 from kairos_app.cli.signing import Signer
-from kairos_app.cli.sudo import runnable
+from kairos_app.cli.sudo import shell_program
 from kairos_core.errors import ControlError, KairosError
 
 WHAT_IT_DOES = """\
@@ -63,9 +63,8 @@ def list_clusters(as_json: bool) -> None:
         cells = [["*" * bool(row["current"]), row["name"], row["bridge"], row["file"]] for row in rows]
         click.echo(format_columns(["CURRENT", "NAME", "BRIDGE", "FILE"], cells))
     else:
-        click.echo(
-            runnable("This machine has no cluster's file. To create a cluster, run: kairos deploy HOST"), err=True
-        )
+        advice = f"To create a cluster, run: {shell_program()} deploy HOST"
+        click.echo(f"This machine has no cluster's file. {advice}", err=True)
 
 
 def _bridge_state(known: Cluster) -> str:

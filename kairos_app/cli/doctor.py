@@ -14,7 +14,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.local_agent import has_agent_identity
 from kairos_app.cli.options import PLACES, api_option, complete_nodes, config_option, json_option
 from kairos_app.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
-from kairos_app.cli.sudo import runnable, sudo_command
+from kairos_app.cli.sudo import print_path_note, sudo_command
 from kairos_app.doctor.agent_checks import examine_operator_key, is_bridge, waiting_guest_port
 from kairos_core import older_agents
 from kairos_core.errors import ConfigError, ControlError, KairosError
@@ -93,7 +93,9 @@ def _report(findings: list[dict[str, Any]], *, as_json: bool, is_local: bool = F
     else:
         shown = _without_repeats(findings)
         text = "\n".join(line for finding in shown for line in _lines(finding))
-        print_colored(runnable(text) if is_local else text)
+        print_colored(text)
+        if is_local:
+            print_path_note("\n".join(finding["remedy"] or "" for finding in shown))
         click.echo(_summary(shown), err=True)
     if any(finding["verdict"] == "wrong" for finding in findings):
         raise SystemExit(1)

@@ -103,9 +103,12 @@ class LazyGroup(CommandGroup):
 
             if ctx.params.get("verbose"):
                 click.echo(without_logins(traceback.format_exc()), err=True, nl=False)
-            advice = f"\nUse sudo: {command}" if (command := sudo_command(error)) else ""
-            # The error may quote a peer.
-            raise click.ClickException(printable_lines(runnable(without_logins(str(error))) + advice)) from error
+            message = without_logins(str(error))
+            if command := sudo_command(error):
+                message += f"\nUse sudo: {command}"
+            elif sys.stderr.isatty():  # a program may take the last line for the reason
+                message = runnable(message)
+            raise click.ClickException(printable_lines(message)) from error  # the error may quote a peer
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         from kairos_app.cli.plugin_commands import everyday_commands, plugin_command_sections

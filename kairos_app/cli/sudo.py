@@ -1,17 +1,18 @@
-"""Makes suggested commands run as printed: with `sudo` where it is needed, and where `kairos` is not on the PATH."""
+"""Tells the user how to run suggested commands: with `sudo`, or with the full path of `kairos`."""
 
 from __future__ import annotations
 
 import os
-import re
 import shlex
 import shutil
 import sys
 from pathlib import Path
 
+import click
+
 from kairos_core.system import IS_WINDOWS, is_root
 
-__all__ = ["runnable"]
+__all__ = ["runnable", "shell_program"]
 
 SUDO_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 """The directories that sudo searches on every distribution. Debian's sudo also searches /usr/local/bin."""
@@ -20,25 +21,39 @@ _SECRET_WORDS = ("token", "secret", "password")
 _MAX_ARGUMENT = 100
 """A longer argument is hidden, because it may be a network token."""
 
-_SUGGESTION = re.compile(r"(?:(?<=: )|(?<=`)|(?<=-> )|(?<=[Rr]un )|(?<=^  ))(sudo )?kairos(?= [a-z])")
-_ELSEWHERE = re.compile(r"\b[Oo]n (?!this )|\bthere\b(?! is| are)")
+
+def shell_program(*, with_sudo: bool = False) -> str:
+    """Return the start of a command for the user's shell: `kairos`, or its quoted path if it would not be found."""
+    program = _full_program() if _needs_path(with_sudo=with_sudo) else ("kairos",)
+    return shlex.join(("sudo", *program) if with_sudo else program)
 
 
 def runnable(text: str) -> str:
-    """Replace `kairos` in the commands that a text suggests by its full path, if the shell or sudo would not find it.
+    """Add a line with the program's path to a text that names `kairos`, if the shell or sudo would not find it."""
+    note = _path_note(text)
+    return f"{text}\n{note}" if note else text
 
-    Sentences about other machines ("on node-2, run: ...") stay as they are.
-    """
+
+def print_path_note(text: str) -> None:
+    """Print the line that `runnable` would add. Only a terminal gets it, since programs quote our error output."""
+    if sys.stderr.isatty() and (note := _path_note(text)):
+        click.echo(note, err=True)
+
+
+def _path_note(text: str) -> str:
+    if "kairos " in text and _needs_path(with_sudo=False):
+        return f"Note: kairos is not on your PATH. On this machine, run it as: {shell_program()}"
+    if "sudo kairos " in text and _needs_path(with_sudo=True):
+        return f"Note: if sudo does not find kairos on this machine, run it as: {shell_program(with_sudo=True)}"
+    return ""
+
+
+def _needs_path(*, with_sudo: bool) -> bool:
     if not sys.argv[0].endswith(("/kairos", "kairos_core/cli/__main__.py")):
-        return text  # another program calls the command line
-
-    def replace(found: re.Match[str]) -> str:
-        if _ELSEWHERE.search(found.string[: found.start()].rpartition(". ")[2]):
-            return found[0]
-        is_found = shutil.which("kairos", path=SUDO_PATH) if found[1] else _is_on_shell_path()
-        return found[0] if is_found else f"{found[1] or ''}{shlex.join(_full_program())}"
-
-    return "\n".join(_SUGGESTION.sub(replace, line) for line in text.split("\n"))
+        return False  # another program calls the command line
+    if with_sudo:
+        return shutil.which("kairos", path=SUDO_PATH) is None
+    return not _is_on_shell_path()
 
 
 def _is_on_shell_path() -> bool:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import pty
 import socket
+import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -14,7 +16,7 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.cli import kairos
-from kairos_app.cli.sudo import runnable, sudo_command
+from kairos_app.cli.sudo import runnable, shell_program, sudo_command
 from kairos_core.errors import ControlError
 
 NOBODY = 65534
@@ -81,6 +83,24 @@ def test_suggested_commands_name_the_full_path_if_the_shell_would_not_find_kairo
     monkeypatch.delenv("UV", raising=False)
     if started_by == "uv run":
         monkeypatch.setenv("UV", "/bin/uv")
-    text = "the kairos cluster is down. See: {} status\n-> sudo {} join\nTo add it, run on node-2: sudo kairos join"
-    expected = text.format("kairos" if started_by == "the PATH" else program, program)
-    assert runnable(text.format("kairos", "kairos")) == expected
+    is_found = started_by == "the PATH"
+    assert shell_program() == ("kairos" if is_found else str(program))
+    assert shell_program(with_sudo=True) == f"sudo {program}"
+
+    text, note = runnable("It depends on node-2. Run: sudo kairos join").splitlines()
+    assert text == "It depends on node-2. Run: sudo kairos join"
+    assert note.endswith(f": sudo {program}" if is_found else f": {program}")
+    assert (runnable("See: kairos status") == "See: kairos status") is is_found
+    assert runnable("the disk is full") == "the disk is full"
+
+
+@pytest.mark.parametrize("command", ["status", "doctor"])
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_only_a_terminal_gets_the_line_with_the_path(command: str, is_terminal: bool, tmp_path: Path) -> None:
+    program = Path(sys.executable).with_name("kairos")
+    ours, theirs = pty.openpty() if is_terminal else os.pipe()
+    with open(ours, "rb", buffering=0) as reader, open(theirs, "wb") as writer:
+        argv = [program, command, "--api", f"unix://{tmp_path}/api.sock"]
+        subprocess.run(argv, env=os.environ | {"KAIROS_SHELL_PATH": "/nowhere"}, stderr=writer, check=False)
+        printed = reader.read(4096).decode()
+    assert printed.count(str(program)) == int(is_terminal), printed

@@ -81,6 +81,16 @@ def test_two_machines_become_one_cluster(tmp_path: Path) -> None:
     assert kubeconfig["clusters"][0]["cluster"]["server"] == f"https://{master['vpn_ip']}:6443"
 
 
+def test_the_commands_at_the_end_are_aligned_and_run_without_kairos_on_the_path() -> None:
+    program = Path(sys.executable).with_name("kairos")
+    environment = {name: value for name, value in os.environ.items() if name != "SUDO_USER"} | {"PATH": PATH}
+    output = subprocess.check_output([program, "demo", "--engine", "fake", "--nodes", "1"], env=environment, text=True)
+    lines = output.partition("\nNext:\n")[2].splitlines()
+    [column] = {line.index(str(program)) for line in lines}
+    for line in lines:
+        assert "Usage:" in subprocess.check_output(["sh", "-c", f"{line[column:]} --help"], env=environment, text=True)
+
+
 @pytest.mark.thorough
 def test_five_machines_form_a_cluster_with_three_masters(tmp_path: Path) -> None:
     result = grown(tmp_path, "--nodes", "5", "--ha", "2")

@@ -18,7 +18,7 @@ from kairos_app.api.clusters import remember_cluster
 from kairos_app.cli.output import print_or_save
 from kairos_app.cli.plugin_commands import fetch_cluster_file
 from kairos_app.cli.progress import ask, yes_option
-from kairos_app.cli.sudo import runnable
+from kairos_app.cli.sudo import shell_program
 from kairos_core import ConfigError
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
@@ -128,7 +128,7 @@ def _print_user_data(config: ConfigFile, release_url: str | None, output: Path |
 def _suggest_deploy(path: Path) -> None:
     is_default = path == default_path() and path.name == "kairos.yaml"
     option = "" if is_default else f" --config {shlex.quote(str(path))}"
-    click.echo(runnable(f"Next: kairos deploy{option} USER@HOST..."), err=True)
+    click.echo(f"Next: {shell_program()} deploy{option} USER@HOST...", err=True)
 
 
 def _require_free(path: Path, *, may_ask: bool) -> None:
@@ -166,7 +166,7 @@ def _fetch(path: Path, choices: Choices, source: str, service: dict[str, str], *
     selection = [] if cluster.is_default else ["--cluster", cluster.name]
     if same_network:
         config.mark_deployed()
-        click.echo(runnable(f"Next: {shlex.join(['kairos', 'get-kubeconfig', '--merge', *selection])}"), err=True)
+        click.echo(f"Next: {shell_program()} get-kubeconfig {shlex.join(['--merge', *selection])}", err=True)
         return
     click.echo("The token is new, so the new cluster never meets the old one.", err=True)
     click.echo("If you have lost only this computer, delete the file, and add --same-network.", err=True)
@@ -177,7 +177,7 @@ def _fetch(path: Path, choices: Choices, source: str, service: dict[str, str], *
         click.echo(f"The new cluster needs at least {needed} machines. {advice}", err=True)
     _suggest_deploy(path)
     options = [f"--{name}={value}" for name, value in service.items() if value]
-    click.echo(runnable(f"Then: kairos restore {shlex.join([source, *options, *selection])}"), err=True)
+    click.echo(f"Then: {shell_program()} restore {shlex.join([source, *options, *selection])}", err=True)
     click.echo("For a rehearsal, add --drill to that command.", err=True)
 
 

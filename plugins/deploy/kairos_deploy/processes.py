@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, supp
 from dataclasses import dataclass, field
 
 from kairos_app.cli.output import printable
-from kairos_app.cli.sudo import runnable
+from kairos_app.cli.sudo import shell_program
 from kairos_core import KairosError
 from kairos_sdk.host.processes import child_process
 
@@ -88,7 +88,7 @@ async def run_kairos(*arguments: str) -> Output:
 
 def own_command(arguments: str) -> str:
     """Return a `kairos` command for the user's shell, whose PATH may lack the program of a clone or of uv."""
-    return runnable(f"run kairos {arguments}").removeprefix("run ")
+    return f"{shell_program()} {arguments}"
 
 
 @contextmanager

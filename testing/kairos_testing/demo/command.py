@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import shlex
 import signal
 import sys
 from collections.abc import Coroutine
@@ -15,7 +14,7 @@ import click
 
 from kairos_app.cli.output import print_table
 from kairos_app.cli.progress import duration_option
-from kairos_app.cli.sudo import runnable
+from kairos_app.cli.sudo import shell_program
 from kairos_core.errors import ConfigError
 from kairos_testing.agents import Network
 from kairos_testing.demo import DemoEngine, DemoOptions, DemoResult, Progress, choose_engine, run_demo
@@ -36,14 +35,12 @@ _FAKE_IS_READY = "the fake Kubernetes is ready on every node"
 _TIMEOUTS = {False: 90.0, True: 300.0}
 """The default of --timeout, by whether the engine is real."""
 
-
 _NEXT = """
 Next:
-  kairos demo --keep            leaves a cluster running, to look around in it
-  kairos demo --json FILE       writes these measurements and the kubeconfig, with its private key, into a file
-  kairos deploy USER@HOST...    sets up a cluster on your own machines, over SSH
-  kairos --help                 lists the everyday commands"""
-
+  Keep a cluster running, to explore it:   {demo} --keep
+  Save the times and secret kubeconfig:    {demo} --json demo.json
+  Set up your own machines, over SSH:      {kairos} deploy USER@HOST...
+  List the everyday commands:              {kairos} --help"""
 
 _ROUTERS = {
     "home": "a typical NAT router",
@@ -56,7 +53,7 @@ _ROUTERS = {
 _KEPT = """
 Dashboard: {link}
 In another terminal, open a shell on a machine ({machines}):
-  {enter} laptop
+  {demo} --enter laptop
 On the laptop, try: kubectl get nodes; kairos status; kairos role list. On a node: kairos doctor
 The cluster runs until you press Enter."""
 
@@ -124,11 +121,17 @@ def demo(  # noqa: PLR0913, PLR0917 - one for each option
         if keep:
             await _keep(lab, result)
         elif file is None:
-            click.echo(runnable(_NEXT))
+            click.echo(_NEXT.format(demo=_demo_command(), kairos=shell_program()))
 
     network = Network.new(minimum_nodes=nodes, ha_masters=ha, operator=True)
     options = DemoOptions(network, nodes, timeout or _TIMEOUTS[chosen.is_real], sites=sites or 0, engine=chosen)
     _run(run_demo(options, _Screen(is_real=chosen.is_real).show, present))
+
+
+def _demo_command() -> str:
+    """Return `kairos demo` as the user must type it to get the privileges of this run."""
+    has_used_sudo = os.geteuid() == 0 and "SUDO_USER" in os.environ
+    return f"{shell_program(with_sudo=has_used_sudo)} demo"
 
 
 def _choose(name: str, masters: int, workers: int) -> DemoEngine:
@@ -260,13 +263,11 @@ def _cell(result: DemoResult, one: str, other: str) -> str:
 
 async def _keep(lab: Lab, result: DemoResult) -> None:
     """Print how to reach the demo cluster, and keep it running until the user ends the demo."""
-    executable = sys.argv[0] if os.path.basename(sys.argv[0]) == "kairos" else "kairos"
-    enter = shlex.join([*(["sudo"] if "SUDO_USER" in os.environ else []), executable, "demo", "--enter"])
     machines = ", ".join(["laptop", *(node.name for node in result.nodes)])
     async with open_access(lab) as link:
         # As for `kairos bridge`, the API token is shown only on a terminal, so that it gets into no log.
         shown = link if sys.stderr.isatty() else link.partition("#")[0]
-        click.echo(_KEPT.format(link=shown, machines=machines, enter=enter), err=True)
+        click.echo(_KEPT.format(link=shown, machines=machines, demo=_demo_command()), err=True)
         await _wait_for_enter()
 
 
