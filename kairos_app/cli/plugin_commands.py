@@ -5,15 +5,16 @@ The optional SECTION is a key of `command_table.SECTIONS`; `[SECTION, linux]` ma
 `[SECTION, everyday]` one that `kairos --help` lists. The module implements `register_commands`, and is imported only
 when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos
 doctor` check other machines. `init.from` returns the cluster's file for `kairos init --from`.
+
+A plugin without commands repeats its entry point in the group `kairos.without_commands`. A plugin that is in neither
+group is imported to find out.
 """
 
 from __future__ import annotations
 
 import re
 from functools import cache
-from importlib.machinery import ModuleSpec, PathFinder
 from importlib.metadata import EntryPoint, EntryPoints, entry_points
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -76,9 +77,7 @@ def loss_handler_offers() -> dict[str, Provider]:
     """Return the providers of the hook `register_loss_handler`, by name."""
     from kairos_core.registry.registry import load_plugins
 
-    plugins = _installed().select(group="kairos.plugins")
-    points = [point for point in plugins if _may_implement(point, b"register_loss_handler")]
-    return load_plugins(found=points).offers("loss_handler")
+    return load_plugins(found=_installed().select(group="kairos.plugins")).offers("loss_handler")
 
 
 def loss_handler_names() -> list[str]:
@@ -157,26 +156,8 @@ def forget_commands() -> None:
 
 
 def may_offer_commands(point: EntryPoint) -> bool:
-    """Return False if a plugin's source file lacks the word `register_commands`, so the plugin has no commands.
-
-    Reading the file takes microseconds; importing every plugin would add a quarter of a second to `kairos --help`.
-    """
-    return _may_implement(point, b"register_commands")
-
-
-def _may_implement(point: EntryPoint, hook: bytes) -> bool:
-    try:
-        spec: ModuleSpec | None = None
-        for part in point.module.split("."):  # importlib.util.find_spec would import the parent packages
-            spec = PathFinder.find_spec(part, list(spec.submodule_search_locations or ()) if spec else None)
-            if spec is None:
-                return True
-        if spec is None or not (spec.origin or "").endswith(".py") or point.attr:
-            return True
-        source = Path(str(spec.origin)).read_bytes()
-    except Exception:  # loading the plugin will report the error
-        return True
-    return hook in source or b"import *" in source
+    """Return False if a plugin declares that it has no commands."""
+    return not _installed().select(group="kairos.without_commands", value=point.value)
 
 
 keep_old_names(__name__)

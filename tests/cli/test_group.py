@@ -187,7 +187,7 @@ def test_a_plugin_cannot_replace_a_built_in_command(install: Any) -> None:
 
 
 def test_a_broken_plugin_command_does_not_break_help(install: Any) -> None:
-    install("acme-bad", "import no_such_library  # register_commands")
+    install("acme-bad", "import no_such_library")
     install("acme-worse", COMMAND.format(name="scan").replace("lambda: scan", "lambda: 1 / 0"))
     result = run("help", "--all")
     assert result.exit_code == 0
@@ -198,7 +198,7 @@ def test_a_broken_plugin_command_does_not_break_help(install: Any) -> None:
 
 def test_help_does_not_import_a_plugin_that_declares_its_commands(install: Any) -> None:
     install("acme-scan", COMMAND.format(name="scan"), command="scan - Scan the sky.")
-    install("acme-lazy", 'raise SystemExit("imported")  # register_commands', command="look - Look up.")
+    install("acme-lazy", 'raise SystemExit("imported")', command="look - Look up.")
     install("acme-rude", COMMAND.format(name="version"), command="version - Not ours.")
     result = run("help", "--all")
     assert re.search(r"  look +Look up\.(\n.*)*\n  scan +Scan the sky\.", result.output)
@@ -219,32 +219,12 @@ def test_each_declared_command_exists_and_has_the_declared_help(point: EntryPoin
     assert find_plugin_command(name).create().get_short_help_str(200) == text
 
 
-@pytest.mark.parametrize(
-    ("source", "value", "expected"),
-    [
-        ("x = 1", "", False),
-        ("def register_commands(): pass", "", True),
-        ("from elsewhere import *", "", True),
-        ("x = 1", "acme_x:plugin", True),
-        ("x = 1", "acme_gone", True),
-    ],
-)
-def test_a_plugin_without_declared_commands_is_imported_only_if_it_may_register_commands(
-    install: Any, source: str, value: str, expected: bool
-) -> None:
-    (point,) = install("acme-x", source, value=value)
-    assert may_offer_commands(point) is expected
-
-
-def test_the_search_for_commands_does_not_import_parent_packages(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    package = tmp_path / "acme_nested"
-    package.mkdir()
-    (package / "__init__.py").write_text("raise SystemExit('imported')")
-    (package / "plugin.py").write_text("x = 1")
-    monkeypatch.syspath_prepend(str(tmp_path))
-    assert may_offer_commands(EntryPoint("nested", "acme_nested.plugin", "kairos.plugins")) is False
+def test_each_of_our_plugins_declares_its_commands_or_that_it_has_none() -> None:
+    declared = {point.value for point in entry_points(group="kairos.commands")}
+    for point in entry_points(group="kairos.plugins"):
+        has_commands = hasattr(point.load(), "register_commands")
+        assert (point.value in declared) is has_commands, point
+        assert may_offer_commands(point) is has_commands, point
 
 
 @pytest.mark.parametrize("names", [(), ("status",), ("role", "set"), ("cluster", "grow")])
