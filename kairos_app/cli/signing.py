@@ -126,7 +126,7 @@ class Signer:
         """Sign a value with the operator key and send it to the agent. None deletes the value. Raises ControlError.
 
         The value returns in a rebuild, with its `files`. For the key `NAME/…`, they must be in a `BlobStore` at
-        `JobHost.files_directory / NAME`, which the peer service NAME serves. A mapping within the value may also name
+        the `plugin_directory` of NAME, which the peer service NAME serves. A mapping within the value may also name
         files itself, as `"files": [[SHA-256 as bytes, size], …]`.
         """
         body = {} if value is None else {"value": value}

@@ -43,27 +43,18 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
     from kairos_app.install.trial import watched
 
     _use_one_arena()
-    _record_files(state)
     with watched(state):
         with permanent_objects():
             from kairos_app.install.network_files import with_applied
+            from kairos_core.agent.state_files import prune_record
             from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
             from kairos_core.registry.registry import load_plugins
 
             plugins = load_plugins()
             config = read_config(lambda: with_applied(read_documents(paths), state), plugins)
+        prune_record(state)
         places = paths or filter(Path.is_dir, DEFAULT_DIRECTORIES)
         run_node(replace(config, paths=tuple(map(str, places))), plugins, state, "node", Listening(run_dir, api))
-
-
-def _record_files(state: Path) -> None:
-    """Let `kairos uninstall --purge` find the agent's files in a directory that may contain the user's too."""
-    from kairos_core.agent.state_directory import DEFAULT_STATE
-
-    if state != DEFAULT_STATE:
-        from kairos_core.agent.state_files import record_new_files
-
-        record_new_files(state)
 
 
 def _use_one_arena() -> None:

@@ -13,7 +13,8 @@ leased-address       this machine's VPN address; see `runtime.leases`
 holders-<network>    the VPN addresses of all machines that this node has seen; see `runtime.leases`
 lan-address          the LAN address that Kubernetes uses; see `runtime.node_ip`
 left                 unix seconds, and `revoked` if it was: this machine has left permanently; no other state remains
-created-files        only with --state: the other files that the agent and its plugins have created; see `state_files`
+kairos-plugins/      a directory for each third-party plugin; see `state_files`
+created-files        only with --state: the other files that Kairos 0.4.0 and its plugins have created
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from kairos_core.agent import state_files
 from kairos_core.cluster.age import Uptime
 from kairos_core.cluster.durable_state import ClusterTokens, DurableState, Leaving
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
@@ -120,8 +122,6 @@ class StateDirectory:
 
     def _clear(self) -> None:
         """Delete the agent's files except the `left` marker and the lock. The identity goes last. Raises OSError."""
-        from kairos_core.agent import state_files  # noqa: PLC0415 - most agents never need it
-
         files = self.path.iterdir() if self.path == DEFAULT_STATE else state_files.agent_files(self.path)
         for file in sorted(files, key=lambda file: file.name in _IDENTITY):
             if file.is_dir() and not file.is_symlink():

@@ -58,16 +58,17 @@ STATE_FILES = (
     "kairos_guests_*",
     "kubevip-manifest-*.yaml",
     "names-used",
+    *(f"notify/{'[0-9a-f]' * 16}.{kind}" for kind in ("key", "record")),
     "private-ports",
     "shares-in-use",
-    *(f"volumes/{name}/" for name in ("holder", "owner", "restic", "target", "transfers")),
+    *(f"volumes/{name}/" for name in ("holder", "offsite-spool", "owner", "restic", "target", "transfers")),
     "vpn-exit",
     "vpn-exit-offered",
     "vpn-*.sock",
 )
-"""The files that the built-in plugins of Kairos 0.3.0 kept in a state directory. That agent left no record of them."""
+"""The files that the built-in plugins keep in a state directory. A purge deletes them even without the plugins."""
 
-SHARED_STATE_DIRECTORIES = ("images", "volumes")
+SHARED_STATE_DIRECTORIES = ("images", "notify", "volumes")
 """Directories of built-in plugins in a state directory. The user may keep other data under these names."""
 
 OWN_PLUGINS = (

@@ -20,11 +20,13 @@ ENVIRONMENT = {"KAIROS_OPERATOR_KEY": "/run/operator.key", "PYTHONPATH": "/run/p
 
 PLUGIN = """
 from kairos_core import Job, hookimpl
+from kairos_core.agent.state_files import plugin_directory
 
 class Photos(Job):
     async def run(self, host):
-        (host.state_directory / "albums").mkdir(exist_ok=True)
-        (host.state_directory / "albums/first").touch()
+        directory = plugin_directory(host.state_directory, "photos")
+        directory.mkdir(parents=True, exist_ok=True)
+        (directory / "first").touch()
 
 @hookimpl
 def register_job(register):
@@ -78,7 +80,7 @@ async def test_a_purge_leaves_no_table_and_only_the_users_files() -> None:
         expected = tables_in_the_source()
         assert len(expected) >= 6
         await eventually(has_every_table, 60)
-        assert (state / "albums/first").exists()
+        assert (state / "kairos-plugins/photos/first").exists()
         (state / "later.txt").touch()
         await agent.stop(signal.SIGKILL)
 

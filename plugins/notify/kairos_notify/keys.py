@@ -40,7 +40,7 @@ class Keys:
         self._keys = {each: key for each, key in self._keys.items() if each in ids}
         self._next_attempt = {each: at for each, at in self._next_attempt.items() if each in ids}
         with suppress(OSError):
-            for path in self._directory.glob("*"):
+            for path in self._directory.glob("[0-9a-f]" * 16 + ".*"):  # with --state, others may be the user's
                 if path.stem not in ids:
                     path.unlink()
 

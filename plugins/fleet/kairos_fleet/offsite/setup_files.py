@@ -20,6 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from kairos_core import JobHost, ProtocolError
+from kairos_core.agent.state_files import plugin_directory
 from kairos_fleet.backup.packing import pack_files
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError, disk_errors
@@ -52,7 +53,7 @@ class PluginFile:
 
     def store_on(self, host: JobHost) -> BlobStore:
         """Return the plugin's store on a machine, without its quota and its pins. Never let it make room."""
-        return BlobStore(host.files_directory / self.plugin, 0)
+        return BlobStore(plugin_directory(host.files_directory, self.plugin), 0)
 
     def name_in(self, copy: str, key: IndexKey) -> str:
         """Return the file's name in a copy. Its own hash would tell the provider which public images are in use."""
