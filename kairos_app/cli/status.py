@@ -15,6 +15,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
 from kairos_app.cli.output import print_colored, print_result
 from kairos_app.cli.status_text import Document, format_machine, format_status, format_verbose_status, machines_of
+from kairos_app.cli.sudo import print_path_note
 from kairos_core.cluster.machine_names import unknown_name_message
 from kairos_core.errors import ControlError
 
@@ -55,7 +56,10 @@ def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = No
         return format_verbose_status(document) if verbose else format_status(document)
 
     if not watch:
-        print_colored(read())
+        text = read()
+        print_colored(text)
+        if not as_json:
+            print_path_note(text)
         return
     with suppress(KeyboardInterrupt):  # Ctrl-C ends --watch
         _watch(read, as_json=as_json)
