@@ -128,7 +128,6 @@ class IngressPublisher:
             reserved=self._reserved_names(),
             recorded=next(iter(objects(sources.HOLDERS).values()), {}),
             holders=self._holders,
-            states=self.states,
             unreadable=self._sources.namespaces_with_problems(),
             users_secrets=self._users_secrets,
             listed=[each.host for each in applications(self._host)],

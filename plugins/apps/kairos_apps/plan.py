@@ -63,7 +63,6 @@ class Snapshot:
     failures: Mapping[Target, str]
     now: datetime
     users_secrets: Collection[str] = ()
-    states: Sequence[HostState] = ()
     unreadable: Collection[str] = ()
 
 
@@ -111,9 +110,8 @@ def make_plan(seen: Snapshot) -> Plan:
     ]
     if holders:
         changes += policy_changes()
-    unchanged = {each: each for each in seen.states}  # to keep these saves thousands of new objects for each plan
     return Plan(
-        states=tuple(unchanged.get(each, each) for each in (*states, *_custom_states(seen))),
+        states=(*states, *_custom_states(seen)),
         holders=holders,
         users_secrets=users_secrets,
         entry=with_problems(rows.fields() | _other_fields(seen), _problems_of(states, seen)),
