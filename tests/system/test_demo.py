@@ -83,7 +83,7 @@ def test_two_machines_become_one_cluster(tmp_path: Path) -> None:
 
 def test_the_commands_at_the_end_are_aligned_and_run_without_kairos_on_the_path() -> None:
     program = Path(sys.executable).with_name("kairos")
-    environment = {name: value for name, value in os.environ.items() if name != "SUDO_USER"} | {"PATH": PATH}
+    environment = {name: value for name, value in os.environ.items() if name != "SUDO_USER"} | {"PATH": "/usr/bin"}
     output = subprocess.check_output([program, "demo", "--engine", "fake", "--nodes", "1"], env=environment, text=True)
     lines = output.partition("\nNext:\n")[2].splitlines()
     [column] = {line.index(str(program)) for line in lines}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Coroutine
@@ -100,6 +101,8 @@ def demo(  # noqa: PLR0913, PLR0917 - one for each option
     master, connect, start Kubernetes and run pods. Needs kairos-testing. A real Kubernetes needs root, and is
     downloaded once into ~/.cache/kairos. Everything else is removed at the end.
     """
+    if shutil.which("nft") is None:  # on Debian, only root has these directories on the PATH
+        os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), "/usr/sbin", "/sbin"])
     if enter is not None:
         line = enter_command(enter, command)
         os.execvp(line[0], line)
