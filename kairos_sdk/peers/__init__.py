@@ -1,1 +1,1 @@
-"""Libraries for a plugin's own peer service."""
+"""Libraries with which a plugin talks to its copies on other machines."""

@@ -223,8 +223,8 @@ class ForwardClient:
     def _find_master(self) -> PeerId:
         """Return a live master, and another one at the next attempt."""
         host = self._host
-        masters = host.cluster.masters if host.cluster else frozenset()
-        if live := sorted(peer for peer in masters if peer != host.me.peer and host.is_alive(peer)):
+        masters = host.online_masters()
+        if live := [peer for peer in masters if peer != host.me.peer]:
             return live[next(self._attempts) % len(live)]
         if host.me.peer in masters:
             raise TransportError("this machine is the only live master. Connect to the Service's cluster IP instead")

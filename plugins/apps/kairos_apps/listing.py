@@ -66,7 +66,7 @@ def responsible_master(host: JobHost, topic: str = TOPIC) -> tuple[PeerId | None
     cluster = host.cluster if entries else None
 
     def rank(peer: PeerId) -> tuple[bool, bool, PeerId]:
-        return peer != host.me.peer and not host.is_alive(peer), "is_stale" in entries[peer], peer
+        return not host.is_online(peer), "is_stale" in entries[peer], peer
 
     master = min(cluster.masters & entries.keys() if cluster else (), key=rank, default=None)
     return master, entries[master] if master else {}

@@ -7,7 +7,7 @@ import heapq
 import json
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -27,6 +27,7 @@ from kairos_core import JobHost
 from kairos_core.interfaces.job import ActivityState
 from kairos_core.model import Command, Remedy
 from kairos_sdk.errors import OperationError
+from kairos_sdk.peers.entries import publish_entry
 
 if TYPE_CHECKING:
     from kairos_apps.master import IngressPublisher
@@ -162,7 +163,7 @@ class Monitor:
         explained = {name for each in self._outages.values() for name in each.blamed(now)}
         for topic, outages in self._outages.items():
             outages.update(now, explained)
-            self._publish(topic, outages.entry)
+            publish_entry(self._host, topic, outages.entry)
         if self._derived.backlog:
             return 0
         if not self._changed.is_set():
@@ -180,12 +181,8 @@ class Monitor:
         if left > 0:
             return left
         for topic in self._outages:
-            self._publish(topic, None)
+            publish_entry(self._host, topic, None)
         return None
-
-    def _publish(self, topic: str, entry: Mapping[str, Any] | None) -> None:
-        if entry != self._host.published(topic).get(self._host.me.peer):
-            self._host.publish(topic, entry)
 
     def _take_in_hosts(self) -> None:
         if self._publisher.states is self._states:

@@ -102,7 +102,7 @@ async def test_the_peer_service_conforms():
 async def test_a_master_without_applications_publishes_nothing(cluster):
     await until(lambda: cluster.watches["jobs"] and cluster.host.jobs["apps"]._publisher.is_current)
     assert await read_reports(cluster.host) == []
-    assert not cluster.host.topics.keys() & {HEALTH, WORKLOAD_HEALTH}
+    assert not any(map(cluster.host.published, (HEALTH, WORKLOAD_HEALTH)))
 
 
 async def test_a_ready_application_has_its_workloads_nodes_images_and_claims(cluster):

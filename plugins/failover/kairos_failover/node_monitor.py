@@ -165,7 +165,7 @@ class NodeMonitor:
     def _is_alive(self, node: NodeView) -> bool:
         if node.machine is None:
             return node.is_ready
-        return node.machine.peer == self._host.me.peer or self._host.is_alive(node.machine.peer)
+        return self._host.is_online(node.machine.peer)
 
     async def _remove_if_stale(self, name: str, taint: str, renewal: str) -> None:
         if taint != renewal:

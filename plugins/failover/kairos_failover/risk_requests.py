@@ -5,24 +5,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Mapping
-from contextlib import suppress
 
-from kairos_core import Drop, Finding, JobHost, KairosError, ProtocolError, Severity
+from kairos_core import Drop, Finding, JobHost, KairosError, PeerId, ProtocolError, Severity
 from kairos_failover.job import answer_request
 from kairos_failover.risks import CHECK, MAX_OF_MACHINE
 from kairos_failover.settings import NAME
 from kairos_sdk.findings import read_details
+from kairos_sdk.peers.masters import ask_a_master
 from kairos_sdk.peers.messages import Message, ServiceClient
 from kairos_sdk.text import clean
 
 TOTAL_TIME = 8.0
 """Seconds for all masters together. The API's clients give up after 10 s."""
-
-MASTER_TIME = 4.0
-"""Seconds for one master, which leaves time to ask the next if the first one hangs."""
 
 MAX_TEXT = 1600
 """Characters of a message or a remedy."""
@@ -33,17 +29,17 @@ logger = logging.getLogger(__name__)
 async def read_findings(host: JobHost, machine: str) -> list[Finding]:
     """Return the findings of the first master that answers, or none: other findings say why no master does."""
     request = {"request": "risks", "machine": machine}
-    with suppress(TimeoutError):
-        async with asyncio.timeout(TOTAL_TIME):
-            for master in host.online_masters():
-                try:
-                    if master == host.me.peer:
-                        return _findings_in(await answer_request(host, request))
-                    async with asyncio.timeout(MASTER_TIME):
-                        return _findings_in(await ServiceClient(host, NAME).ask(master, request))
-                except (KairosError, TimeoutError) as error:
-                    logger.debug("the master %s does not say what a loss would stop: %r", master.short, error)
-    return []
+
+    async def ask(master: PeerId) -> list[Finding]:
+        if master == host.me.peer:
+            return _findings_in(await answer_request(host, request))
+        return _findings_in(await ServiceClient(host, NAME).ask(master, request))
+
+    try:
+        return await ask_a_master(host, ask, "say what a loss would stop", timeout=TOTAL_TIME)
+    except KairosError as error:
+        logger.debug("%s", error)
+        return []
 
 
 def _findings_in(reply: Message) -> list[Finding]:

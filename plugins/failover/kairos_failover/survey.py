@@ -127,9 +127,7 @@ async def read_cluster(host: JobHost, obstacles: Mapping[str, str], *, is_on: bo
     ready = {node for node, outline in nodes.items() if outline["status"]["conditions"][0]["status"] == "True"}
     # etcd keeps running while a master's agent is stopped.
     masters = {
-        names.get(peer, peer.short): peer == host.me.peer
-        or host.is_alive(peer)
-        or not ready.isdisjoint(known.nodes_of(peer))
+        names.get(peer, peer.short): host.is_online(peer) or not ready.isdisjoint(known.nodes_of(peer))
         for peer in (host.cluster.masters if host.cluster else ())
     }
     # A new Node has no record yet, and so may have another name than its master.

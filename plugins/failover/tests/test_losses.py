@@ -3,7 +3,6 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_failover.enabling import is_cluster_new
 from kairos_failover.losses import RECOVERY, NodeView, observe, suspects
 
 from kairos_core import Identity, Member
@@ -117,16 +116,3 @@ def test_a_running_kubelet_is_never_lost_whenever_the_api_server_pauses(start, l
             due = now + 10
         readings.append((now, str(renewal)))
     assert lost_at(readings) is None
-
-
-@pytest.mark.parametrize(
-    ("age", "uptime", "is_new"),
-    [
-        pytest.param(30, 90, True, id="created while the agent ran"),
-        pytest.param(-2, 90, True, id="created by a master whose clock is a little ahead"),
-        pytest.param(600, 5, False, id="upgraded"),
-        pytest.param(-1.7e9, 5, False, id="upgraded, and booted in 1970"),
-    ],
-)
-def test_only_a_cluster_that_is_younger_than_the_agent_is_new(age, uptime, is_new):
-    assert is_cluster_new(age, uptime) is is_new

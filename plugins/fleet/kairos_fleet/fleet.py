@@ -33,6 +33,7 @@ from kairos_fleet.settings import BackupSettings, FleetSettings
 from kairos_fleet.storage import Blobs, BlobStore
 from kairos_fleet.turns.local_turns import LocalTurns
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.peers.entries import publish_entry
 
 if TYPE_CHECKING:
     from kairos_fleet.inventory.usage import Usage
@@ -185,8 +186,8 @@ class Fleet:
             from kairos_fleet.offsite.writer import Writer  # noqa: PLC0415 - most machines write no copy
 
             await Writer(self.backups, self._offsite, self._served_uid).run()
-        elif self.host.me.peer in self.host.published(OFFSITE_TOPIC):
-            self.host.publish(OFFSITE_TOPIC, None)
+        else:
+            publish_entry(self.host, OFFSITE_TOPIC, None)
 
     async def _take_backup(self) -> None:
         await self.backups.create()

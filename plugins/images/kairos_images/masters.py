@@ -9,17 +9,17 @@ A master that knows this request publishes {"unpullable": [[kind, namespace, nam
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 
-from kairos_core import Drop, Finding, JobHost, KairosError, PeerId, ProtocolError, Severity
+from kairos_core import Drop, Finding, JobHost, PeerId, ProtocolError, Severity
 from kairos_core.model import Command
 from kairos_images.catalog import CURRENT, Image
 from kairos_images.settings import NAME, USES
 from kairos_images.unpullable import Served, Unpullable
 from kairos_images.uses import Users
 from kairos_sdk.errors import OperationError
+from kairos_sdk.peers.masters import ask_a_master
 from kairos_sdk.peers.messages import Message, ServiceClient
 
 BATCH = 20
@@ -29,7 +29,7 @@ MAX_REPORTED = 10
 """Containers in a master's report. The others are only counted."""
 
 PATIENCE = 8.0
-"""Seconds for a master's whole answer. A command waits 10 s for the agent."""
+"""Seconds for all masters together. A command waits 10 s for the agent."""
 
 _Ask = Callable[[Message], Awaitable[Message]]
 
@@ -42,20 +42,16 @@ async def ask_masters(host: JobHost, images: Sequence[Image], ask_myself: _Ask) 
     """Return the users of each image by reference, from the first master that answers. Raises OperationError."""
     if not images:
         return {}
-    if not _online_masters(host):
-        raise OperationError("no master is online")
-    if not (masters := _reports(host)):
+    masters = list(_reports(host))
+    if not masters and host.online_masters():
         raise OldMastersError("no master watches the workloads: each is still starting, or has Kairos 0.3.0 or older")
     client = ServiceClient(host, NAME)
+
+    async def ask(master: PeerId) -> dict[str, Users]:
+        return await _ask_all(ask_myself if master == host.me.peer else partial(client.ask, master), images)
+
     async with client.keep_open():
-        ways = [ask_myself if peer == host.me.peer else partial(client.ask, peer) for peer in masters]
-        tasks = [asyncio.create_task(_ask_all(ask, images)) for ask in ways]
-        try:
-            return await _first_answer(tasks)
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+        return await ask_a_master(host, ask, "list the workloads", masters=masters, timeout=PATIENCE)
 
 
 def pull_findings(host: JobHost, images: Sequence[Image]) -> Iterator[Finding]:
@@ -78,26 +74,9 @@ def pull_findings(host: JobHost, images: Sequence[Image]) -> Iterator[Finding]:
                 return
 
 
-def _online_masters(host: JobHost) -> list[PeerId]:
-    masters = host.cluster.masters if host.cluster else ()
-    return sorted(peer for peer in masters if peer == host.me.peer or host.is_alive(peer))
-
-
 def _reports(host: JobHost) -> dict[PeerId, Message]:
     entries = host.published(USES)
-    return {peer: entries[peer] for peer in _online_masters(host) if peer in entries}
-
-
-async def _first_answer(tasks: Sequence[asyncio.Task[dict[str, Users]]]) -> dict[str, Users]:
-    reason = ""
-    for answer in asyncio.as_completed(tasks, timeout=PATIENCE):
-        try:
-            return await answer
-        except TimeoutError:
-            reason = reason or f"no answer within {PATIENCE:.0f} s"
-        except KairosError as error:
-            reason = str(error)
-    raise OperationError(f"no master can list the workloads: {reason}")
+    return {peer: entries[peer] for peer in host.online_masters() if peer in entries}
 
 
 async def _ask_all(ask: _Ask, images: Sequence[Image]) -> dict[str, Users]:

@@ -162,7 +162,7 @@ async def test_a_master_without_kubernetes_does_not_call_an_image_unused(master)
     master.sign(NEW)
     assert await master.users() == {NEW.reference: ""}
     master.kubeconfig = None
-    with pytest.raises(KairosError, match="no master can list the workloads: Kubernetes is not ready"):
+    with pytest.raises(KairosError, match="does not list the workloads: Kubernetes is not ready"):
         await master.users()
 
 

@@ -20,7 +20,7 @@ def application_records(host: JobHost) -> dict[str, object]:
     cluster = host.cluster if entries else None
 
     def rank(peer: PeerId) -> tuple[bool, bool, PeerId]:
-        return peer != host.me.peer and not host.is_alive(peer), "is_stale" in entries[peer], peer
+        return not host.is_online(peer), "is_stale" in entries[peer], peer
 
     if master := min(cluster.masters & entries.keys() if cluster else (), key=rank, default=None):
         members = host.members()

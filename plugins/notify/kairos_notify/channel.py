@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from kairos_core import JobHost, NetworkError
+from kairos_core import JobHost
 from kairos_notify.decisions import Knowledge, Update, decide
 from kairos_notify.delivery import MAX_RETRY_AFTER, Answer
 from kairos_notify.destinations import Destination, Format, muted_at
@@ -31,6 +31,7 @@ from kairos_notify.senders import Sender, senders_of, topic_of
 from kairos_notify.tracker import Tracker
 from kairos_notify.turn import Turn
 from kairos_notify.wording import Background, failed_peers
+from kairos_sdk.peers.entries import publish_entry
 
 TAKE_OVER = 90.0
 """Seconds that a sender gives each earlier one. That covers the offset between their checks, and a slow delivery."""
@@ -198,9 +199,7 @@ class Channel:
             entry["daily_limit"] = limit
         if since := self._periods.since(self._record):
             entry["since"] = since
-        if entry != published:
-            with suppress(NetworkError):  # the node reports a full ledger, and that message must still go out
-                self._host.publish(topic, entry)
+        publish_entry(self._host, topic, entry)
 
     @property
     def _sender_ids(self) -> list[str]:

@@ -1,14 +1,13 @@
 """Reads from Kubernetes what the failure of a machine has moved or stopped. It runs only before a message.
 
 The pods of a failed Node stay in the API until its kubelet confirms their deletion, so nothing has to be recorded. A
-sender that is no master asks one:
+sender asks a master:
 
     {"request": "effects", "peers": [PEER, ...]}    {PEER: [[KIND, NAMESPACE/NAME], ...]}
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -18,12 +17,14 @@ from kairos_core import ControlError, JobHost, KairosError, PeerId
 from kairos_notify.destinations import destinations_of
 from kairos_notify.naming import NAME
 from kairos_notify.problems import MAX_SUBJECT, shortened
-from kairos_notify.senders import ASK_TIME, ask, masters_of, may_send
+from kairos_notify.senders import ASK_TIME, may_send
 from kairos_notify.wording import EFFECTS, Effect
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_sdk.kubernetes.machines import read_nodes
 from kairos_sdk.kubernetes.pods import Pod, read_pod
+from kairos_sdk.peers.masters import ask_a_master
+from kairos_sdk.peers.messages import ServiceClient
 
 MAX_MACHINES = 8
 """Machines in one request. A message has no room for more."""
@@ -36,13 +37,15 @@ async def find_effects(host: JobHost, peers: Sequence[str]) -> dict[str, list[Ef
     """Return the effects of each machine, or none if no master answers in time: the message must not wait."""
     me = host.me.peer
     request = {"request": "effects", "peers": list(peers[:MAX_MACHINES])}
-    with suppress(TimeoutError):
-        async with asyncio.timeout(ASK_TIME):
-            with suppress(KairosError):
-                return await answer_request(host, me, request)
-            for master in sorted(filter(host.is_alive, masters_of(host) - {me})):
-                if (reply := await ask(host, master, request)) is not None:
-                    return {peer: list(effects_in(reply.get(peer))) for peer in peers}
+
+    async def ask(master: PeerId) -> dict[str, list[Effect]]:
+        if master == me:
+            return await answer_request(host, me, request)
+        reply = await ServiceClient(host, NAME).ask(master, request)
+        return {peer: list(effects_in(reply.get(peer))) for peer in peers}
+
+    with suppress(KairosError):
+        return await ask_a_master(host, ask, "list the effects", timeout=ASK_TIME)
     return {}
 
 

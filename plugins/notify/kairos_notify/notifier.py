@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import ControlError, JobHost, NetworkError, PeerId
+from kairos_core import ControlError, JobHost, PeerId
 from kairos_notify.destinations import Destination, destinations_of, seal_key
 from kairos_notify.keys import Keys
 from kairos_notify.naming import NAME, destinations_key
@@ -18,6 +18,7 @@ from kairos_notify.observer import Observer
 from kairos_notify.reports import Report, texts_in
 from kairos_notify.samples import sample_of
 from kairos_notify.senders import masters_of, may_send, senders_of, topic_of
+from kairos_sdk.peers.entries import publish_entry
 
 if TYPE_CHECKING:
     from kairos_notify.channel import Channel
@@ -163,10 +164,7 @@ class Notifier:
 
     def _publish(self) -> None:
         self._withdraw_records()
-        entry = self._report.entry(self._in_use())
-        if entry != (self._entry or None):
-            with suppress(NetworkError):  # the node reports a full ledger
-                self._host.publish(NAME, entry)
+        publish_entry(self._host, NAME, self._report.entry(self._in_use()))
 
     def _in_use(self) -> list[str]:
         """Return the IDs of the destinations for which this machine sends."""

@@ -121,6 +121,5 @@ def senders_of(host: JobHost, destination: Destination) -> list[Sender]:
     entries = host.published(topic_of(destination.id))
     later = sorted(entries.keys() - destination.sealed_keys.keys())
     peers = [peer for peer in (*destination.sealed_keys, *later) if peer in entries]
-    me = host.me.peer
     allowed = _allowed(host, destination, peers)
-    return [Sender(peer, peer == me or host.is_alive(peer), entries[peer]) for peer in allowed]
+    return [Sender(peer, host.is_online(peer), entries[peer]) for peer in allowed]

@@ -18,7 +18,7 @@ from kairos_volumes import orders
 from kairos_volumes.orders import BackupOrder, PlannedMove, Restore
 from kairos_volumes.record import Record
 from kairos_volumes.reports import read_reports
-from kairos_volumes.topics import MAX_STEP, RESTORES, is_online, of_master
+from kairos_volumes.topics import MAX_STEP, RESTORES, of_master
 from kairos_volumes.volume import Report
 
 MAX_CLAIMS = 3
@@ -47,9 +47,9 @@ def _directed(host: JobHost, master: PeerId, group: Sequence[Restore], row: Mapp
     is_swapping = row.get("is_swapping") is True
     needed = [target] if is_swapping else [*sources, target]
     message = clean(row.get("step"), MAX_STEP)
-    if not is_online(host, master):
+    if not host.is_online(master):
         message = "the master that directs it is offline"
-    is_running = row.get("is_waiting") is not True and all(is_online(host, peer) for peer in (master, *needed))
+    is_running = row.get("is_waiting") is not True and all(host.is_online(peer) for peer in (master, *needed))
     claims = [each.claim for each in group]
     operation = "Move" if sources else "Restore"
     return Activity(
@@ -75,7 +75,7 @@ def _first_backup(host: JobHost, move: PlannedMove) -> Iterator[Activity]:
         report = Report.from_json(read_reports(host).get(owner, {}).get(order.uid))
         if report is not None and report.order.startswith(order.id):
             continue
-        is_running = report is not None and is_online(host, owner)
+        is_running = report is not None and host.is_online(owner)
         if is_running or not order.has_expired(time.time()):
             yield Activity(
                 kind="volume-move",

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
 from kairos_core.model import Command
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.peers.entries import publish_entry
 from kairos_volumes.settings import LOCAL_PATH, NAME, VolumeSettings
 from kairos_volumes.topics import (
     HEALTH,
@@ -23,7 +24,6 @@ from kairos_volumes.topics import (
     RESTORES,
     has_volumes,
     of_master,
-    publish_entry,
 )
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class VolumesJob(Job):
     def __init__(self, settings: VolumeSettings | None = None, offsite: OffsiteSettings | None = None) -> None:
         self._settings = settings or VolumeSettings()
         self._offsite = offsite or OffsiteSettings()
-        self._unix_started = time.time()
+        self._started = time.monotonic()
         self._running: tuple[JobHost, asyncio.TaskGroup] | None = None
         self._parts: Parts | None = None
 
@@ -80,7 +80,8 @@ class VolumesJob(Job):
         if self._parts is None:
             from kairos_volumes.parts import Parts  # noqa: PLC0415 - most workers never need it
 
-            self._parts = Parts(*self._running, self._settings, self._unix_started)
+            unix_started = time.time() - (time.monotonic() - self._started)  # the clock may have been corrected since
+            self._parts = Parts(*self._running, self._settings, unix_started)
         return self._parts
 
     def examine(self) -> Sequence[Finding]:

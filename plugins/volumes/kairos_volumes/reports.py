@@ -10,7 +10,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kairos_core import JobHost, PeerId
-from kairos_volumes.topics import IS_SPLIT, REPORTS, VOLUMES, publish_entry
+from kairos_sdk.peers.entries import publish_entry
+from kairos_volumes.topics import IS_SPLIT, REPORTS, VOLUMES
 from kairos_volumes.volume import Report
 
 TOPICS = (REPORTS, *(f"{REPORTS}-{number}" for number in range(1, 64)))

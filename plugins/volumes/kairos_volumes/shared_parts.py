@@ -5,6 +5,7 @@ The protocols let a part call another one without importing it, so that an agent
 
 from __future__ import annotations
 
+import time
 from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Protocol
@@ -56,6 +57,7 @@ class SharedParts(ABC):
         self.settings = settings
         self.me = host.identity.peer_id
         self.unix_started = unix_started
+        self.started = time.monotonic() - (time.time() - unix_started)
         self.directory = host.state_directory / NAME
         self.stores: list[Blobs] = []
         self.client = PeerClient(host)

@@ -20,13 +20,12 @@ The list of volumes itself could exceed a ledger entry, so nodes ask the master 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from typing import Any
 
-from kairos_core import JobHost, KairosError, PeerId
+from kairos_core import JobHost, PeerId, keep_old_names
 
-logger = logging.getLogger(__name__)
+keep_old_names(__name__)
 
 VOLUMES = "volumes"
 HEALTH = "volume-health"
@@ -69,24 +68,13 @@ def of_master(host: JobHost, topic: str) -> tuple[PeerId | None, Mapping[str, An
     entries = host.published(VOLUMES)
     cluster = host.cluster if entries else None
     masters = cluster.masters & entries.keys() if cluster else ()
-    master = min(masters, key=lambda peer: (not is_online(host, peer), peer), default=None)
+    master = min(masters, key=lambda peer: (not host.is_online(peer), peer), default=None)
     return master, host.published(topic).get(master, {}) if master else {}
 
 
-def publish_entry(host: JobHost, topic: str, value: Mapping[str, Any] | None) -> None:
-    """Write this machine's entry. Backups go on if the ledger refuses it: the node reports that, and tries again.
-
-    Call it even if the ledger has this value already, or the node would later write a refused one that is outdated.
-    """
-    try:
-        host.publish(topic, value)
-    except KairosError as error:
-        logger.debug("cannot publish the ledger entry %s: %s", topic, error)
-
-
 def is_online(host: JobHost, peer: PeerId) -> bool:
-    """Return True if a peer is this machine, or a member that answers."""
-    return peer == host.identity.peer_id or (host.is_alive(peer) and host.is_member(peer))
+    """Keep a released name. Use `JobHost.is_online`."""
+    return host.is_online(peer)
 
 
 def is_node(host: JobHost, peer: PeerId) -> bool:

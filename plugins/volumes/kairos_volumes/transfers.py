@@ -11,7 +11,6 @@ from kairos_volumes.holding.listing import pages
 from kairos_volumes.record import Record
 from kairos_volumes.settings import NAME
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import is_online
 
 PATIENCE = 8.0
 """Seconds for the whole list. A command must not wait long for a machine that is slow, or has just died."""
@@ -39,7 +38,7 @@ class Transfers:
         """Return `backups`, and the names of the possible holders that are `silent` although online, or `offline`."""
         host = self._parts.host
         members = {each.peer: each for each in host.members() if each.cluster == host.me.cluster}
-        online = {peer for peer in members if is_online(host, peer)}
+        online = {peer for peer in members if host.is_online(peer)}
         search = _Search(self._parts, claim)
         with suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE):

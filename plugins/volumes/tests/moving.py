@@ -47,8 +47,9 @@ class World(KubernetesClient):
         self.cancelled = set()
         self.volume_of = lambda uid: None
         self.on_request = lambda request: asyncio.sleep(0)
-        host = SimpleNamespace(members=lambda: [OLD, NEW], cluster=SimpleNamespace(generation=2), identity=identity(2))
-        host.is_alive = host.is_member = lambda peer: True
+        host = SimpleNamespace(members=lambda: [OLD, NEW], cluster=SimpleNamespace(generation=2), me=NEW)
+        host.is_member = lambda peer: True
+        host.is_online = lambda peer: peer == host.me.peer or host.is_member(peer)
         self.parts = SimpleNamespace(
             host=host, me=NEW.peer, directory=directory, ask=self.ask, name_of=str, require_master=lambda peer: None
         )

@@ -13,7 +13,7 @@ from kairos_volumes.parts import Parts
 from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.volume import Volume
 
-from kairos_core import ClusterInfo, ProtocolError
+from kairos_core import ClusterInfo, Member, ProtocolError
 from kairos_sdk.errors import OperationError
 from kairos_testing.jobs import FakeJobHost
 from plugins.volumes.tests.records import identity
@@ -100,6 +100,7 @@ def test_no_pod_is_no_dump():
 async def master(tmp_path, monkeypatch):
     """The only machine of a cluster. Each command ends with the next number in the queue `codes`."""
     host = FakeJobHost(tmp_path)
+    host.me = Member(host.identity.peer_id, "node-1", "kairos")
     host.cluster = ClusterInfo(id="c", generation=1, masters=frozenset({host.identity.peer_id}))
     volume = Volume(claim="shop/db", uid="uid", name="pv", node="node-1", machines=str(host.identity.peer_id))
     tasks = []

@@ -154,7 +154,7 @@ async def test_one_claim_does_not_keep_its_files_while_another_of_the_same_freez
     world.change(action=orders.KEEP, is_move=False)
     world.volume_of = lambda uid: Volume(claim=uid, uid=uid, name="", freeze_group="default/db")
     (world.directory / "wal/data").write_text("")
-    world.parts.host.is_alive = lambda peer: False
+    world.parts.host.is_online = lambda peer: peer == NEW.peer
     await world.direct()
     assert {word for _, word, _ in await world.outcomes()} == {"failed"}
     assert "--keep-existing --only" in annotations_of(await world.get("PersistentVolume", "", "db"))[RESTORE]
@@ -200,14 +200,15 @@ async def test_after_a_restore_of_the_cluster_no_pod_runs_while_the_target_is_ab
 async def test_a_lost_target_strands_the_volume_only_if_the_cluster_was_restored_since(world, generation, owner):
     world.change(generation=generation)
     world.failing = ["stage"]
-    world.parts.host.identity, world.parts.host.is_alive = identity(1), lambda peer: False
+    world.parts.host.is_online = lambda peer: peer == OLD.peer
     await world.direct()
     assert (await world.outcomes(), await world.owner()) == ({UNCHANGED}, str(owner.peer))
 
 
 async def test_a_repeated_move_does_not_wait_for_the_node_of_a_removed_machine(world):
     world.change(generation=1, node="removed")
-    world.parts.me, world.parts.host.identity = OLD.peer, identity(1)
+    world.parts.me = OLD.peer
+    world.parts.host.me = OLD
     world.parts.host.is_member = lambda peer: peer == OLD.peer
     await asyncio.wait_for(world.direct(), director.PATIENCE / 2)
     assert (await world.outcomes(), await world.owner()) == ({UNCHANGED}, str(NEW.peer))

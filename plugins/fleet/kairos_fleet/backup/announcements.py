@@ -84,4 +84,4 @@ class Announcements:
 
     def is_reachable(self, peer: PeerId) -> bool:
         """Return True if the peer is this machine or an online member of the network."""
-        return peer == self._host.identity.peer_id or (self._host.is_alive(peer) and self._host.is_member(peer))
+        return self._host.is_online(peer)

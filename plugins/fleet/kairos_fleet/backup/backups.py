@@ -98,8 +98,7 @@ class Backups:
         seen.update()
         request = {"request": "create", "after": after, "signature": signature}
         problems = []
-        masters = filter(seen.is_reachable, seen.cluster.masters if seen.cluster else ())
-        for peer in sorted(masters, key=lambda peer: (peer != me, peer not in seen.newest, peer)):
+        for peer in sorted(self.host.online_masters(), key=lambda peer: (peer != me, peer not in seen.newest)):
             try:
                 answer = self._create_for(me, request) if peer == me else ask(self.host, peer, request, CREATE_TIMEOUT)
                 return Record.from_json((await answer).get("record"))

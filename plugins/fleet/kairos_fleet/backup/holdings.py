@@ -15,6 +15,7 @@ from kairos_fleet.backup.record import Record
 from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.storage import Blobs
+from kairos_sdk.peers.entries import publish_entry
 
 logger = logging.getLogger(__name__)
 
@@ -65,8 +66,7 @@ class Holdings:
         if seen.cluster is not None and seen.is_master(me) and self.master_report:
             entry |= {**self.master_report, "earlier": self.masters.earlier(seen.cluster)}
             entry |= {"until": limits} if (limits := self.masters.limits()) else {}
-        if (entry or None) != self.host.published(TOPIC).get(me):
-            self.host.publish(TOPIC, entry or None)
+        publish_entry(self.host, TOPIC, entry or None)
 
     async def follow(self) -> None:
         """Save the metadata of the masters' new backups, so that older backups on this machine can expire."""

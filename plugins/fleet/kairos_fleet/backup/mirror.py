@@ -6,13 +6,13 @@ import asyncio
 import json
 import logging
 import sys
-from contextlib import suppress
 from itertools import islice
 
-from kairos_core import Finding, JobHost, KairosError, NetworkError, Severity, safe_name
+from kairos_core import Finding, JobHost, KairosError, Severity, safe_name
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError
+from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.service.supervisor import complete_program
 from kairos_sdk.text import clean
 
@@ -41,9 +41,7 @@ async def keep_mirror(backups: Backups) -> None:
     host = backups.host
     seen = backups.announcements
     copied = None
-    if bool(backups.settings.mirror) != (host.me.peer in host.published(PRESENCE)):
-        with suppress(NetworkError):  # the ledger is full, and the entry only hides a note
-            host.publish(PRESENCE, {"is_set": True} if backups.settings.mirror else None)
+    publish_entry(host, PRESENCE, {"is_set": True} if backups.settings.mirror else None)
     if not backups.settings.mirror:
         _report(host, "")
         return
@@ -98,7 +96,6 @@ async def _copy(backups: Backups, record: Record) -> None:
 
 def _report(host: JobHost, error: str) -> None:
     entry = {"error": error} if error else None
-    if entry != host.published(TOPIC).get(host.me.peer):
-        host.publish(TOPIC, entry)
-        if error:
-            logger.warning("cannot mirror the backups: %s", error)
+    if error and entry != host.published(TOPIC).get(host.me.peer):
+        logger.warning("cannot mirror the backups: %s", error)
+    publish_entry(host, TOPIC, entry)

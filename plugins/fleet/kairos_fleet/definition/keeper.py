@@ -32,6 +32,7 @@ from kairos_fleet.messages import Message, ask
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import MAX_REASON
 from kairos_fleet.rollout.view import View
+from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.text import clean
 
 logger = logging.getLogger(__name__)
@@ -181,15 +182,17 @@ class Definitions:
             if definition is None or definition.origin != cluster.origin:
                 entry.pop("uid", None)  # a restore may bring another one
             entry |= {"definition": definition.to_json()} if definition else {}
-        if (entry or None) != self._host.published(TOPIC).get(me):
-            self._host.publish(TOPIC, entry or None)
+        publish_entry(self._host, TOPIC, entry or None)
 
     def _leader(self, cluster: ClusterInfo) -> PeerId:
-        """Return the master that writes the definition: the first one that is online and has reported its state."""
+        """Return the master that writes the definition: the first one that is online and has reported its state.
+
+        This work needs no Kubernetes, and older agents must choose the same master. So it is not the acting master.
+        """
         entries = self._host.published(TOPIC)
         me = self._host.me.peer
         able = (peer for peer in cluster.masters & entries.keys() if "shared" in entries[peer])
-        return min((peer for peer in able if peer == me or self._host.is_alive(peer)), default=me)
+        return min(filter(self._host.is_online, able), default=me)
 
     def _advance(self, definition: Definition | None, cluster: ClusterInfo) -> Definition | None:
         if definition is None and not self.observer.is_current and not self._rollouts.orders():

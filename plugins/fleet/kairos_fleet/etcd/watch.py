@@ -10,6 +10,7 @@ from pathlib import Path
 
 from kairos_core import Finding, JobHost, KairosError, Metric, safe_name
 from kairos_fleet.etcd.space import Space, examine, read_space
+from kairos_sdk.peers.entries import publish_entry
 
 TOPIC = "fleet-etcd"
 
@@ -39,8 +40,8 @@ class EtcdWatch:
         self._own = space
         old = read_space(self._host.published(TOPIC).get(self._host.me.peer))
         new = space if space and space.is_low else None
-        if _rounded(old) != _rounded(new):
-            self._host.publish(TOPIC, asdict(new) if new else None)
+        shown = old if _rounded(old) == _rounded(new) else new
+        publish_entry(self._host, TOPIC, asdict(shown) if shown else None)
 
     def examine(self) -> Sequence[Finding]:
         """Return a finding if the etcd of an online master is full, or nearly so."""

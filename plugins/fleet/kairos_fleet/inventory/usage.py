@@ -96,7 +96,7 @@ class Usage:
 
     async def of(self, peer: PeerId) -> Message:
         """Return a machine's validated resource usage, or `{"error": TEXT}`."""
-        if peer != self._host.me.peer and not self._host.is_alive(peer):
+        if not self._host.is_online(peer):
             return {"error": "the machine is offline"}
         return await self._shared(peer, REUSE, lambda: self._fetch(peer))
 

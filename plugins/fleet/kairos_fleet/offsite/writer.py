@@ -25,6 +25,7 @@ from kairos_sdk.offsite.ownership import claim_copy, require_copy
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.text import clean
 
 logger = logging.getLogger(__name__)
@@ -195,7 +196,4 @@ class Writer:
         self._publish(self._report)
 
     def _publish(self, report: Report | None) -> None:
-        entry = report.to_json() if report else None
-        if entry != self._host.published(TOPIC).get(self._me):
-            with suppress(KairosError):  # the ledger is full, which has its own finding, and must not stop the copy
-                self._host.publish(TOPIC, entry)
+        publish_entry(self._host, TOPIC, report.to_json() if report else None)

@@ -9,6 +9,7 @@ import asyncio
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError
@@ -17,6 +18,7 @@ from kairos_fleet.messages import Message, ask
 from kairos_fleet.rollout.cordons import drainer_of, nodes_to_drain
 from kairos_fleet.rollout.view import View
 from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.peers.masters import ask_a_master
 from kairos_sdk.service.supervisor import run_program
 from kairos_sdk.text import clean
 
@@ -52,15 +54,17 @@ class DrainLosses:
 
     async def describe(self, machines: Sequence[PeerId]) -> list[str]:
         """Return the lines of a plan that drains these machines."""
-        view = self._view()
         request = {"request": REQUEST, "peers": list(map(str, machines[: MAX_MACHINES + 1]))}
-        for master in sorted(view.masters & view.alive, key=lambda peer: (peer != view.me, peer)):
-            with suppress(KairosError):
-                answer = await (self.answer(request) if master == view.me else ask(self._host, master, request))
-                if isinstance(lines := answer.get("lines"), list):
-                    # Besides the pods, an answer has a heading, the number of further pods, and a warning.
-                    return [clean(line, MAX_LINE) for line in lines[: MAX_PODS + 3]]
+        with suppress(KairosError):
+            return await ask_a_master(self._host, partial(self._ask, request), "list the pods")
         return [general_warning()]
+
+    async def _ask(self, request: Message, master: PeerId) -> list[str]:
+        answer = await (self.answer(request) if master == self._host.me.peer else ask(self._host, master, request))
+        if not isinstance(lines := answer.get("lines"), list):
+            raise ProtocolError(Drop.MALFORMED, "lines")
+        # Besides the pods, an answer has a heading, the number of further pods, and a warning.
+        return [clean(line, MAX_LINE) for line in lines[: MAX_PODS + 3]]
 
     async def answer(self, request: Message) -> Message:
         """Answer the request of `describe`, one at a time. Raises KairosError."""

@@ -366,7 +366,7 @@ class Rollouts:
             # A master takes its ticket before its turn, and a short turn can begin and end between two checks.
             tickets = {peer: each.ticket for peer, each in masters.items()}
             now = (cluster, self._state and self._state.highest, turns, tickets)
-            if not self._is_ready or any(peer == self._host.me.peer or self._host.is_alive(peer) for peer in turns):
+            if not self._is_ready or any(map(self._host.is_online, turns)):
                 checked = None
             elif self._state and self._state.cordon:
                 self._has_cordons = True

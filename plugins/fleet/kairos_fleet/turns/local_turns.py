@@ -6,15 +6,16 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity
+from kairos_core import EngineState, Finding, JobHost, PeerId, Severity
 from kairos_core.interfaces.job import Activity, ActivityState
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import Phase
 from kairos_fleet.rollout.view import View
+from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.text import clean
 
 logger = logging.getLogger(__name__)
@@ -62,9 +63,7 @@ class LocalTurns:
         """Publish an error in the ledger while Kubernetes rejects this machine's new arguments, until cancelled."""
         async for _ in self._host.changes():
             error = self._host.arguments_error[:MAX_ERROR]
-            entry = {"error": error} if error else None
-            if entry != self._host.published(TOPIC).get(self._host.me.peer):
-                self._host.publish(TOPIC, entry)
+            publish_entry(self._host, TOPIC, {"error": error} if error else None)
             self._publish_restart()  # the agent may have stopped in the middle of one
 
     @asynccontextmanager
@@ -96,9 +95,7 @@ class LocalTurns:
             entry = {"message": f"restarting {self._restarts[0]}", "is_waiting": False}
         elif self._waits:
             entry = {"message": min(self._waits.values())[1], "is_waiting": True}
-        if entry != self._host.published(RESTARTS).get(self._host.me.peer):
-            with suppress(KairosError):  # a full ledger must not prevent the restart
-                self._host.publish(RESTARTS, entry)
+        publish_entry(self._host, RESTARTS, entry)
 
     def activities(self) -> Sequence[Activity]:
         """Return the restarts of the online masters. A master that has gone offline starts Kubernetes anew anyway."""

@@ -18,13 +18,13 @@ from kairos_core import Drop, EngineError, KairosError, PeerId, ProtocolError, T
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.exec import run_in_pod
+from kairos_sdk.peers.masters import ask_a_master
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
 from kairos_volumes.command_annotations import MAX_TIMEOUT, TIMEOUT, PodCommand, plan_commands
 from kairos_volumes.record import CLAIM, is_token
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.steps import Steps
-from kairos_volumes.topics import is_online
 from kairos_volumes.volume import Volume
 
 MAX_CLAIMS = 256
@@ -58,14 +58,14 @@ async def run_backup_commands(parts: SharedParts, volumes: Sequence[Volume]) -> 
 
 async def _start(parts: SharedParts, request: Message) -> tuple[PeerId, Message]:
     """Return the first master that accepts the request, and its answer."""
-    masters = parts.host.cluster.masters if parts.host.cluster else frozenset()
-    reason = "no master is online"
-    for master in sorted(peer for peer in masters if is_online(parts.host, peer)):
-        try:
-            return master, await parts.ask(master, {**request, "is_first": True})
-        except KairosError as error:
-            reason = f"{parts.name_of(master)}: {error}"
-    raise OperationError(f"cannot run the backup command: {reason}")
+
+    async def ask(master: PeerId) -> tuple[PeerId, Message]:
+        return master, await parts.ask(master, {**request, "is_first": True})
+
+    try:
+        return await ask_a_master(parts.host, ask, "accept it")
+    except KairosError as error:
+        raise OperationError(f"cannot run the backup command: {error}") from None
 
 
 async def _ask_again(parts: SharedParts, master: PeerId, request: Message) -> Message:

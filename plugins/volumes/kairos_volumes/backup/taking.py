@@ -211,7 +211,7 @@ class _Backup:
         if last is None or (last.author, last.recipient) != (self._parts.me, operator):
             return None
         known = [peer for peer in history.holders if peer == self._parts.me or host.is_member(peer)]
-        online = [peer for peer in known if peer == self._parts.me or host.is_alive(peer)]
+        online = [peer for peer in known if host.is_online(peer)]
         if sources := await self._copies.confirm(last, online, online):
             self._repository.sources = sources
             try:

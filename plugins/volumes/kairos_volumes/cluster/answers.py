@@ -25,7 +25,6 @@ from kairos_volumes.cluster.tracker import Tracker
 from kairos_volumes.orders import Restore
 from kairos_volumes.places import place_of
 from kairos_volumes.restore.restores import Restores
-from kairos_volumes.topics import is_online
 
 if TYPE_CHECKING:
     from kairos_sdk.kubernetes.placement import Placement
@@ -120,7 +119,7 @@ class Answers:
         with suppress(TypeError, ValueError, LookupError):
             order = Restore.from_json(orders.read(self._host, "restore", claim))
             target = PeerId.parse(order.target)
-            is_offline = self._host.is_member(target) and not is_online(self._host, target)
+            is_offline = self._host.is_member(target) and not self._host.is_online(target)
             described = {"id": order.id, "time": order.time, "node": order.node, "is_target_offline": is_offline}
         cluster = self._host.cluster
         place = place_of(self._inventory.volumes[claim], order, cluster.generation if cluster else None)
@@ -155,7 +154,7 @@ class Answers:
         """Give a new machine the time to get its record. What it says of itself causes only the wait."""
         for _ in range(10):
             machines = self._tracker.machines
-            named = {each.node.lower() for each in machines.members.values() if is_online(self._host, each.peer)}
+            named = {each.node.lower() for each in machines.members.values() if self._host.is_online(each.peer)}
             if all(map(machines.machine_of, named & machines.nodes)):
                 return
             await asyncio.sleep(RECORD_TIME / 10)
@@ -172,7 +171,7 @@ class Answers:
         machines = self._tracker.machines
         found = set()
         for member in machines.members.values():
-            if member.role in (Role.MASTER, Role.WORKER) and member.node and is_online(self._host, member.peer):
+            if member.role in (Role.MASTER, Role.WORKER) and member.node and self._host.is_online(member.peer):
                 name = clean(member.node.lower(), 253)
                 own = [placements[each] for each in machines.nodes_of(member.peer) if each in placements]
                 if not any(each.is_ready for each in own) and machines.machine_of(name) in (None, member):
@@ -190,7 +189,7 @@ class Answers:
                 "why": placement.why[: WHY_ROOM // len(placements)],
             }
             for node, placement in placements.items()
-            if (machine := self._tracker.machines.machine_of(node)) and is_online(self._host, machine.peer)
+            if (machine := self._tracker.machines.machine_of(node)) and self._host.is_online(machine.peer)
             # A renamed machine's old Node remains for a while.
             if len(self._tracker.machines.nodes_of(machine.peer)) == 1 or node == machine.node.lower()
         ]

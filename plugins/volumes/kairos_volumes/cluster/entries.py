@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core import Finding, JobHost, Severity
 from kairos_sdk.findings import details_of
+from kairos_sdk.peers.entries import publish_entry
 from kairos_volumes.cluster.health import fitting_problems
-from kairos_volumes.topics import HEALTH, IS_SPLIT, MAX_OWNERS, OWNERS, VOLUMES, is_online, owners_topic, publish_entry
+from kairos_volumes.topics import HEALTH, IS_SPLIT, MAX_OWNERS, OWNERS, VOLUMES, owners_topic
 
 if TYPE_CHECKING:
     from kairos_volumes.cluster.summary import Summary
@@ -26,7 +27,7 @@ def has_deputy(host: JobHost, *, is_failing: bool) -> bool:
     if host.kubeconfig is None:
         return bool(others)
     entries = host.published(VOLUMES)
-    return is_failing and any(is_online(host, peer) and "version" in entries.get(peer, {}) for peer in others)
+    return is_failing and any(host.is_online(peer) and "version" in entries.get(peer, {}) for peer in others)
 
 
 def withdraw(host: JobHost) -> None:

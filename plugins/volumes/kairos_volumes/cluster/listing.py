@@ -11,12 +11,15 @@ A page starts `after` a claim, so that the deletion of an earlier one hides no v
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
-from kairos_core import Drop, KairosError, ProtocolError
+from kairos_core import Drop, PeerId, ProtocolError
 from kairos_sdk.errors import OperationError
+from kairos_sdk.peers.masters import ask_a_master
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import VOLUMES, is_online, of_master
+from kairos_volumes.topics import VOLUMES, of_master
 
 PAGE = 50
 """Volumes in one answer."""
@@ -27,24 +30,25 @@ MAX_PAGES = 400
 
 async def ask_master(parts: SharedParts, **query: object) -> dict[str, Any]:
     """Return the answer of the responsible master, or else of another one, with all volumes. Raises KairosError."""
-    cluster = parts.host.cluster
-    responsible = of_master(parts.host, VOLUMES)[0]
-    if cluster is None and not parts.host.has_automatic_roles:
+    host = parts.host
+    if host.cluster is None and not host.has_automatic_roles:
         raise OperationError("Kairos does not manage the volumes of this cluster, because automatic roles are off")
-    masters = sorted(cluster.masters if cluster else (), key=lambda peer: peer != responsible)
-    failure: KairosError = OperationError("no master is online. See: kairos status")
-    for master in (peer for peer in masters if is_online(parts.host, peer)):
-        try:
-            volumes: list[Any] = []
-            for _ in range(MAX_PAGES):
-                position = {"skip": len(volumes), "after": volumes[-1].get("claim") if volumes else ""}
-                reply = await parts.ask(master, {"request": "volumes", **position, **query})
-                if not isinstance(page := reply.get("volumes"), list) or not all(isinstance(it, dict) for it in page):
-                    raise ProtocolError(Drop.MALFORMED, "the list of volumes")
-                volumes += page
-                if not reply.get("more"):
-                    break
-            return {**reply, "volumes": volumes}
-        except KairosError as error:
-            failure = OperationError(f"the master {parts.name_of(master)} does not list the volumes: {error}")
-    raise failure
+    responsible = of_master(host, VOLUMES)[0]
+    masters = sorted(host.online_masters(), key=lambda peer: peer != responsible)
+    if not masters:
+        raise OperationError("no master is online. See: kairos status")
+    # No timeout: only the responsible master knows the progress of restores, so a faster one must not overtake it.
+    return await ask_a_master(host, partial(_read_pages, parts, query), "list the volumes", masters=masters)
+
+
+async def _read_pages(parts: SharedParts, query: Mapping[str, object], master: PeerId) -> dict[str, Any]:
+    volumes: list[Any] = []
+    for _ in range(MAX_PAGES):
+        position = {"skip": len(volumes), "after": volumes[-1].get("claim") if volumes else ""}
+        reply = await parts.ask(master, {"request": "volumes", **position, **query})
+        if not isinstance(page := reply.get("volumes"), list) or not all(isinstance(it, dict) for it in page):
+            raise ProtocolError(Drop.MALFORMED, "the list of volumes")
+        volumes += page
+        if not reply.get("more"):
+            break
+    return {**reply, "volumes": volumes}

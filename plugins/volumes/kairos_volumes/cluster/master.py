@@ -6,17 +6,18 @@ import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import EngineError, PeerId, Severity
 from kairos_sdk.kubernetes.cache import cache_of, findings_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.new_clusters import is_cluster_new, on_by_default
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.peers.messages import Message
 from kairos_volumes.cluster import outlines
 from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
 from kairos_volumes.restore.restores import Restores
+from kairos_volumes.settings import NAME
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import VOLUMES, of_master
 
@@ -26,9 +27,6 @@ if TYPE_CHECKING:
 
 REFRESH = 60.0
 """Seconds between two checks whether a backup has become late. A check reads nothing from Kubernetes."""
-
-RETRY = 3.0
-"""Seconds until a failed attempt to turn backups on is repeated."""
 
 REST = 0.1
 """Seconds between two updates, so that a burst of changes needs only a few."""
@@ -63,7 +61,7 @@ class Master:
                 tasks.create_task(self._follow_ledger())
                 self._tables = (volumes,)
                 await self._until(lambda: volumes.is_synced)
-                tasks.create_task(self._mark_if_new())
+                tasks.create_task(on_by_default(self._host, NAME, self._parts.started))
                 if self._parts.settings.storage_class and self._host.engine and self._host.engine.needs_storage_class:
                     self._parts.start("storage_class")
                 while True:
@@ -82,9 +80,7 @@ class Master:
 
     async def is_cluster_new(self) -> bool:
         """Return True if the cluster was created while this agent ran. Raises EngineError."""
-        namespace = await self.connect().get("Namespace", "", NAMESPACE) or {}
-        created = namespace.get("metadata", {}).get("creationTimestamp")
-        return bool(created) and datetime.fromisoformat(created).timestamp() >= int(self._parts.unix_started)
+        return await is_cluster_new(self.connect(), self._parts.started)
 
     async def on_volumes(self, caller: PeerId, request: Message) -> Message:
         """List the volumes for a node or a command. Raises KairosError."""
@@ -114,16 +110,6 @@ class Master:
         async for _ in self._host.changes():
             if self._tracker or self._host.published(VOLUMES):
                 self._wake()
-
-    async def _mark_if_new(self) -> None:
-        """Turn backups on if this agent has created the cluster. An older cluster waits for the operator's consent."""
-        while True:
-            with suppress(EngineError):
-                if await self.is_cluster_new():
-                    metadata = {"namespace": NAMESPACE, "name": ON_BY_DEFAULT}
-                    await self.connect().apply({"kind": "ConfigMap", "metadata": metadata})
-                return
-            await asyncio.sleep(RETRY)
 
     def _must_look(self, volumes: Table[Object]) -> bool:
         """A claim that is lost, or in a restore, has no PersistentVolume. Look for those if there has been a volume."""

@@ -25,7 +25,7 @@ from kairos_volumes.holding.spreading import Spread, Spreader, candidates
 from kairos_volumes.record import CLAIM, Record, read_peers
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.steps import Steps
-from kairos_volumes.topics import HOLDERS, VOLUMES, is_online, of_master
+from kairos_volumes.topics import HOLDERS, VOLUMES, of_master
 
 MAX_CLAIMS = 300
 """Claims in one answer. Those that would lose backups come first."""
@@ -63,7 +63,7 @@ class Handover:
         if not self._host.published(VOLUMES) and not self._host.published(HOLDERS):
             return {"state": "done", "claims": []}
         reason = ""
-        if is_online(self._host, peer):
+        if self._host.is_online(peer):
             master = of_master(self._host, VOLUMES)[0]
             request = {"request": "hand_over", "peer": str(peer), "is_trial": is_trial, "id": command}
             for director in dict.fromkeys((master or peer, peer)):
@@ -91,7 +91,7 @@ class Handover:
         [peer] = read_peers([request.get("peer")])
         if peer != self._parts.me:
             self._parts.require_master(self._parts.me)
-        if not is_online(self._host, peer):
+        if not self._host.is_online(peer):
             raise OperationError("it is offline")
         is_trial = request.get("is_trial") is True
         command = clean(request.get("id"), 16)
@@ -137,7 +137,7 @@ class Handover:
         short = set(spread.lacking())
         spread.wanted = 1
         owner = next((each.peer for each in self._host.members() if volume and str(each.peer) == volume.owner), None)
-        if spread.lacking() and owner and owner != spread.source and is_online(self._host, owner):
+        if spread.lacking() and owner and owner != spread.source and self._host.is_online(owner):
             spread.holdings = {}  # a copy on the volume's own machine is better than none
             await spreader.ask(spread, owner)
             await spreader.fill(spread, vital, is_trial=is_trial)

@@ -16,6 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from kairos_core import KairosError, PeerId
+from kairos_sdk.peers.entries import publish_entry
 from kairos_volumes.backup.copies import COPIES
 from kairos_volumes.holding.copying import Copying
 from kairos_volumes.holding.expiry import Expiry
@@ -34,7 +35,6 @@ from kairos_volumes.topics import (
     OWN_MACHINE,
     VOLUMES,
     of_master,
-    publish_entry,
 )
 
 logger = logging.getLogger(__name__)

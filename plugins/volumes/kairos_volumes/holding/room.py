@@ -21,7 +21,6 @@ from kairos_volumes.holding.retention import DAY, Series
 from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.record import Record, parse_files
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import is_online
 
 KEEP_FREE = 2_000_000_000
 """Bytes of disk that volumes leave to the backups of the datastore, in addition to the reserve for Kubernetes."""
@@ -203,7 +202,7 @@ class Room:
         """Delete the files of backups that have failed, also those from before this agent's start."""
         for upload in list(self._uploads.values()):
             is_silent = time.monotonic() - upload.touched >= GIVEN_UP
-            if upload is not running and (is_silent or not is_online(self._parts.host, upload.sender)):
+            if upload is not running and (is_silent or not self._parts.host.is_online(upload.sender)):
                 self._release(upload)
         names = await asyncio.to_thread(os.listdir, self._store.directory)
         leftovers = []

@@ -10,7 +10,7 @@ from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.text import clean
 from kairos_volumes.outside_claims import current_claims
 from kairos_volumes.record import CLAIM
-from kairos_volumes.topics import COPYING, DAMAGED, FEW, HOLDERS, OWN_MACHINE, is_node, is_online
+from kairos_volumes.topics import COPYING, DAMAGED, FEW, HOLDERS, OWN_MACHINE, is_node
 
 MAX_SHOWN = 20
 """Claims whose shortages are shown. Many claims usually have the same cause."""
@@ -62,7 +62,7 @@ def _entries(host: JobHost) -> Iterator[tuple[Member, Mapping[str, Any]]]:
     entries = host.published(HOLDERS)
     for member in host.members():
         entry = entries.get(member.peer, {})
-        if isinstance(entry.get("short"), list) and is_online(host, member.peer) and is_node(host, member.peer):
+        if isinstance(entry.get("short"), list) and host.is_online(member.peer) and is_node(host, member.peer):
             yield member, entry
 
 

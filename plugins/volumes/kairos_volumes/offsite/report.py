@@ -17,7 +17,7 @@ from kairos_core import Finding, JobHost, Metric, PeerId, Severity, safe_name
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.text import clean, format_age
 from kairos_volumes.record import CLAIM
-from kairos_volumes.topics import OFFSITE, is_node, is_online
+from kairos_volumes.topics import OFFSITE, is_node
 
 INTERVAL = 6 * 3600
 """Seconds after which the copy is checked and expired even without a new backup."""
@@ -97,7 +97,7 @@ def offsite_findings(host: JobHost) -> list[Finding]:
     peer, entry = last_run(entries, now)
     if entry.get("error"):
         # While the bucket is down, the masters take turns. A finding whose subject changed would be sent each time.
-        failing = [each for each in entries if entries[each].get("error") and is_online(host, each)]
+        failing = [each for each in entries if entries[each].get("error") and host.is_online(each)]
         peer = min(failing, default=peer)
         entry = {**entry, "error": entries[peer]["error"]}
     name = safe_name(next((each.name for each in host.members() if each.peer == peer), ""), peer)

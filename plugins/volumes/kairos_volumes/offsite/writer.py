@@ -15,6 +15,7 @@ from kairos_sdk.offsite.ownership import require_copy
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.peers.entries import publish_entry
 from kairos_volumes import orders
 from kairos_volumes.offsite.copying import Outcome, copy_volumes, network_time
 from kairos_volumes.offsite.coverage import Coverage
@@ -22,7 +23,7 @@ from kairos_volumes.offsite.report import INTERVAL, MAX_ROWS, MAX_TEXT
 from kairos_volumes.outside_claims import describe_claims
 from kairos_volumes.reports import read_reports
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import HEALTH, OFFSITE, OFFSITE_CLAIMS, is_node, is_online, of_master, publish_entry
+from kairos_volumes.topics import HEALTH, OFFSITE, OFFSITE_CLAIMS, is_node, of_master
 from kairos_volumes.volume import Report
 
 logger = logging.getLogger(__name__)
@@ -142,7 +143,7 @@ class Writer:
 
     def _is_writer(self) -> bool:
         queue = self._queue()
-        return choose_writer(queue, [peer for peer in queue if is_online(self._host, peer)]) == self._parts.me
+        return choose_writer(queue, [peer for peer in queue if self._host.is_online(peer)]) == self._parts.me
 
     def _move_to(self, position: int) -> None:
         if position != self._entry().get("position", 0):

@@ -27,7 +27,6 @@ from kairos_volumes.cluster.provisioned_claims import (
 )
 from kairos_volumes.provisioning.directories import ROOT
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import is_online
 
 logger = logging.getLogger(__name__)
 
@@ -81,7 +80,7 @@ class Provisioner:
         node = await self._api.get("Node", "", node_name)
         machine = await read_machine(self._api, node, self._members) if node else None
         try:
-            if node is None or machine is None or not is_online(self._parts.host, machine.peer):
+            if node is None or machine is None or not self._parts.host.is_online(machine.peer):
                 raise OperationError(f"the node {node_name} is not an online machine of Kairos. See: kairos status")
             await self._ask(machine, "create_directory", _volume_name(claim))
         except OperationError:  # without the annotation, the scheduler selects a node again
@@ -131,7 +130,7 @@ class Provisioner:
     async def _ask(self, machine: Member, request: str, volume: str) -> bool:
         """Return True if a machine has finished a request, and False if it still works. Raises OperationError."""
         try:
-            if not is_online(self._parts.host, machine.peer):
+            if not self._parts.host.is_online(machine.peer):
                 raise OperationError("it is offline")
             reply = await self._parts.ask(machine.peer, {"request": request, "volume": volume})
         except KairosError as error:

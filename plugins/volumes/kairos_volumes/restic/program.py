@@ -28,7 +28,6 @@ from kairos_sdk.peers.messages import Message, number
 from kairos_volumes.restic import release
 from kairos_volumes.settings import NAME
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import is_online
 
 logger = logging.getLogger(__name__)
 
@@ -130,7 +129,7 @@ class Supply:
     async def _ask_members(self, arch: str) -> None:
         host = self._parts.host
         members = sorted(host.members(), key=lambda each: each.site != host.me.site)
-        peers = [each.peer for each in members if each.peer != self._parts.me and is_online(host, each.peer)]
+        peers = [each.peer for each in members if each.peer != self._parts.me and host.is_online(each.peer)]
         for start in range(0, len(peers), AT_ONCE):
             asked = peers[start : start + AT_ONCE]
             offers = [each.get(arch) for each in await asyncio.gather(*map(self._offers, asked))]

@@ -40,7 +40,6 @@ from kairos_volumes.orders import Restore
 from kairos_volumes.record import Record
 from kairos_volumes.restore.switch import Switch, host_name_of
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import is_online
 from kairos_volumes.volume import Volume
 
 logger = logging.getLogger(__name__)
@@ -335,7 +334,7 @@ class Director:
         found = ""
         with suppress(KairosError, ValueError, TimeoutError):  # its disk may be dead, which is why it is restored
             owner = PeerId.parse(switch.owners[0])
-            if is_online(self._parts.host, owner):
+            if self._parts.host.is_online(owner):
                 async with asyncio.timeout(PATIENCE):
                     found = clean((await self._call(owner, "check", switch.order)).get("found"), 200)
         if found:
@@ -355,7 +354,7 @@ class Director:
             return successor_of(switch.corrected, f"{order.id} {orders.DONE} {replaced}")
         word = error.outcome if isinstance(error, Refused) else orders.FAILED
         wanted = successor_of(switch.corrected, f"{order.id} {word} {error}")
-        if self._is_repeated() and not is_online(self._parts.host, self._target):
+        if self._is_repeated() and not self._parts.host.is_online(self._target):
             wanted["metadata"]["annotations"][MACHINES] = with_owner(switch.corrected, order.target)
         return wanted
 
@@ -389,7 +388,7 @@ class Director:
             await asyncio.sleep(PAUSE)
         if node is not None or self._must_finish:
             return node or {}
-        if self._is_repeated() and is_online(self._parts.host, self._target):  # it registers again
+        if self._is_repeated() and self._parts.host.is_online(self._target):  # it registers again
             raise EngineError(f"Kubernetes has no Node {name}")
         raise OperationError(f"Kubernetes has no Node {name}")
 
@@ -453,7 +452,7 @@ class Director:
         if (node := await api.get("Node", "", name)) is None:
             return True
         if machine := await read_machine(api, node, self._parts.host.members()):
-            return not is_online(self._parts.host, machine.peer)
+            return not self._parts.host.is_online(machine.peer)
         conditions = node.get("status", {}).get("conditions", ())
         return not any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
 

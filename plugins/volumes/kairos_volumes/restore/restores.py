@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any
 from kairos_core import Finding, Severity
 from kairos_core.model import Command
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.peers.entries import publish_entry
 from kairos_volumes import orders
 from kairos_volumes.orders import Restore
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.topics import MAX_ENTRY, MAX_STEP, RESTORES, publish_entry
+from kairos_volumes.topics import MAX_ENTRY, MAX_STEP, RESTORES
 from kairos_volumes.volume import Volume
 
 if TYPE_CHECKING:
