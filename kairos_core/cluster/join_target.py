@@ -8,7 +8,7 @@ from kairos_core.cluster import roles
 from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import ApiServer, View
-from kairos_core.model import Address, EngineState, Join, Role
+from kairos_core.model import Address, EngineState, Join, PeerId, Role
 
 
 def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> tuple[Join | None, str]:
@@ -25,17 +25,30 @@ def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> 
     token = (local.worker_token or token) if role is Role.WORKER else token
     if token is None:
         return None, f"waiting for the join token, which {name} has not sealed to this node yet"
-    # Prefer the initialiser while it is alive, otherwise any live master. k3s balances its own load once it has joined,
+    # Prefer the initialiser while it is usable, otherwise another master. k3s balances its own load once it has joined,
     # so keep the choice while this process runs and a server known to k3s still has its address: k3s learns about moved
     # servers from that one.
-    best = min(servers, key=lambda s: (s.peer not in view.alive, s.peer != decision.init, s.peer))
+    usable = _usable(view, decision, masters)
+    best = min(servers, key=lambda s: (s.peer not in usable, s.peer != decision.init, s.peer))
     # If Kubernetes is not running yet, as after a role change, a lost server can be replaced. But a changed plan must
     # not start a Kubernetes that an administrator has stopped.
     is_up = local.engine.state in (EngineState.READY, EngineState.STOPPED) or local.joined in {
-        _url(s) for s in servers if s.peer in view.alive
+        _url(s) for s in servers if s.peer in usable
     }
     is_kept = local.joined is not None and is_up and not local.known.isdisjoint(map(_url, servers))
     return Join(local.joined if local.joined and is_kept else _url(best), token), ""
+
+
+def _usable(view: View, decision: Decision, masters: set[PeerId]) -> set[PeerId]:
+    """Return the live ones of some masters. If one is ready, omit those whose Kubernetes is stopped or has failed.
+
+    A master that is only starting counts, because another choice may restart Kubernetes on this node.
+    """
+    alive = masters & view.alive
+    if alive.isdisjoint(roles.ready_masters(view, decision)):
+        return alive
+    down = (EngineState.STOPPED, EngineState.FAILED)
+    return {peer for peer in alive if peer not in view.reports or view.reports[peer].engine not in down}
 
 
 def find_rejoin(view: View, decision: Decision, local: LocalState) -> str | None:

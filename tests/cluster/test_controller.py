@@ -6,6 +6,8 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
+import pytest
+
 from kairos_core import SecretStr
 from kairos_core.cluster.controller import TURN, Actions, DurableState, LocalState, Spec, reconcile
 from kairos_core.cluster.durable_state import ClusterTokens
@@ -132,6 +134,26 @@ def test_a_worker_keeps_using_the_api_server_that_it_joined_through() -> None:
     assert (stopped.phase, stopped.plan) == ("stopped", first.plan), "another plan would start it again"
     assert reconcile(lost, spec(), first.local, MOMENT).plan.join.server == "https://10.1.0.6:6443", "it never joined"
     assert reconcile(lost, spec(), state, MOMENT).plan.join.server == "https://10.1.0.6:6443"
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "address"),
+    [
+        ("stopped", "ready", "10.1.0.6"),
+        ("failed", "ready", "10.1.0.6"),
+        ("starting", "ready", "10.1.0.5"),
+        ("stopped", "starting", "10.1.0.5"),
+    ],
+)
+def test_a_worker_joins_through_a_ready_master_if_the_first_one_is_down(first: str, second: str, address: str) -> None:
+    servers = (ApiServer(A, "kairos-1", "10.1.0.5"), ApiServer(C, "kairos-1", "10.1.0.6"))
+    new = local(Decision("kairos-1", A, "1", (C,), 1), join_token=JoinToken(SecretStr("K10")))
+    joining = reconcile(view(B, servers=servers), spec(), new, MOMENT)
+    later = view(B, servers=servers, reports={A: Report(engine=first), C: Report(engine=second)})
+    for state in (new, joining.local):
+        assert reconcile(later, spec(), state, MOMENT).plan.join.server == f"https://{address}:6443"
+    joined = replace(joining.local, engine=EngineStatus(EngineState.READY))
+    assert reconcile(later, spec(), joined, MOMENT).plan == joining.plan
 
 
 def joined_through(server: str, *servers: ApiServer) -> str:
