@@ -3,10 +3,9 @@
 from dataclasses import replace
 from itertools import count
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-
-import pytest
 
 from kairos_core import SecretStr
 from kairos_core.cluster.controller import TURN, Actions, DurableState, LocalState, Spec, reconcile

@@ -14,7 +14,7 @@ from kairos_core import APPLIED_SETTINGS, ClusterObjects, EngineError, EngineSta
 from kairos_fleet.definition.master_settings import MasterSettings, public
 from kairos_fleet.definition.record import SETTINGS, Definition
 from kairos_fleet.rollout.driver import Rollouts
-from kairos_fleet.rollout.state import MAX_REASON
+from kairos_fleet.rollout.state import shorten
 
 logger = logging.getLogger(__name__)
 
@@ -110,7 +110,7 @@ class Observer:
             key = self._settings_key()
             target = self._definition().settings
             if host.cluster is not None:
-                problem = (await action.difference(target))[:MAX_REASON]
+                problem = shorten(await action.difference(target))
                 self._settings = {"settings": target.get("sha256", ""), "settings_problem": problem} if problem else {}
                 changed()
             with suppress(TimeoutError):

@@ -13,7 +13,7 @@ from enum import StrEnum
 from kairos_core import PeerId
 from kairos_fleet.rollout import lock
 from kairos_fleet.rollout.order import Mode, Order
-from kairos_fleet.rollout.state import MAX_REASON, Phase, Progress, State, Step, Turn
+from kairos_fleet.rollout.state import MAX_REASON, Phase, Progress, State, Step, Turn, shorten
 from kairos_fleet.rollout.view import (
     View,
     current_turn,
@@ -138,7 +138,7 @@ def finish(state: State, task: Task, error: str = "", need: Need = Need.NOTHING)
 def _cordon_remains(state: State, turn: Turn, error: str) -> State:
     """Record that uncordoning has failed, and halt the turn's rollout. `View.has_cordons` causes another try."""
     rollout = turn.id or (state.cordon.id if state.cordon else "")
-    state = replace(state, cordon=Progress(rollout, 0, Step.FAILED, error[:MAX_REASON]))
+    state = replace(state, cordon=Progress(rollout, 0, Step.FAILED, shorten(error)))
     return _halted(state, turn, error) if turn.id else state
 
 
@@ -150,7 +150,7 @@ def unsaved(view: View, before: State, wanted: State, error: str) -> State:
     A change that has begun is not marked as failed. A master halts all rollouts, because every turn needs its lock.
     """
     failed = {
-        kind: replace(each, step=Step.FAILED, reason=error[:MAX_REASON])
+        kind: replace(each, step=Step.FAILED, reason=shorten(error))
         for kind, each in wanted.progress.items()
         if each != before.progress.get(kind) and not (before.active and before.active.kind == kind)
     }
@@ -164,10 +164,10 @@ def unsaved(view: View, before: State, wanted: State, error: str) -> State:
 def _after(progress: Progress, work: Work, error: str, need: Need) -> Progress:
     if work is Work.REVERT:
         outcome = f"Going back failed: {error}" if error else "The machine has gone back"
-        return replace(progress, step=Step.FAILED, reason=f"{progress.reason.rstrip('.')}. {outcome}"[:MAX_REASON])
+        return replace(progress, step=Step.FAILED, reason=shorten(f"{progress.reason.rstrip('.')}. {outcome}"))
     if error:
         step = Step.REVERTING if work is Work.APPLY else Step.FAILED
-        return replace(progress, step=step, reason=error[: MAX_REASON // 2])
+        return replace(progress, step=step, reason=shorten(error, MAX_REASON // 2))
     step = Step.DONE if work is Work.APPLY or need is Need.NOTHING else Step.PREPARED
     return replace(progress, step=step, needs_drain=need is Need.DRAIN)
 
@@ -298,5 +298,5 @@ def _halted(state: State, order: Order | Turn, reason: str) -> State:
     known = state.halts.get(order.kind)
     if not reason or (known is not None and known.is_for(order)):
         return state
-    halt = Progress(order.id, order.attempt, Step.FAILED, reason[:MAX_REASON])
+    halt = Progress(order.id, order.attempt, Step.FAILED, shorten(reason))
     return replace(state, halts={**state.halts, order.kind: halt})

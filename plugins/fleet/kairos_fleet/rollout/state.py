@@ -28,6 +28,14 @@ REASON_BYTES = 2400
 """Bytes that all reasons of a state share. The largest turn takes two thirds of a ledger entry."""
 
 
+def shorten(reason: str, limit: int = MAX_REASON) -> str:
+    """Leave out the middle of a reason that is too long. Its start has the cause, and its end the advice."""
+    if len(reason) <= limit:
+        return reason
+    end = f" ... {reason[-(limit // 3) :]}"
+    return reason[: limit - len(end)] + end
+
+
 class Step(StrEnum):
     """A machine's progress in a rollout. Before APPLYING, nothing that runs on the machine has changed."""
 

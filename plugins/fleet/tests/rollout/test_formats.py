@@ -18,6 +18,7 @@ from kairos_fleet.rollout.state import (
     Turn,
     decode,
     encode,
+    shorten,
 )
 from kairos_fleet.rollout.summary import Status, summarize
 from kairos_fleet.rollout.view import View
@@ -116,3 +117,11 @@ def test_only_a_worker_gets_a_turn_while_a_skipped_master_is_offline(machine, ha
     state = State(progress={"restart": Progress(ORDER.id, 1, Step.PREPARED)}, ticket=1, highest=1, is_ready=True)
     view = replace(view_of(order, state), me=MASTER, masters=frozenset({MASTER, absent}), is_ready=True)
     assert (rules.decide(view, state).turn is not None) == has_turn
+
+
+def test_a_long_reason_keeps_its_cause_and_its_advice():
+    reason = shorten(f"p2p.new is an unknown key; p2p accepts {'key, ' * 200}vpn. Run: kairos apply --unset KEY")
+    assert len(reason) == MAX_REASON
+    assert reason.startswith("p2p.new is an unknown key")
+    assert reason.endswith("Run: kairos apply --unset KEY")
+    assert shorten(reason) == reason
