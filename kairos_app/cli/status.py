@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -15,7 +16,6 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
 from kairos_app.cli.output import print_colored, print_result
 from kairos_app.cli.status_text import Document, format_machine, format_status, format_verbose_status, machines_of
-from kairos_app.cli.sudo import print_path_note
 from kairos_core.cluster.machine_names import unknown_name_message
 from kairos_core.errors import ControlError
 
@@ -58,7 +58,9 @@ def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = No
     if not watch:
         text = read()
         print_colored(text)
-        if not as_json:
+        if sys.stderr.isatty() and not as_json:
+            from kairos_app.cli.sudo import print_path_note
+
             print_path_note(text)
         return
     with suppress(KeyboardInterrupt):  # Ctrl-C ends --watch
