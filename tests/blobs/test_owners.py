@@ -147,7 +147,9 @@ async def test_simultaneous_downloads_share_the_speed(nodes):
 
 async def test_the_example_in_the_manual_copies_a_file(nodes):
     example, manual = {}, Path(__file__).parents[2] / "docs/reference/services.md"
-    exec(re.findall(r"```python\n(.*?)```", manual.read_text(), re.DOTALL)[0], example)
+    blocks = re.findall(r"```python\n(.*?)```", manual.read_text(), re.DOTALL)
+    [code] = [each for each in blocks if "class Photos(" in each]
+    exec(code, example)
     (one, two, _), source, target = nodes, example["Photos"](), example["Photos"]()
     one.jobs["photos"], one.services["photos"] = source, partial(example["PhotoService"]().serve, host=one)
     async with running(source, one), running(target, two):

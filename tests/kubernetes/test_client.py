@@ -131,7 +131,9 @@ async def test_a_watch_resumes_and_lists_again_after_410_gone_or_a_restart(scrip
 
 async def test_the_example_in_the_manual_writes_the_names_of_the_ingresses(scripted, monkeypatch):
     example, written, is_written = {}, [], asyncio.Event()
-    exec(re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1], example)
+    blocks = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
+    [code] = [each for each in blocks if "class IngressNames(" in each]
+    exec(code, example)
 
     async def apply(_, wanted):
         written.append(wanted["data"])
