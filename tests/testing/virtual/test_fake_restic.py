@@ -8,8 +8,6 @@ from kairos_testing.virtual.restic import Directory, back_up
 from kairos_testing.virtual.restic_format import Repository, WrongPassword, create
 from kairos_testing.volumes import fetch_restic
 
-pytestmark = pytest.mark.integration
-
 PASSWORD = "a password"
 
 
