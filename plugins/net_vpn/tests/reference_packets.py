@@ -25,10 +25,9 @@ PORTS = b"\x30\x39\x14\x51"
 
 
 def reference_sum(data: bytes) -> int:
-    """Add 16-bit words as RFC 1071 says, one by one."""
-    total = 0
-    for at in range(0, len(data), 2):
-        total += int.from_bytes(data[at : at + 2].ljust(2, b"\0"))
+    """Add 16-bit words, and then their carries (RFC 1071, 4.1)."""
+    total = (sum(data[0::2]) << 8) + sum(data[1::2])
+    while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)
     return total
 

@@ -180,9 +180,10 @@ def flood(node: Any, count: int = 300) -> None:
     """Send initiations from unknown hosts with a valid mac1, to put the node under load."""
     from kairos_net_vpn.wireguard.noise import RemoteKeys
 
+    keys = RemoteKeys(node.wire.nodes[-1].local, node.local.public)
     for number in range(count):
         head = spec.INITIATION.to_bytes(4, "little") + number.to_bytes(4, "little") + bytes(108)
-        initiation = RemoteKeys(node.wire.nodes[-1].local, node.local.public).with_macs(head)
+        initiation = keys.with_macs(head)
         node.tunnel.receive(initiation, (f"203.0.113.{number % 250}", number + 1), node.wire.now)
         node.tunnel.take_outbox()
 

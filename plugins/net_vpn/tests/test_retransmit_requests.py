@@ -180,7 +180,7 @@ def test_retransmission_recovers_nearly_all_randomly_lost_data_without_duplicate
     line.rest(2.0)
     got: Counter[int] = Counter()
     for frame in line.frames:  # a packet may come in parts
-        assert len(set(frame[HEADERS:])) == 1
+        assert frame.count(frame[-1], HEADERS) == len(frame) - HEADERS > 0
         got[frame[-1]] += len(frame) - HEADERS
     assert max(got.values()) == LENGTH, "none comes twice"
     assert got.total() >= 0.97 * LENGTH * len(frames), "without retransmits much more is lost"
