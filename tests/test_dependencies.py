@@ -6,11 +6,13 @@ import ast
 import re
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
+
+from tests.outlines import outline_of
 
 ROOT = Path(__file__).parents[1]
 PROJECTS = [ROOT / "pyproject.toml", ROOT / "testing/pyproject.toml", *sorted(ROOT.glob("plugins/*/pyproject.toml"))]
@@ -50,18 +52,23 @@ def modules(package: Path) -> Iterator[str]:
     for path in package.rglob("*.py"):
         yield from re.findall(r'import_module\(f?"(\w+)\.', path.read_text())  # lazy imports of a submodule
         yield from re.findall(r'import_parts\("(\w+)"', path.read_text())
-        for node in ast.walk(ast.parse(path.read_text())):
+        for node in outline_of(path).imports:
             if isinstance(node, ast.Import):
                 yield from (alias.name.partition(".")[0] for alias in node.names)
-            elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+            elif node.module and not node.level:
                 yield node.module.partition(".")[0]
 
 
-def imported(project: Path) -> set[str]:
+@pytest.fixture(scope="module")
+def offered() -> Mapping[str, list[str]]:
+    """Return the installed distributions that offer each top-level module."""
+    return packages_distributions()
+
+
+def imported(project: Path, offered: Mapping[str, list[str]]) -> set[str]:
     """Return the distributions that a project imports, except its own packages and the standard library."""
     packages = tomllib.loads(project.read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
     used = {module for package in packages for module in modules(project.parent / package)}
-    offered = packages_distributions()
     names = {
         normal(name)
         for module in used - {*packages, *sys.stdlib_module_names}
@@ -71,8 +78,8 @@ def imported(project: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("project", PROJECTS, ids=name_of)
-def test_declared_dependencies_match_the_imports(project: Path) -> None:
-    needed = imported(project) - OPTIONAL.get(name_of(project), set())
+def test_declared_dependencies_match_the_imports(project: Path, offered: Mapping[str, list[str]]) -> None:
+    needed = imported(project, offered) - OPTIONAL.get(name_of(project), set())
     assert needed - declared(project) == set(), f"{project}: imported, and not declared"
     assert declared(project) - needed - PROGRAMS == set(), f"{project}: declared, and not imported"
 

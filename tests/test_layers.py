@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import kairos_core
+from tests.outlines import outline_of
 
 ROOT = Path(__file__).parent.parent
 CORE = sorted(path for name in ("kairos_core", "kairos_sdk", "kairos_app") for path in (ROOT / name).rglob("*.py"))
@@ -24,6 +25,8 @@ PACKAGES = [path.parent for path in (*CORE, *KIT, *PLUGINS) if path.match("kairo
 """The top package of each distribution."""
 PLUGIN_PACKAGES = sorted({path.parent for path in PLUGINS})
 """Each package of each plugin, at any depth."""
+PLUGIN_NAMES = {path.relative_to(ROOT).parts[2] for path in PLUGINS}
+"""The name of each plugin's top package."""
 PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
 LAYERS = {
@@ -85,10 +88,10 @@ def imports(path: Path) -> Sequence[tuple[str, int]]:
 
 
 def _imports(path: Path) -> Iterator[tuple[str, int]]:
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in outline_of(path).imports:
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
+        else:
             # `from kairos_core import cluster` names a module too.
             yield from ((f"{_whole_name(node, path)}.{alias.name}", node.lineno) for alias in node.names)
 
@@ -220,7 +223,7 @@ def test_modules_declared_free_of_io_use_no_clock_file_or_socket(path: Path) -> 
 
 @pytest.mark.parametrize("path", [*CORE, *KIT], ids=relative)
 def test_the_core_and_the_test_kit_import_no_plugin(path: Path) -> None:
-    packages = {plugin.relative_to(ROOT).parts[2] for plugin in PLUGINS}
+    packages = set(PLUGIN_NAMES)
     if relative(path) == "testing/kairos_testing/demo/k3s_download.py":  # `kairos demo --engine k3s` needs that plugin
         packages.remove("kairos_engine_k3s")
     for name, line in imports(path):
@@ -264,7 +267,7 @@ def test_no_module_has_a_generic_name() -> None:
 
 def test_every_module_has_a_docstring() -> None:
     paths = (*CORE, *KIT, *PLUGINS)
-    assert [relative(path) for path in paths if not ast.get_docstring(ast.parse(path.read_text()))] == []
+    assert [relative(path) for path in paths if not outline_of(path).docstring] == []
 
 
 @pytest.mark.parametrize("package", PACKAGES, ids=relative)
