@@ -13,6 +13,7 @@ from kairos_core.node import dialer, session
 from kairos_core.node.dialer import SyncRequest
 from kairos_core.runtime import sessions as sessions_module
 from kairos_core.runtime.clock import SystemClock
+from tests.virtual_clock import virtual_clock
 
 HELLO = encode_message(Hello(7373, int(time.time() * 1000)))
 
@@ -118,12 +119,13 @@ async def test_the_number_of_outgoing_sessions_is_limited(world, monkeypatch):
         raise TransportError("nobody is there")
 
     one.transport.connect = slow
-    for number in range(3 * sessions_module.MAX_DIALS):
-        one.sessions.found(Address(f"10.0.0.{number}", 1))
-    await world.until(lambda: len(under_way) == sessions_module.MAX_DIALS)
-    release.set()
-    await world.until(lambda: not one.sessions._dialer._dialling)
-    assert most == sessions_module.MAX_DIALS
+    with virtual_clock():
+        for number in range(3 * sessions_module.MAX_DIALS):
+            one.sessions.found(Address(f"10.0.0.{number}", 1))
+        await world.until(lambda: len(under_way) == sessions_module.MAX_DIALS)
+        release.set()
+        await world.until(lambda: not one.sessions._dialer._dialling)
+        assert most == sessions_module.MAX_DIALS
 
 
 async def test_a_finished_session_frees_its_slot_for_the_next_one(world, monkeypatch):
@@ -209,12 +211,13 @@ async def test_forged_discovery_announcements_use_bounded_memory(world, monkeypa
     monkeypatch.setattr(dialer, "MAX_WAITING", 4)
     monkeypatch.setattr(dialer, "MAX_REMEMBERED", 8)
     one = await world.peer("one")
-    for turn in range(5):
-        for number in range(6):
-            one.sessions.found(Address(f"10.0.{turn}.{number}", 1))
-        await world.until(lambda: not one.sessions._dialer._dialling)
-    assert one.drops == {"too_many_sessions": 10}
-    assert len(one.sessions._dialer._not_before) == 8
+    with virtual_clock():
+        for turn in range(5):
+            for number in range(6):
+                one.sessions.found(Address(f"10.0.{turn}.{number}", 1))
+            await world.until(lambda: not one.sessions._dialer._dialling)
+        assert one.drops == {"too_many_sessions": 10}
+        assert len(one.sessions._dialer._not_before) == 8
 
 
 @pytest.mark.parametrize("lives", [False, True])
