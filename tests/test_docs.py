@@ -36,6 +36,7 @@ from kairos_core.registry.registry import load_plugins
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
+SECTIONS = load_plugins().sections()
 PAGES = sorted(
     page for page in ROOT.rglob("*.md") if not any(part.startswith(".") for part in page.relative_to(ROOT).parts)
 )
@@ -245,7 +246,7 @@ def test_every_documented_configuration_is_valid_and_gives_no_warning(fence: Fen
     assert isinstance(document, dict), f"{fence} is no configuration"
     # A page that shows a single block assumes that a token is set too.
     documents = [("the token", f"p2p: {{network_token: {TOKEN}}}"), (str(fence), text)]
-    assert parse_config(documents, load_plugins().sections()).warnings == ()
+    assert parse_config(documents, SECTIONS).warnings == ()
 
 
 def test_every_configuration_key_named_in_the_prose_exists() -> None:
@@ -267,7 +268,7 @@ def _documented_keys() -> set[str]:
                 walk(each, here)
 
     walk(import_module("kairos_core.config.sections").CloudConfig, "")
-    for section, model in load_plugins().sections().items():
+    for section, model in SECTIONS.items():
         paths.add(section)
         walk(model, section)
     environment = {f"p2p.vpn.env.{name}" for name in ("ADDRESS", "DHCP", "ROUTER")}

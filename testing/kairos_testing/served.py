@@ -8,11 +8,16 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from functools import lru_cache
+from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from typing import Any
 
 from kairos_app.api.agent_address import Endpoint
+from kairos_app.api.app import route_table
 from kairos_app.api.server import Listen, Served, serving
+from kairos_core.registry.loader import GROUP
+from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_testing.control import FakeControl
 
 
@@ -94,12 +99,13 @@ def served_node(directory: Path) -> Iterator[ServedNode]:
     """Serve a new `FakeControl`, with the routes of all installed plugins, in a thread until the context exits."""
     listen = Listen(directory / "run" / "api.sock", ("127.0.0.1", 0), directory / "run" / "api.token")
     control = FakeControl()
+    routes = route_table(_plugins(tuple(entry_points(group=GROUP))))
     ready = threading.Event()
     stop = threading.Event()
     outcome: list[Served | BaseException] = []
 
     async def serve() -> None:
-        async with serving(control, listen) as served:
+        async with serving(control, listen, routes) as served:
             outcome.append(served)
             ready.set()
             await asyncio.to_thread(stop.wait)
@@ -123,3 +129,9 @@ def served_node(directory: Path) -> Iterator[ServedNode]:
         thread.join()
     if isinstance(outcome[-1], BaseException):
         raise outcome[-1]
+
+
+@lru_cache(maxsize=1)
+def _plugins(installed: tuple[EntryPoint, ...]) -> PluginRegistry:
+    """Load the plugins again only if a test has installed or removed one. Loading takes longer than most tests."""
+    return load_plugins(found=installed)
