@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from kairos_core import Member, PeerId
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.applications import follow_applications
 from kairos_sdk.kubernetes.cache import cache_of
 from kairos_sdk.kubernetes.machines import NodeMachines
@@ -31,9 +32,10 @@ MANUAL = Path(__file__).parents[2] / "docs/reference/services.md"
 
 
 @pytest.fixture
-def cluster(tmp_path, monkeypatch):
+async def cluster(tmp_path, monkeypatch):
     with fake_cluster(tmp_path, monkeypatch) as found:
-        yield found
+        async with keep_connections():
+            yield found
 
 
 async def view_of(cluster, *items):

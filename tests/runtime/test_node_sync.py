@@ -11,6 +11,7 @@ from kairos_core.cluster.paxos import Continuation, Decision
 from kairos_core.cluster.view import Departure, NodeEntry, OrderedState, RemovalStatus, Replacement, Report, View
 from kairos_core.crypto.identity import Identity
 from kairos_core.kubernetes import node_pods
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_core.kubernetes.node_records import NodeRecords
 from kairos_core.runtime import node_sync
 from kairos_core.runtime.node_sync import MAX_AGE, NodeSync, sweep_start
@@ -96,14 +97,15 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path, monkeypatch):
+async def cluster(tmp_path, monkeypatch):
     store, silent = Store(tmp_path / "state.json", shared=False), set()
     listed, create = store.nodes, Api.__init__
     monkeypatch.setattr(node_pods, "SETTLE", 0)
     monkeypatch.setattr(store, "nodes", lambda grace: [(n, node, n not in silent) for n, node, _ in listed(grace)])
     monkeypatch.setattr(Api, "__init__", lambda self, _, *rest, **more: create(self, store, *rest, **more))
     with api_server(tmp_path) as kubeconfig:
-        yield Cluster(kubeconfig, store, silent)
+        async with keep_connections():
+            yield Cluster(kubeconfig, store, silent)
 
 
 async def test_a_new_unknown_worker_is_deleted_only_after_two_consecutive_checks(cluster):

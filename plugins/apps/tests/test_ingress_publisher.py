@@ -20,6 +20,7 @@ from kairos_apps.job import AppsJob, PrivatePortsJob
 from kairos_apps.listing import applications, responsible_master
 
 from kairos_core import ClusterInfo, Identity, Member, PeerId, SecretStr
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost, check_job, running
 from kairos_testing.k3s.in_process import api_server
@@ -109,7 +110,7 @@ def no_probes(monkeypatch):
 async def master(tmp_path):
     with api_server(tmp_path) as kubeconfig:
         host = Master(tmp_path, kubeconfig)
-        async with running(host.apps, host):
+        async with keep_connections(), running(host.apps, host):
             yield host
 
 

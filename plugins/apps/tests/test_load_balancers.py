@@ -16,6 +16,7 @@ from kairos_apps.port_holders import MAX_PORTS, Request, decide
 
 from kairos_core import EngineError, Member, PeerId, SecretStr
 from kairos_core.interfaces.job import ReservedPort
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.k3s.in_process import api_server
@@ -151,7 +152,8 @@ async def cluster(tmp_path, monkeypatch):
         monkeypatch.setattr(KubernetesClient, "_request", request)
         proxy = item("ConfigMap", "kube-system/kube-proxy", data={"config.conf": 'ipvs:\n  scheduler: ""\nmode: \n'})
         await made.create(item("Namespace", "shop"), item("Namespace", "team"), proxy)
-        yield made
+        async with keep_connections():
+            yield made
 
 
 @pytest.fixture

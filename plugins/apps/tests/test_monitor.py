@@ -13,6 +13,7 @@ from kairos_apps.report_requests import read_reports
 from kairos_core import ClusterInfo, Member, PeerId, Severity
 from kairos_core.cluster.node_sync import Record
 from kairos_core.interfaces.job import Activity, ActivityState, Job
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_core.kubernetes.node_records import NodeRecords
 from kairos_testing.jobs import FakeJobHost, running
 from kairos_testing.kubernetes.ingress import ingress_object
@@ -74,7 +75,7 @@ async def cluster(tmp_path, monkeypatch):
         host.jobs["apps"] = AppsJob()
         cluster.add_node("node-1")
         cluster.add_node("node-2")
-        async with running(host.jobs["apps"], host):
+        async with keep_connections(), running(host.jobs["apps"], host):
             yield cluster
 
 

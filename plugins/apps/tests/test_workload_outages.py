@@ -8,6 +8,7 @@ from kairos_apps.job import AppsJob
 
 from kairos_core import ClusterInfo
 from kairos_core.interfaces.job import Activity, Job
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_testing.jobs import running
 from kairos_testing.kubernetes.ingress import ingress_object
 from tests.kubernetes.application_objects import (
@@ -38,7 +39,7 @@ async def cluster(tmp_path, monkeypatch):
         host.cluster = ClusterInfo(id="c", generation=0, masters=frozenset({host.me.peer}))
         host.jobs["apps"] = AppsJob()
         cluster.add_node("node-1")
-        async with running(host.jobs["apps"], host):
+        async with keep_connections(), running(host.jobs["apps"], host):
             yield cluster
 
 

@@ -13,6 +13,7 @@ from kairos_failover.spreader import DEPLOYMENT, Spreader, outline_of
 from kairos_failover.spreading import LASTING, MAX_ATTEMPTS, RECORD, has_state, is_count_ours
 
 from kairos_core import ClusterInfo, EngineError, Member, PeerId, SecretStr
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.k3s.in_process import api_server
@@ -99,7 +100,8 @@ async def cluster(tmp_path, monkeypatch):
         host.kubeconfig = SecretStr(kubeconfig)
         made = Cluster(host, KubernetesClient(kubeconfig, "test"))
         monkeypatch.setattr(spreader, "time", SimpleNamespace(monotonic=lambda: made.now))
-        yield made
+        async with keep_connections():
+            yield made
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ from kairos_images.unpullable import Served, Unpullable
 from kairos_images.uses import MAX_USERS, User, Users, Workload
 
 from kairos_core import ClusterInfo, KairosError, Member, PeerId, ProtocolError, SecretStr
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_core.ledger.entry import MAX_VALUE, pack
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.kubernetes.client import KubernetesClient
@@ -106,7 +107,7 @@ async def master(tmp_path, monkeypatch):
         master = Master(tmp_path / "state")
         master.kubeconfig = SecretStr(kubeconfig)
         master.api = KubernetesClient(kubeconfig, "test")
-        async with running(master.jobs[NAME], master):
+        async with keep_connections(), running(master.jobs[NAME], master):
             yield master
 
 

@@ -11,6 +11,7 @@ from kairos_shares import Shares, convergence, job, sync
 from kairos_shares.manifests import OWNER
 
 from kairos_core import ClusterObjects, Member, PeerId, Role, SecretStr, Severity
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost, check_job, running
 from kairos_testing.k3s.in_process import api_server
@@ -44,9 +45,10 @@ async def settle(*masters: Master) -> str:
 
 
 @pytest.fixture
-def home(tmp_path):
+async def home(tmp_path):
     with api_server(tmp_path / "home") as kubeconfig:
-        yield Master(tmp_path / "home", 5, "home", kubeconfig)
+        async with keep_connections():
+            yield Master(tmp_path / "home", 5, "home", kubeconfig)
 
 
 @pytest.fixture

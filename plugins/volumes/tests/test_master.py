@@ -19,6 +19,7 @@ from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.topics import HEALTH, REPORTS, VOLUMES, of_master, report_key
 
 from kairos_core import ApiServerUnavailableError, ClusterInfo, EngineError, Member, PeerId, Role
+from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes import applications, cache
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.volumes import claim_object, volume_object
@@ -92,7 +93,8 @@ async def world(tmp_path, monkeypatch):
         cluster.add_node("node-2")
         found = World(cluster)
         await found.record_nodes()
-        yield found
+        async with keep_connections():
+            yield found
         for task in found.tasks:
             task.cancel()
         await asyncio.gather(*found.tasks, return_exceptions=True)
