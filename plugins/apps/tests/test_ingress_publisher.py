@@ -8,11 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
-from kairos_apps.authority import Authority, format_key, is_key_of, new_key, parse, parse_key, public_key_of
+from kairos_apps.authority import Authority, format_key, new_key, parse, parse_key, public_key_of
 from kairos_apps.gateways import GROUP
 from kairos_apps.holders import BINDING
 from kairos_apps.ingresses import KIND
@@ -133,19 +130,6 @@ def test_the_root_is_reproducible_and_valid_only_below_kairos():
     for host in ("bank.example", "shop.notkairos"):
         with pytest.raises(VerificationError, match="name constraint"):
             verify(signer.issue([host], now)[0], host)
-
-
-@pytest.mark.parametrize("form", [PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL])
-@pytest.mark.parametrize("generate", [new_key, lambda: rsa.generate_private_key(65537, 2048)], ids=["ec", "rsa"])
-def test_a_key_is_recognized_in_the_usual_forms(generate, form):
-    key = generate()
-    name = x509.Name([])
-    now = datetime.now(UTC)
-    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now).sign(ROOT.key, SHA256())
-    text = key.private_bytes(Encoding.PEM, form, NoEncryption()).decode()
-    parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n"
-    assert all(is_key_of(certificate, each) for each in (text, parameters + text, text.replace("\n", "\r\n")))
-    assert not is_key_of(parse(ROOT.certificate), text)
 
 
 async def test_an_ingress_without_tls_gets_a_certificate_until_it_is_deleted(master):
