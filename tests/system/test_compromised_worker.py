@@ -68,10 +68,18 @@ async def is_refused(agent: Agent, *command: str) -> bool:
     return (await agent.machine.run("kairos", *command, check=False)).code == 1
 
 
-async def test_a_worker_has_neither_the_server_token_nor_the_kubeconfig(lab: Lab) -> None:
+@pytest.mark.timeout(300)
+async def test_a_worker_has_no_secret_of_the_masters_and_cannot_change_the_cluster(lab: Lab) -> None:
     network = Network.new(3, 1)
-    worker, *masters = await cluster(lab, network)
-    await until([worker, *masters], agree, FORMED, "each has all that was sealed")
+    agents = await cluster(lab, network)
+    await it_has_neither_the_server_token_nor_the_kubeconfig(agents, network)
+    await it_cannot_start_a_new_cluster_generation(agents)
+    await it_cannot_promote_itself_to_master(agents, network)
+
+
+async def it_has_neither_the_server_token_nor_the_kubeconfig(agents: list[Agent], network: Network) -> None:
+    worker, *masters = agents
+    await until(agents, agree, FORMED, "each has all that was sealed")
 
     # The password is what follows the last colon: K10<hash>::server:<password>.
     tokens = [agent.machine.path("/var/lib/rancher/k3s/server/token").read_text().strip() for agent in masters]
@@ -88,9 +96,8 @@ async def test_a_worker_has_neither_the_server_token_nor_the_kubeconfig(lab: Lab
     assert await is_refused(worker, "get-kubeconfig")
 
 
-async def test_a_worker_cannot_promote_itself_to_master(lab: Lab) -> None:
-    network = Network.new(3, 1)
-    agents = worker, master, _ = await cluster(lab, network)
+async def it_cannot_promote_itself_to_master(agents: list[Agent], network: Network) -> None:
+    worker, master, _ = agents
     before = await roles(agents)
     assert await is_refused(worker, "role", "set", worker.name, "master/ha")
     assert await is_refused(worker, "role", "set", master.name, "none")
@@ -102,8 +109,7 @@ async def test_a_worker_cannot_promote_itself_to_master(lab: Lab) -> None:
     assert await roles(agents) == before
 
 
-async def test_a_worker_cannot_start_a_new_cluster_generation(lab: Lab) -> None:
-    agents = await cluster(lab, Network.new(3, 1))
+async def it_cannot_start_a_new_cluster_generation(agents: list[Agent]) -> None:
     before = await roles(agents)
     assert await is_refused(agents[0], "cluster", "new-generation", "--yes", "--force")
     await asyncio.sleep(3)
