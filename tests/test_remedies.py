@@ -61,6 +61,12 @@ def definitions_in(tree: ast.Module) -> dict[str, list[ast.AST]]:
     return found
 
 
+def constants_in(text: str) -> dict[str, list[ast.AST]]:
+    """Return the constants that other modules can import from a module."""
+    assignments = [node for node in ast.parse(text).body if isinstance(node, ast.Assign | ast.AnnAssign)]
+    return {name: nodes for name, nodes in definitions_in(ast.Module(assignments, [])).items() if name.isupper()}
+
+
 def marked_commands() -> Iterator[str]:
     """Yield the arguments of the marker `remedy`. It reads the source, because a run may collect only this file."""
     for path in ROOT.glob("tests/system/**/test_*.py"):
@@ -69,8 +75,9 @@ def marked_commands() -> Iterator[str]:
 
 
 def test_every_command_that_doctor_suggests_is_listed_as_tested_or_exempt() -> None:
-    trees = {path: ast.parse(path.read_text()) for path in SOURCES}
-    constants = {name: nodes for t in trees.values() for name, nodes in definitions_in(t).items() if name.isupper()}
+    texts = {path: path.read_text() for path in SOURCES}
+    constants = {name: nodes for text in texts.values() for name, nodes in constants_in(text).items()}
+    trees = {path: ast.parse(text) for path, text in texts.items() if any(name in text for name in REMEDY_ARGUMENT)}
     known = {*marked_commands(), *ONLY_SHOW, *CANNOT_RUN}
     found = {
         command: str(path.relative_to(ROOT))
