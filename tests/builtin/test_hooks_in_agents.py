@@ -79,6 +79,7 @@ def start(stack, directory, name, p2p, api):
     raise AssertionError(f"{name} has exited")
 
 
+@pytest.mark.smoke("third-party plugins", "edgevpn_api")
 @pytest.mark.system
 def test_an_agent_runs_a_third_party_plugin_with_built_in_plugins_disabled(install, tmp_path):
     install("acme-greeter", PLUGIN)

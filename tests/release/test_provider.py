@@ -48,6 +48,15 @@ def unpack_bundle(archive: Path, directory: Path) -> None:
             subprocess.run(["tar", "-xz", "-C", directory], input=bundle.extractfile(layer).read(), check=True)
 
 
+async def install_bundle(lab: Lab, archive: Path, directory: Path) -> None:
+    unpack_bundle(archive, directory)
+    install_fake_k3s(lab.programs)
+    (lab.programs / "kairos-agent").write_text(FAKE_KAIROS_AGENT)
+    (lab.programs / "kairos-agent").chmod(0o755)
+    for machine in lab.machines:
+        await machine.run("env", f"--chdir={directory}", "./run.sh", timeout=300)
+
+
 async def send_event(machine: Machine, event: str, payload: dict) -> dict:
     """Call the provider by go-pluggable's protocol: wait until both pipes close, and parse all of the output."""
     request = {"name": event, "data": json.dumps(payload), "file": ""}
@@ -85,17 +94,27 @@ async def agent_pid(machine: Machine) -> str:
     return (await machine.run("systemctl", "show", "--property=MainPID", "kairos")).stdout
 
 
+@pytest.mark.smoke("os_provider")
+async def test_the_provider_starts_kubernetes_between_the_stages_of_a_first_boot(archive: Path, tmp_path: Path) -> None:
+    async with Lab(1, systemd=True) as lab:
+        await install_bundle(lab, archive, tmp_path)
+        [machine] = lab.machines
+        response = await boot(machine, EXAMPLE.replace("TOKEN", Network.new(1).token) + " minimum_nodes: 1\n")
+        assert "started the agent" in response["state"]
+        await ready_cluster(lab)
+        assert await stages(machine, 3) == [
+            "kairos-agent.bootstrap stopped",
+            "provider-kairos.bootstrap.before.master stopped",
+            "provider-kairos.bootstrap.after.master running",
+        ]
+
+
 @pytest.mark.thorough
 async def test_the_providers_cluster_survives_a_reboot_that_resets_the_etc_directory(
     archive: Path, tmp_path: Path
 ) -> None:
-    unpack_bundle(archive, tmp_path)
     async with Lab(2, systemd=True) as lab:
-        install_fake_k3s(lab.programs)
-        (lab.programs / "kairos-agent").write_text(FAKE_KAIROS_AGENT)
-        (lab.programs / "kairos-agent").chmod(0o755)
-        for machine in lab.machines:
-            await machine.run("env", f"--chdir={tmp_path}", "./run.sh", timeout=300)
+        await install_bundle(lab, archive, tmp_path)
         small = EXAMPLE.replace("TOKEN", Network.new(2).token)
         configs = dict(zip(lab.machines, (small, f"{small}# {'x' * LARGEST_INLINE}\n"), strict=True))
         for response in await asyncio.gather(*(boot(*each) for each in configs.items())):

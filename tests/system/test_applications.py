@@ -46,6 +46,7 @@ async def until_served(machine, address, port=80, *, expected=True):
     await eventually(check, 60)
 
 
+@pytest.mark.smoke("apps", "names")
 async def test_a_name_a_certificate_and_private_ports(lab):
     install_engine(lab)
     node, outsider, network = await lab.add("node"), await lab.add("outsider"), Network.new(1, operator=True)

@@ -41,6 +41,7 @@ async def wait_for_step(fleet: LabFleet, agent: Agent, step: str) -> None:
             await asyncio.sleep(2)
 
 
+@pytest.mark.smoke("rollouts")
 async def test_a_secret_setting_reaches_only_selected_machines_including_late_joiners(lab: Lab) -> None:
     fleet = await LabFleet.create(lab)
     master, worker = await fleet.add("master"), await fleet.add("worker")

@@ -22,7 +22,7 @@ from kairos_testing.lab import Lab, Machine
 from kairos_testing.lab.process import Process
 from tests.system.browser import DEADLINE, PHONE, TOKEN, URL, Operator, open_browser
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
 LONG_NAME = "warehouse-hamburg-rack-b-worker-{}"
 AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "true", sys.base_prefix)
@@ -35,6 +35,7 @@ async def operator(lab: Lab, tmp_path: Path) -> AsyncIterator[Operator]:
         yield operator
 
 
+@pytest.mark.thorough
 async def test_the_dashboard_shows_and_manages_a_cluster_of_five_machines(lab: Lab, operator: Operator) -> None:
     network, nodes = Network.new(5), {f"node-{n}": await lab.add(f"node-{n}") for n in range(1, 6)}
     bridge = await operator.start("kairos", "bridge", KAIROS_TOKEN=network.token)
@@ -154,6 +155,7 @@ async def take_out(operator: Operator, idle: Machine, leaver: Machine) -> None:
     await leaver.run("sh", "-c", "until [ -e /var/lib/kairos/left ]; do sleep 0.2; done")
 
 
+@pytest.mark.thorough
 async def test_the_dashboard_renders_300_malicious_machine_names_safely(operator: Operator) -> None:
     page, crowd = (
         operator.page,
@@ -232,6 +234,7 @@ async def stays_flat(operator: Operator, crowd: Process) -> None:
     assert sizes[1][1] < sizes[0][1] + 500
 
 
+@pytest.mark.thorough
 async def test_without_a_sign_in_the_dashboard_shows_commands_that_work(lab: Lab, operator: Operator) -> None:
     laptop, page, agent = operator.laptop, operator.page, Agent(await lab.add("node-1"))
     key = {"KAIROS_OPERATOR_KEY": "/var/lib/kairos/operator.key"}
@@ -276,6 +279,7 @@ async def test_without_a_sign_in_the_dashboard_shows_commands_that_work(lab: Lab
     await run_the_command()
 
 
+@pytest.mark.smoke("dashboard")
 async def test_the_dashboard_of_a_rootless_kairos_bridge_shows_working_commands(lab: Lab, operator: Operator) -> None:
     laptop, page, node, network = operator.laptop, operator.page, await lab.add("node-1"), Network.new(1)
     await launch([node], network)
@@ -309,6 +313,7 @@ window.fetch = async (url, options) => url.endsWith("/overview")
 """Replaces the dashboard's event stream with a single overview."""
 
 
+@pytest.mark.thorough
 async def test_with_kernel_wireguard_the_dashboard_says_to_manage_phones_on_another_node(
     operator: Operator,
 ) -> None:
@@ -332,6 +337,7 @@ async def test_with_kernel_wireguard_the_dashboard_says_to_manage_phones_on_anot
     assert await page.locator("#dialog .command").count() == 0
 
 
+@pytest.mark.thorough
 async def test_no_name_in_the_diagram_covers_another(operator: Operator) -> None:
     page, control = operator.page, FakeControl()
     await operator.start("kairos", "bridge", "--dht=false", KAIROS_TOKEN=Network.new(1).token)
@@ -357,6 +363,7 @@ async def test_no_name_in_the_diagram_covers_another(operator: Operator) -> None
         assert len(names) == count if count <= 12 else len(names) > 3
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("file", ["table.js", "style.css"])
 async def test_the_dashboard_loads_after_one_of_its_files_fails_to_download(file: str, operator: Operator) -> None:
     await operator.start("kairos", "bridge", "--dht=false", KAIROS_TOKEN=Network.new(1).token)
@@ -366,6 +373,7 @@ async def test_the_dashboard_loads_after_one_of_its_files_fails_to_download(file
     assert await operator.page.evaluate("document.styleSheets[0].cssRules.length") > 0
 
 
+@pytest.mark.thorough
 async def test_the_dashboard_shows_a_rollout_until_the_user_dismisses_it(operator: Operator) -> None:
     page, steps = operator.page, ["done"] * 14 + ["applying"] + ["prepared"] * 15
     rows = [{"name": f"node-{number}", "step": step, "reason": ""} for number, step in enumerate(steps, 1)]

@@ -79,6 +79,7 @@ async def planted(machine: Machine, check: str) -> AsyncIterator[None]:
         await machine.run("sh", "-c", mend.replace("{k3s}", k3s))
 
 
+@pytest.mark.smoke("doctor")
 async def test_doctor_reports_exactly_the_injected_fault(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.system
 DATASTORES = {"k3s": "/var/lib/rancher/k3s/server", "k0s": "/var/lib/k0s/etcd", "kubeadm": "/var/lib/etcd"}
 
 
+@pytest.mark.smoke("engine_k3s")
 async def test_the_k3s_engine_passes_the_conformance_checks(lab: Lab):
     install_engine(lab, flannel=True)
     sections = {"k3s": {"args": ["--service-cidr=10.99.0.0/16", "--secrets-encryption"]}}
@@ -21,6 +22,7 @@ async def test_the_k3s_engine_passes_the_conformance_checks(lab: Lab):
     )
 
 
+@pytest.mark.smoke("engine_k0s")
 async def test_the_k0s_engine_passes_the_conformance_checks(lab: Lab):
     k0s.install_fake_k0s(lab.programs)
     sections = {"k0s": {"config": {"spec": {"network": {"serviceCIDR": "10.99.0.0/16"}}}}}

@@ -119,6 +119,7 @@ async def test_the_firewall_allows_only_vpn_pod_reply_and_elastic_ip_traffic(lab
     assert await asyncio.gather(*(connects(*each) for each in allowed)) == [True] * len(allowed)
 
 
+@pytest.mark.smoke("firewall")
 async def test_the_firewall_keeps_ports_closed_from_startup_until_it_is_disabled_or_removed(lab: Lab) -> None:
     install_engine(lab, flannel=True)
     *machines, neighbor = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "neighbor")))

@@ -17,7 +17,7 @@ from kairos_core.crypto.token import format_token, new_token
 from kairos_testing.agents import Network, launch, until
 from kairos_testing.lab import Lab, Process
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(400)]
 
 AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "rm /dev/net/tun")
 SERVER = """
@@ -47,6 +47,7 @@ async def says(process: Process, words: str, times: int = 1) -> None:
     print(f"{words!r} after {time.monotonic() - began:.1f} s")
 
 
+@pytest.mark.thorough
 async def test_a_rootless_port_forward_survives_a_closed_port_or_power_cut_on_its_target(lab: Lab) -> None:
     node, laptop, network = await lab.add("node"), await lab.add("laptop"), Network.new(1)
     agents, token = await launch([node], network, role="none"), {"KAIROS_TOKEN": network.token}
@@ -87,6 +88,7 @@ async def test_a_rootless_port_forward_survives_a_closed_port_or_power_cut_on_it
     await until(agents, lambda seen: len(seen[0]["machines"]) == 1, 30, "the forward has left")
 
 
+@pytest.mark.smoke("forward")
 async def test_forward_needs_no_token_while_a_rootless_bridge_runs(lab: Lab) -> None:
     node, laptop, network = await lab.add("node"), await lab.add("laptop"), Network.new(1)
     agents, session = await launch([node], network, role="none"), {"XDG_RUNTIME_DIR": "/run/user"}
@@ -109,6 +111,7 @@ async def test_forward_needs_no_token_while_a_rootless_bridge_runs(lab: Lab) -> 
     assert "Traceback" not in bridge.log.read_text()
 
 
+@pytest.mark.thorough
 async def test_a_forwarded_connection_survives_secret_rotation_if_its_client_stays_a_member(lab: Lab) -> None:
     node, laptop, seed = await lab.add("node"), await lab.add("laptop"), secrets.token_bytes(32)
     network = Network(1, token=format_token(new_token(secrets.choice, quorum=1, operator=Identity(seed).peer_id)))

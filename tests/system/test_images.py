@@ -61,6 +61,7 @@ async def cluster(lab: Lab, *sites: str, **p2p) -> tuple[LabFleet, list[Machine]
     return fleet, [agent.machine for agent in fleet.nodes]
 
 
+@pytest.mark.smoke("images")
 @pytest.mark.timeout(400)
 async def test_an_image_is_pushed_updated_repaired_and_removed(lab: Lab) -> None:
     fleet, nodes = await cluster(lab, "shop", "shop", "ship", images={"quota_mb": 8})

@@ -96,6 +96,7 @@ async def k3s_pid(agent: Agent) -> str:
     return file.read_text().partition(" ")[0]
 
 
+@pytest.mark.smoke("election", "discovery_mdns", "transport_tls")
 async def test_three_masters_and_two_workers_survive_the_loss_of_a_master(lab: Lab) -> None:
     agents = await started(lab, 5, Network.new(5, 2))
     seen = await until(agents, all_ready, FORMED, "a cluster with three masters")
@@ -171,6 +172,7 @@ async def test_masters_share_an_external_database(lab: Lab) -> None:
         await until_listed(master, agents)
 
 
+@pytest.mark.smoke("net_kubevip")
 async def test_without_the_vpn_workers_join_through_the_elastic_ip(lab: Lab) -> None:
     extra = yaml.safe_dump({"kubevip": {"eip": EIP}})
     agents = await started(lab, 3, Network.new(3), extra, vpn={"create": False, "use": False})

@@ -139,6 +139,7 @@ async def test_removing_a_master_requires_the_operator_key_and_must_keep_the_quo
     await until_healthy([second, third])
 
 
+@pytest.mark.smoke("node removal")
 async def test_a_blank_machine_takes_over_from_a_dead_worker_which_leaves_on_its_return(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(2)

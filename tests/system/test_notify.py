@@ -117,6 +117,7 @@ async def test_ntfy_gets_messages_and_reports_the_silence_of_the_whole_cluster(l
     assert not any(b"s3cr3t" in each for each in files)
 
 
+@pytest.mark.smoke("notify")
 async def test_a_url_from_standard_input_is_tested_and_its_removal_cancels_the_scheduled_message(
     lab: Lab, monkeypatch
 ) -> None:

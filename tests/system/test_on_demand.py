@@ -55,6 +55,7 @@ async def until_stopped(laptop: Laptop) -> None:
     await eventually(check, 90)
 
 
+@pytest.mark.smoke("bridge")
 async def test_kubectl_works_after_a_reboot_with_no_other_command(lab, laptop):
     await add_cluster(lab, laptop, "kairos")
     await laptop.sh("kairos get-kubeconfig --merge --wait 60")

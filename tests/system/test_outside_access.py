@@ -211,6 +211,7 @@ print(dns.query.udp(dns.message.make_query("node.kairos", "A"), sys.argv[1], 5).
 """
 
 
+@pytest.mark.smoke("reserved_ports")
 async def test_no_service_takes_a_port_of_the_node_and_the_doctor_finds_one_that_does(lab):
     install_engine(lab, flannel=True)
     node, neighbor = await asyncio.gather(lab.add("node"), lab.add("neighbor"))

@@ -15,7 +15,7 @@ from kairos_testing.lab import Lab, LabError
 from kairos_testing.seaweedfs import BUCKET, SeaweedFS, credentials
 from tests.system.test_restore import TIMEOUT, create, names
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
 NAS = "/var/lib/nas"
 
@@ -26,6 +26,7 @@ def use_fetched_token(fleet: LabFleet) -> None:
     fleet.network = replace(fleet.network, token=token)
 
 
+@pytest.mark.smoke("outside copy")
 async def test_the_outside_copy_brings_back_the_file_the_objects_the_names_and_the_guests(lab: Lab) -> None:
     old = await LabFleet.create(lab)
     master = await old.add("master")
@@ -81,6 +82,7 @@ async def until_next_backup_is_copied(fleet: LabFleet, writer: Agent) -> None:
     await eventually(is_copied, TIMEOUT)
 
 
+@pytest.mark.thorough
 async def test_only_masters_get_the_access_key_and_a_restored_master_continues_the_copy(lab: Lab) -> None:
     fleet = await LabFleet.create(lab)
     server = await SeaweedFS.start(await lab.add("provider"))

@@ -158,6 +158,7 @@ async def test_pod_traffic_survives_agent_restarts_and_crashes(lab: Lab) -> None
     assert talk.outage <= 2 * EACH
 
 
+@pytest.mark.smoke("net_vpn")
 async def test_a_tcp_stream_between_pods_crosses_the_tunnel_in_gso_packets_at_any_pod_mtu(lab: Lab) -> None:
     """The kernel segments a GSO packet whose segments exceed the device's MTU, which costs 90 % of the speed."""
     await cluster(lab, Network.new(3))

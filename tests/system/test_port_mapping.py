@@ -68,6 +68,7 @@ async def forwarded(router: Machine, count: int) -> None:
     await eventually(router, lambda shown: shown.count("dnat to") == count, "nft", "list", "ruleset")
 
 
+@pytest.mark.smoke("discovery_portmap")
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
     "only_nat_pmp", [False, pytest.param(True, marks=pytest.mark.thorough)], ids=["pcp", "nat-pmp"]

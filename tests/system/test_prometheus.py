@@ -65,6 +65,7 @@ async def test_prometheus_scrapes_through_the_vpn_and_raises_an_alert_for_a_dead
     )
 
 
+@pytest.mark.smoke("monitoring")
 @pytest.mark.parametrize(
     "settings",
     [{"metrics": {"enable": True, "address": "0.0.0.0"}}, {"metrics": {"enable": True}, "vpn": {"create": False}}],

@@ -118,6 +118,7 @@ async def until_true(holds: Callable[[], Awaitable[bool]]) -> float:
     return time.monotonic() - began
 
 
+@pytest.mark.smoke("discovery_dht")
 @pytest.mark.timeout(240)
 async def test_two_sites_connect_with_only_a_token(lab: Lab) -> None:
     _, sites, _ = await make_sites(lab, "shop", "ship")

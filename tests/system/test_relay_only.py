@@ -30,6 +30,7 @@ async def ping(machine: Machine, address: str) -> None:
     await machine.run("ping", "-c", "1", "-w", f"{STEP:.0f}", address, timeout=2 * STEP)
 
 
+@pytest.mark.smoke("discovery_relay")
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("router", [Router.NO_UDP, Router.SYMMETRIC])
 async def test_two_sites_without_a_direct_path_form_one_network(lab: Lab, router: Router) -> None:

@@ -105,6 +105,7 @@ async def form(lab: Lab, nodes: int, *, has_key: bool = True, old: Path | None =
     return Cluster(admin, agents[0], agents[1:])
 
 
+@pytest.mark.smoke("fleet", "access")
 async def test_a_lost_masters_backup_is_restored_on_a_worker(lab: Lab) -> None:
     cluster = await form(lab, 3)
     laptop, old, (other, target) = cluster.admin, cluster.master, cluster.workers

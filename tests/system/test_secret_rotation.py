@@ -90,6 +90,7 @@ def all_ready(seen: list[Status]) -> bool:
     return all(status["me"]["engine"] == "ready" for status in seen)
 
 
+@pytest.mark.smoke("secret rotation")
 async def test_a_machine_that_missed_two_secret_rotations_rejoins_with_its_old_config(lab: Lab) -> None:
     agents = here, away = await launch(await add_machines(lab, 2), new_network(2), **GOSSIP_ONLY)
     await together(agents, "one network")

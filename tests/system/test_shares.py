@@ -17,7 +17,7 @@ from kairos_testing.agents import Network, launch, until
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lab import Lab, Machine
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 
 SERVICE = "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{port: 5432}]}}"
 SERVER = "import socket, sys; socket.create_server(('', int(sys.argv[1]))).accept()[0].sendall(b'home')"
@@ -39,6 +39,7 @@ async def objects(machine: Machine, kind: str, namespace: str, count: int) -> li
             await asyncio.sleep(0.3)
 
 
+@pytest.mark.smoke("shares")
 async def test_a_service_labelled_for_sharing_is_reachable_from_another_cluster(lab: Lab) -> None:
     install_fake_k3s(lab.programs)
     home, shop, network = await lab.add("home-1"), await lab.add("shop-1"), Network.new(1)

@@ -105,6 +105,7 @@ def writers_on(machine: Machine) -> list[Writer]:
     return [Writer("command", by_command), Writer("api", by_api), Writer("also", by_api)]
 
 
+@pytest.mark.smoke("store_sqlite", "store_files")
 @pytest.mark.timeout(300)  # twenty kills take 40 s on an idle machine
 @pytest.mark.parametrize("store", ["sqlite", "files"])
 async def test_acknowledged_writes_survive_kills_of_the_agent(lab: Lab, store: str) -> None:

@@ -139,6 +139,7 @@ async def wait_for(holds, what):
     await eventually(check, TIMEOUT)
 
 
+@pytest.mark.smoke("volumes")
 async def test_a_volume_comes_back_from_a_machine_that_cannot_read_it(lab: Lab) -> None:
     cluster = await Cluster.form(lab, 2)
     holder, owner = cluster.nodes

@@ -66,6 +66,7 @@ async def join(phone: Machine, text: str) -> str:
     return said["Address"].partition("/")[0]
 
 
+@pytest.mark.smoke("guests")
 async def test_a_wireguard_guest_reaches_every_node_until_it_is_removed(lab: Lab) -> None:
     install_engine(lab)
     machines = list(await asyncio.gather(*(lab.add(f"node-{number + 1}") for number in range(3))))

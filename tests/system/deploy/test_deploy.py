@@ -112,6 +112,15 @@ async def test_the_readme_commands_set_up_real_kubernetes_on_machines_without_py
     assert await state() == before
 
 
+@pytest.mark.smoke("deploy")
+async def test_one_command_turns_a_blank_machine_into_a_cluster(site):
+    machine = await site.add("node")
+    site.publish_fake_k3s()
+    await site.sh("kairos deploy node")
+    assert (await machine.run("systemctl", "is-enabled", "kairos")).stdout == "enabled\n"
+    assert re.findall(r"^(\S+) +Ready\b", (await site.sh("kubectl get nodes")).stdout, re.MULTILINE) == ["node"]
+
+
 async def test_deploy_changes_nothing_if_machines_do_not_meet_the_requirements(site):
     shims = {
         "riscv": ("uname", '[ "$1" = -m ] && echo riscv64 || echo Linux'),

@@ -38,6 +38,7 @@ def in_namespace(script: str) -> str:
     return done.stdout
 
 
+@pytest.mark.smoke("net_wireguard")
 def test_the_interface_gets_exactly_the_desired_addresses_and_routes() -> None:
     output = in_namespace("""
 for number in (2, 2, 3):
