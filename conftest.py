@@ -1,4 +1,4 @@
-"""Test options for the core and all plugins: a quick run by default, and a thorough one for `./run test all`."""
+"""Options for all tests: few seeds and examples by default, and all of them for `./run test all`."""
 
 from __future__ import annotations
 
@@ -54,9 +54,10 @@ def no_clusters(config_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options for thoroughness and simulation seeds."""
+    """Add the options for thoroughness, simulation seeds and the notes of ./run."""
     parser.addoption("--thorough", action="store_true", help="more seeds and examples, and tests marked thorough")
     parser.addoption("--first-seed", type=int, metavar="SEED", help="first simulation seed (default: by commit)")
+    parser.addoption("--note", action="append", default=[], metavar="TEXT", help="print this line in the summary")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -79,6 +80,13 @@ def pytest_collection_finish() -> None:
 def pytest_report_header(config: pytest.Config) -> str:
     """Print the option that reproduces this run's simulations."""
     return f"simulations: --first-seed {config.getoption('first_seed')}"
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Print the notes of ./run, which say what this run has left out."""
+    for note in config.getoption("note"):
+        terminalreporter.write_line(note)
 
 
 def seed_of_commit(directory: Path) -> int:

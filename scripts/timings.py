@@ -164,14 +164,12 @@ class Recorder:
         self._costs[report.nodeid] += Cost(report.duration, getattr(report, "cpu", 0.0))
         self._counts_labs &= getattr(report, "counts_labs", True)
 
-    def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Update the table. Only a complete run may drop rows, such as those of deleted tests."""
+    def pytest_sessionfinish(self) -> None:
+        """Update the table. The rows of other tests stay."""
         if not self._costs:
             return
-        is_complete = session.config.getoption("replace_times") and len(self._costs) >= session.testscollected
-        earlier = {} if is_complete else read_table(self._file)
         try:
-            write_table(self._file, earlier | self._costs)
+            write_table(self._file, read_table(self._file) | self._costs)
         except OSError as error:
             self._outcome = f"the times were not recorded: {error}"
         else:
@@ -192,9 +190,8 @@ class Recorder:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options that turn the plugin on."""
+    """Add the option that turns the plugin on."""
     parser.addoption("--times", metavar="FILE", help="record the wall and CPU time of each test in this CSV file")
-    parser.addoption("--replace-times", action="store_true", help="drop the rows of tests that this run lacks")
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -11,6 +11,8 @@ import pytest
 from changed.work_tree import changed_files, merge_base
 from timings import Cost, write_table
 
+pytestmark = pytest.mark.integration
+
 SCRIPTS = Path(__file__).parents[1] / "scripts"
 
 FILES = {
@@ -94,7 +96,7 @@ def test_only_the_selected_tests_run_and_their_failure_is_the_result(clone: Path
     (clone / "tests/test_new.py").write_text("def test_new(): assert False\n")
     done = run(clone)
     assert "1 test function in 1 file: name a command or setting of names" in done.stdout
-    assert "./run test still decides" in done.stdout
+    assert ".ci/run still decides" in done.stdout
     assert "PASSED tests/test_mixed.py::test_uses[1]" in done.stdout
     assert "1 failed, 1 passed, 1 deselected" in done.stdout
     assert done.returncode == 1

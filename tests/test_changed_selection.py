@@ -10,7 +10,7 @@ from changed.__main__ import read_graph
 from changed.graph import KIT_COMMANDS, Graph
 from changed.only import is_selected
 from changed.plugins import SIGNS
-from changed.selection import AGENTS, CHECKS, DOCS_CHECKS, SMOKE, USE_NO_PLUGIN, affects_everything, select
+from changed.selection import AGENTS, CHECKS, CLUSTER_CHECKS, DOCS_CHECKS, USE_NO_PLUGIN, affects_everything, select
 from changed.sources import Source, read_sources
 
 from kairos_core.registry.providers import Kind
@@ -58,7 +58,7 @@ def test_plugins_tests_and_pages_select_less(path: str) -> None:
 
 
 def test_a_plugin_selects_its_own_tests_the_checks_and_the_smoke_test() -> None:
-    smoke_file, _, smoke = SMOKE[0].partition("::")
+    smoke_file, _, smoke = CLUSTER_CHECKS[0].partition("::")
     files = {
         "plugins/fleet/tests/deep/test_a.py": "def test_own(): pass",
         "plugins/names/tests/test_a.py": "def test_other_plugin(): pass",
@@ -196,7 +196,7 @@ def repository() -> Graph:
 
 
 def test_the_tests_and_files_that_the_rules_name_exist(repository: Graph) -> None:
-    assert {*CHECKS, *DOCS_CHECKS, *SMOKE, *KIT_COMMANDS.values()} - repository.sources.keys() == set()
+    assert {*CHECKS, *DOCS_CHECKS, *CLUSTER_CHECKS, *KIT_COMMANDS.values()} - repository.sources.keys() == set()
     assert [path for path in USE_NO_PLUGIN if not (ROOT / path).exists()] == []
 
 

@@ -1,10 +1,12 @@
-"""`./run kairos` behaves as an installed `kairos`, and the other commands of ./run contact no public host."""
+"""./run: `kairos` behaves as if installed, other commands contact no public host, and `test` selects the tests."""
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
+from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -13,8 +15,24 @@ from kairos_testing.isolation import ISOLATED
 
 ROOT = Path(__file__).parents[1]
 
-REPORT = '#!/bin/sh\necho "directory=$(pwd -P)"\necho "arguments=$*"\nenv\n'
-PREPARED = "\nis_prepared() { :; }\nneed_programs() { :; }\n"
+REPORT = """#!/bin/sh
+echo "directory=$(pwd -P)"
+echo "arguments=$*"
+for word; do
+    [ "$previous" != -m ] || echo "selection=$word"
+    previous=$word
+done
+env
+"""
+PREPARED = """
+is_prepared() { :; }
+need_programs() { :; }
+is_root() { [ "${USER-}" = root ]; }
+"""
+
+MARKERS = ("integration", "simulation", "system", "smoke")
+TESTS = [{"vm"}, *(set(markers) for size in range(len(MARKERS) + 1) for markers in combinations(MARKERS, size))]
+"""Tests with each combination of markers."""
 
 
 @pytest.fixture
@@ -61,3 +79,27 @@ def test_development_commands_run_in_the_clone_and_are_isolated(clone: Path, wor
     seen = run(clone, words)
     assert seen["directory"] == str(clone)
     assert seen.items() >= ISOLATED.items()
+
+
+def selected(clone: Path, words: str, user: str = "root") -> list[set[str]]:
+    """Return those of `TESTS` that a command runs. pytest's expressions of markers are valid Python."""
+    selection = run(clone, words, USER=user)["selection"]
+    return [test for test in TESTS if eval(selection, {name: name in test for name in (*MARKERS, "vm")})]
+
+
+@pytest.mark.parametrize(("user", "left_out"), [("root", {"vm"}), ("alice", {"vm", "system"})])
+def test_ci_runs_each_test_exactly_once(clone: Path, user: str, left_out: set[str]) -> None:
+    steps = re.findall(r"^step \./run (test.*)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+    ran = [test for step in steps for test in selected(clone, step, user)]
+    assert sorted(ran, key=TESTS.index) == [test for test in TESTS if not test & left_out]
+
+
+@pytest.mark.parametrize("words", ["test", "test -x --tb=short", "test quick -k quorum"])
+def test_the_default_is_the_unit_and_smoke_tests_with_a_note_on_the_rest(clone: Path, words: str) -> None:
+    assert selected(clone, words) == [test for test in TESTS if not test or "smoke" in test]
+    assert "./run test rest" in run(clone, words)["arguments"]
+
+
+@pytest.mark.parametrize("words", ["tests/cli", "-x tests/test_run.py", "-k quorum", "-kquorum", "--lf", "--only="])
+def test_arguments_that_select_tests_choose_among_all_kinds(clone: Path, words: str) -> None:
+    assert selected(clone, f"test {words}") == [test for test in TESTS if "vm" not in test]

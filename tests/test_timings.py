@@ -39,9 +39,9 @@ def run(directory: Path, *options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_a_complete_run_in_lanes_replaces_the_table_and_counts_child_processes(tmp_path: Path) -> None:
-    write_table(tmp_path / "build/times.csv", {"test_deleted.py::test_old": Cost(1, 1)})
-    done = run(tmp_path, *LANES, "--replace-times")
+def test_a_run_in_lanes_updates_the_table_and_counts_child_processes(tmp_path: Path) -> None:
+    write_table(tmp_path / "build/times.csv", {"test_module.py::test_child": Cost(0, 0)})
+    done = run(tmp_path, *LANES)
     assert done.returncode == 0, done.stdout
     table = read_table(tmp_path / "build/times.csv")
     assert list(table) == ["test_module.py::test_child", "test_module.py::test_nothing"]

@@ -50,7 +50,7 @@ def recorded_time(tests: Collection[str], table: Mapping[str, Cost]) -> str:
     """Return a line with the share of the selected tests in the recorded times."""
     whole = total(table.values())
     if not whole.cpu or not whole.wall:
-        return "recorded time: none yet; ./run test records it"
+        return "recorded time: none yet; .ci/run records it"
     costs = [cost for test, cost in table.items() if is_selected(test, tests)]
     part = total(costs)
     return (
@@ -101,14 +101,16 @@ def choose(root: Path, changed: Sequence[str], *, in_full: bool) -> set[str] | N
     print_groups(groups, in_full=in_full)
     tests = {test for group in groups for test in group.tests}
     print(recorded_time(tests, read_table(root / TIMES)))
-    print("This selection is an estimate. ./run test still decides.")
+    print("This selection is an estimate. .ci/run still decides.")
     return tests
 
 
 def run_tests(tests: set[str] | None, arguments: Sequence[str]) -> NoReturn:
     """Replace this process with `./run test`, for the given tests or for all."""
     command = ["./run", "test", *arguments]
-    if tests is not None:
+    if tests is None:
+        command.append("--only=")  # no list; without the option, ./run would run only the quick tests
+    else:
         SELECTED.parent.mkdir(exist_ok=True)
         SELECTED.write_bytes(os.fsencode("".join(f"{test}\n" for test in sorted(tests))))
         command.append(f"--only={SELECTED}")
@@ -134,7 +136,7 @@ def main() -> int:
             return 0
         tests = choose(root, changed, in_full=options.list)
     except work_tree.GitError as error:
-        print(f"cannot tell what has changed: {error}. Name a commit with --since, or use ./run test.", file=sys.stderr)
+        print(f"cannot tell what has changed: {error}. Name a commit with --since, or use .ci/run.", file=sys.stderr)
         return 2
     if not options.list:
         run_tests(tests, arguments)

@@ -49,7 +49,7 @@ DOCS_CHECKS = (
 )
 """The tests that read pages without naming each."""
 
-SMOKE = (
+CLUSTER_CHECKS = (
     "tests/system/test_cluster.py::test_a_killed_agent_restarts_with_the_same_identity_role_and_address",
     "tests/system/test_health_summary.py::test_the_health_summary_reports_powered_off_and_unplugged_machines",
 )
@@ -127,7 +127,7 @@ def _causes(graph: Graph, changed: list[str], has_deleted: bool) -> Iterator[tup
         yield from _users_of_plugin(graph, plugin)
     if plugins:
         yield "check or load every plugin", {*CHECKS, *_outside_kit(graph.units_where(_reads_every_plugin))}
-        yield "smoke test of real agents", SMOKE
+        yield "check that real agents form a cluster", CLUSTER_CHECKS
     for page in filter(is_page, changed):
         yield "check the docs", {*DOCS_CHECKS, *_readers_of_page(graph, page)}
     if has_deleted:  # a page may name the file

@@ -8,7 +8,7 @@ PART = 10
 """Seeds per test. Larger batches leave a CPU idle at the end, and each test must finish within its timeout."""
 
 QUICK, THOROUGH = 10, 200
-"""Seeds of each scenario, in `./run test` and in `./run test all`."""
+"""Seeds of each scenario, in `./run test rest` and in `./run test all`."""
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
