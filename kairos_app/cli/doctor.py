@@ -10,12 +10,12 @@ from typing import Any
 import click
 
 from kairos_app.api.client import AgentError, ApiClient, LeftError
+from kairos_app.cli.doctor_requests import examine_operator_key, is_bridge, waiting_guest_port
 from kairos_app.cli.examples import examples
 from kairos_app.cli.local_agent import has_agent_identity
 from kairos_app.cli.options import PLACES, api_option, complete_nodes, config_option, json_option
 from kairos_app.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
 from kairos_app.cli.sudo import print_path_note, sudo_command
-from kairos_app.doctor.agent_checks import examine_operator_key, is_bridge, waiting_guest_port
 from kairos_core import older_agents
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.model import Command, Finding, Severity
