@@ -1,8 +1,14 @@
 """Telling a new cluster from an upgraded one."""
 
+import asyncio
+import json
+
 import pytest
 
 from kairos_sdk.kubernetes.new_clusters import is_younger_than_agent
+from kairos_testing.agents import Agent, Network, install_engine, until
+from kairos_testing.k3s.kubeconfig import Administrator
+from kairos_testing.virtual import run
 
 
 @pytest.mark.parametrize(
@@ -16,3 +22,24 @@ from kairos_sdk.kubernetes.new_clusters import is_younger_than_agent
 )
 def test_only_a_cluster_that_is_younger_than_the_agent_is_new(age, uptime, is_new):
     assert is_younger_than_agent(age, uptime) is is_new
+
+
+async def correct_the_clock_after_the_start(lab, error):
+    install_engine(lab)
+    machine = await lab.add("node-1")
+    agent = Agent(machine)
+    agent.configure(Network.new(1, operator=True).cloud_config(vpn={"create": False}))
+    machine.set_clock_error(error)
+    await agent.start()
+    await asyncio.sleep(1)
+    machine.set_clock_error(0)
+    await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", 300, "a cluster")
+    await asyncio.sleep(10)
+    administrator = Administrator.read(machine.path("/etc/rancher/k3s/k3s.yaml"))
+    _, text = await machine.call(lambda: administrator.ask("GET", "/api/v1/namespaces/kube-system/configmaps", None))
+    return {each["metadata"]["name"] for each in json.loads(text)["items"]}
+
+
+def test_a_new_cluster_has_backups_and_failover_although_its_clock_was_set_back():
+    config_maps = run(correct_the_clock_after_the_start, 7200, seed=1).result
+    assert {"kairos-volumes-on-by-default", "kairos-failover-on-by-default"} <= config_maps

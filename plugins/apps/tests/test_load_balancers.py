@@ -162,6 +162,23 @@ def quick_retries(monkeypatch):
     monkeypatch.setattr(load_balancers, "RETRY", 0.05)
 
 
+async def test_a_master_assigns_addresses_as_soon_as_it_becomes_the_acting_one(cluster):
+    await cluster.create(service())
+    masters = [TWO.peer, ONE.peer]
+    cluster.host.online_masters = lambda: masters
+    master = Master(cluster)
+    stands_by = asyncio.Event()
+    master.mark_stale = stands_by.set
+    async with asyncio.TaskGroup() as tasks:
+        work = tasks.create_task(master.run())
+        await stands_by.wait()
+        assert await cluster.addresses() == []
+        masters.reverse()  # Kubernetes has stopped on the other master
+        cluster.host.wake()
+        await cluster.until_addresses("shop/web", BOTH)
+        work.cancel()
+
+
 async def test_a_service_has_the_addresses_of_the_live_and_ready_nodes(cluster):
     await cluster.create(service(), service("shop/fixed", 18001, loadBalancerIP=TWO.address))
     assert await cluster.reconcile() == ""
