@@ -1,13 +1,11 @@
 """Code written against a released version keeps working: its names and signatures are read from git."""
 
 import ast
-import io
+import hashlib
 import json
-import os
-import runpy
 import subprocess
 import sys
-import tarfile
+import tempfile
 from functools import cache, reduce
 from importlib import import_module
 from pathlib import Path
@@ -15,15 +13,12 @@ from pathlib import Path
 import pytest
 
 import kairos_core
+from kairos_testing.kubernetes.cache import cached
+from tests import released_signatures
+from tests.released.sources import COMMITS, ROOT, ask, read_file, unpack
 
-ROOT = Path(__file__).parent.parent
-RELEASES = ("a69363a0", "d64500a3", "672f4b32", "52c48c7f")
-DISTRIBUTIONS = ["kairos_core", "kairos_testing", *sorted(path.name for path in ROOT.glob("plugins/*/kairos_*"))]
+pytestmark = pytest.mark.timeout(600)
 
-NOT_IMPORTABLE = ("kairos_core.testing", "kairos_core.system.windows", "kairos_deploy.builder.files.sitecustomize")
-"""An alias of the test kit, a module for Windows, and one for the Python of a release archive."""
-
-SIGNATURES = ROOT / "tests/released_signatures.py"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 
 
@@ -36,55 +31,42 @@ REMOVED, CHANGED = listed("removed_names.txt"), listed("changed_signatures.txt")
 
 
 @cache
-def released_archive(release):
-    return subprocess.run(["git", "archive", release], cwd=ROOT, capture_output=True, check=True).stdout
+def released_modules(version):
+    """Return the description of each released module, by name. A release never changes, so it is cached on disk."""
+    script = Path(released_signatures.__file__)
 
+    def fill(directory):
+        with tempfile.TemporaryDirectory() as temporary:
+            source = unpack(version, Path(temporary))
+            places = ("kairos_*", "testing/kairos_*", "plugins/*/kairos_*")
+            modules = ask(source, script, *(each.name for place in places for each in source.glob(place)))
+        (directory / "modules.json").write_text(json.dumps(modules))
 
-@cache
-def released_modules(release):
-    """Return the syntax tree of each released module, by name."""
-    modules = {}
-    with tarfile.open(fileobj=io.BytesIO(released_archive(release))) as tar:
-        for member in tar:
-            parts = Path(member.name).with_suffix("").parts
-            start = next((at for at, part in enumerate(parts) if part in DISTRIBUTIONS), None)
-            if start is not None and member.name.endswith(".py") and parts[-1] != "__main__":
-                name = ".".join(parts[start:]).removesuffix(".__init__")
-                modules[name] = ast.parse(tar.extractfile(member).read())
-    return modules
-
-
-def exported(tree):
-    for node in tree.body:
-        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__":
-            # Since 0.2.0 the core computes its list: see `released_api`.
-            return set(ast.literal_eval(node.value)) if isinstance(node.value, ast.List | ast.Tuple) else set()
-    return set()
+    # Inherited signatures depend on Python and on the libraries.
+    inputs = script.read_bytes() + (ROOT / "constraints.txt").read_bytes() + sys.version.encode()
+    directory = cached(f"names-{COMMITS[version]}-{hashlib.sha256(inputs).hexdigest()[:12]}", fill)
+    return json.loads((directory / "modules.json").read_text())
 
 
 def released_api():
     """Return the names that `kairos_core` has exported in any release."""
-    with tarfile.open(fileobj=io.BytesIO(released_archive(RELEASES[-1]))) as tar:
-        stub = ast.parse(tar.extractfile("kairos_core/__init__.pyi").read())
+    first, *_, last = COMMITS
+    stub = ast.parse(read_file(last, "kairos_core/__init__.pyi"))
     names = {each.asname for node in stub.body if isinstance(node, ast.ImportFrom) for each in node.names}
-    return (names - {None}) | exported(released_modules(RELEASES[0])["kairos_core"])
+    return (names - {None}) | set(released_modules(first)["kairos_core"]["exported"])
 
 
-def defined(tree):
-    kinds = (ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
-    return {node.name for node in tree.body if isinstance(node, kinds) and not node.name.startswith("_")}
+def all_modules():
+    return [each for version in COMMITS for each in released_modules(version).items()]
 
 
 @pytest.mark.filterwarnings("ignore:kairos_.* is deprecated:DeprecationWarning")
-@pytest.mark.parametrize("distribution", DISTRIBUTIONS)
-def test_every_released_module_class_and_function_can_be_imported(distribution):
+def test_every_released_module_class_and_function_can_be_imported():
     missing = set()
-    for name, tree in (each for release in RELEASES for each in released_modules(release).items()):
-        if name.partition(".")[0] == distribution and name not in NOT_IMPORTABLE:
-            module = import_module(name)
-            assert [each for each in exported(tree) if not hasattr(module, each)] == [], name
-            missing |= {f"{name}:{each}" for each in defined(tree) if not hasattr(module, each)}
-    assert missing == {name for name in REMOVED if name.startswith(f"{distribution}.")}
+    for name, old in all_modules():
+        module = import_module(name)
+        missing |= {f"{name}:{each}" for each in (*old["exported"], *old["defined"]) if not hasattr(module, each)}
+    assert missing == REMOVED
 
 
 def accepts_the_same_calls(old, new):
@@ -102,34 +84,27 @@ def accepts_the_same_calls(old, new):
     return after[: len(before)] == before and needed <= required and keywords <= {name for name, _, _ in new}
 
 
-def released_signatures(release, directory):
-    directory.mkdir()
-    subprocess.run(["tar", "-x", "-C", directory], input=released_archive(release), check=True)
-    path = os.pathsep.join(map(str, (directory, directory / "testing", *directory.glob("plugins/*"))))
-    argv = [sys.executable, SIGNATURES, *(name for name in DISTRIBUTIONS if name in released_modules(release))]
-    return json.loads(subprocess.check_output(argv, env={**os.environ, "PYTHONPATH": path}))
-
-
 @pytest.mark.filterwarnings("ignore:kairos_.* is deprecated:DeprecationWarning")
-@pytest.mark.timeout(600)
-def test_every_released_function_class_and_method_accepts_the_same_arguments(tmp_path):
-    released = [each for release in RELEASES for each in released_signatures(release, tmp_path / release).items()]
-    assert {"kairos_core.node.gate:Gate", "kairos_fleet.fleet:Fleet"} <= {name for name, _ in released}
-    parameters, changed = runpy.run_path(str(SIGNATURES))["parameters"], set()
+def test_every_released_function_class_and_method_accepts_the_same_arguments():
+    released = [(f"{name}:{key}", each) for name, old in all_modules() for key, each in old["signatures"].items()]
+    packages = {name.partition(".")[0] for name, _ in released}
+    assert {"kairos_core", "kairos_sdk", "kairos_app", "kairos_testing", "kairos_fleet"} <= packages
+    assert "kairos_core.node.gate:Gate" in dict(released)
+    changed = set()
     for name, old in released:
         module, attributes = name.split(":")
         if f"{module}:{attributes.partition('.')[0]}" not in REMOVED:
             value = reduce(lambda parent, key: getattr(parent, key, None), attributes.split("."), import_module(module))
-            changed |= set() if accepts_the_same_calls(old, parameters(value)) else {name}
+            changed |= set() if accepts_the_same_calls(old, released_signatures.parameters(value)) else {name}
     assert changed == CHANGED
 
 
 def test_no_name_of_the_stable_api_is_listed_as_removed_or_changed():
     stable = released_api()
     for module, _, name in (each.partition(":") for each in REMOVED | CHANGED):
-        trees = [modules[module] for modules in map(released_modules, RELEASES) if module in modules]
-        assert trees, module
-        assert all(name.partition(".")[0] not in exported(tree) for tree in trees)
+        versions = [old for each, old in all_modules() if each == module]
+        assert versions, module
+        assert all(name.partition(".")[0] not in old["exported"] for old in versions), name
         assert not (module.startswith("kairos_core.") and name.partition(".")[0] in stable), name
 
 

@@ -1,6 +1,6 @@
 """Prints the arguments and options of every command, as JSON.
 
-`test_flags.py` runs this script on the source of the last release, whose directory is the argument.
+`test_flags.py` runs this script on the source of a release, whose directory is the argument.
 """
 
 import json

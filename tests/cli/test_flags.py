@@ -1,12 +1,8 @@
-"""A flag means the same in every command, and the command line of the last release keeps working."""
+"""A flag means the same in every command, and the command lines of the releases keep working."""
 
-import json
-import os
 import re
 import runpy
 import shlex
-import subprocess
-import sys
 from collections import defaultdict
 from pathlib import Path
 
@@ -14,9 +10,9 @@ import click
 import pytest
 
 from kairos_app.cli.plugin_commands import everyday_commands
+from tests.released.sources import RECENT, ask, unpack
 
 ROOT = Path(__file__).parents[2]
-RELEASE = "672f4b32"
 SCRIPT = Path(__file__).with_name("command_tree.py")
 
 ROLLOUTS = {"apply", "restart", "rollout resume", "rollout undo", "upgrade agent", "upgrade kubernetes"}
@@ -46,14 +42,10 @@ def contexts(script):
     return {each.command_path.removeprefix("kairos").strip(): each for each in script["walk"]()}
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    source = tmp_path_factory.mktemp("release")
-    archive = subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT)
-    subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
-    path = os.pathsep.join(map(str, (source, source / "testing", *source.glob("plugins/*"))))
-    printed = subprocess.check_output([sys.executable, SCRIPT, source], env={**os.environ, "PYTHONPATH": path})
-    return {name.removeprefix("kairos").strip(): each for name, each in json.loads(printed).items()}
+@pytest.fixture(scope="module", params=RECENT)
+def released(request, tmp_path_factory):
+    source = unpack(request.param, tmp_path_factory.mktemp("release"))
+    return {name.removeprefix("kairos").strip(): each for name, each in ask(source, SCRIPT, source).items()}
 
 
 def options_of(context):

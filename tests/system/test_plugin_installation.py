@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from kairos_app.install.origin import requirement_template
+from tests.released.sources import ask, unpack
 
 pytestmark = pytest.mark.system
 
@@ -172,6 +173,39 @@ def test_a_generated_engine_passes_the_conformance_checks_and_forms_a_cluster(ou
     )
     assert tested.returncode == 0, tested.stdout
     assert "2 passed" in tested.stdout
+
+
+GENERATE = """
+import json, sys
+from pathlib import Path
+from kairos_app.cli import scaffold
+assert scaffold.__file__.startswith(sys.argv[1])
+kinds = [*scaffold.PATTERNS, *scaffold._WITHOUT_CLASS]
+for kind in kinds:
+    scaffold.write_project(kind, "owl", Path(sys.argv[2], kind))
+print(json.dumps(kinds))
+"""
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(600)
+def test_each_kind_of_plugin_that_the_last_release_generates_installs_and_loads(
+    outside_venv: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    source = unpack("0.4.0", tmp_path_factory.mktemp("release"))
+    projects = outside_venv / "projects"
+    kinds = ask(source, "-c", GENERATE, source, projects)
+    wheels = outside_venv / "wheels"
+    build = "import sys; from hatchling.build import build_wheel; build_wheel(sys.argv[1])"
+    for kind in kinds:
+        subprocess.run([outside_venv / "bin/python", "-c", build, wheels], cwd=projects / kind, check=True)
+    done = run(outside_venv, "kairos", "plugins", "install", *map(str, wheels.iterdir()))
+    assert done.returncode == 0, done.stderr
+    states = [row["state"] for name, row in listed(outside_venv).items() if name.endswith("-owl")]
+    assert states == ["loaded"] * 10
+    for kind in ("job", "peer_service", "commands", "routes", "actions"):  # these work as generated
+        done = run(outside_venv, "python", "-m", "pytest", "-q", str(projects / kind))
+        assert done.returncode == 0, done.stdout
 
 
 @pytest.mark.thorough

@@ -1,0 +1,30 @@
+"""Unpacks a release from this repository's history, and runs programs on its code."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+COMMITS = {"0.1.0": "a69363a0", "0.2.0": "d64500a3", "0.3.0": "672f4b32", "0.4.0": "52c48c7f"}
+
+RECENT = ("0.3.0", "0.4.0")
+"""The releases whose flags, routes and manuals are checked."""
+
+
+def read_file(version, path):
+    return subprocess.check_output(["git", "show", f"{COMMITS[version]}:{path}"], cwd=ROOT, text=True)
+
+
+def unpack(version, directory):
+    archive = subprocess.check_output(["git", "archive", COMMITS[version]], cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
+    return directory
+
+
+def ask(source, *arguments):
+    """Run Python with the packages of an unpacked release, and return the JSON that it prints."""
+    path = os.pathsep.join(map(str, (source, source / "testing", *source.glob("plugins/*"))))
+    environment = {**os.environ, "PYTHONPATH": path}
+    return json.loads(subprocess.check_output([sys.executable, "-P", *arguments], env=environment))
