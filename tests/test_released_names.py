@@ -17,7 +17,7 @@ from kairos_testing.kubernetes.cache import cached
 from tests import released_signatures
 from tests.released.sources import COMMITS, ROOT, ask, read_file, unpack
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 

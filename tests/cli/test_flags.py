@@ -42,7 +42,7 @@ def contexts(script):
     return {each.command_path.removeprefix("kairos").strip(): each for each in script["walk"]()}
 
 
-@pytest.fixture(scope="module", params=RECENT)
+@pytest.fixture(scope="module", params=[pytest.param(each, marks=pytest.mark.integration) for each in RECENT])
 def released(request, tmp_path_factory):
     source = unpack(request.param, tmp_path_factory.mktemp("release"))
     return {name.removeprefix("kairos").strip(): each for name, each in ask(source, SCRIPT, source).items()}

@@ -6,6 +6,7 @@ from tests.released import route_table
 from tests.released.sources import RECENT, ask, unpack
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("version", RECENT)
 def test_every_released_route_keeps_its_fields_and_demands_nothing_new(version, tmp_path):
     released = ask(unpack(version, tmp_path), route_table.__file__, tmp_path)

@@ -32,6 +32,7 @@ async def play(lab, manual, sequence):
     await sequence(Script(lab, manual, RESTIC))
 
 
+@pytest.mark.simulation
 def test_a_script_of_a_release_works_today(version, sequence):
     run(play, Manual.of(version), sequence)
 
