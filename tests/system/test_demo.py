@@ -67,7 +67,9 @@ def test_machines_behind_all_kinds_of_routers_become_one_cluster() -> None:
     names = header.split()[1:]
     assert [name.partition("-")[0] for name in names] == ["home"] * 2 + ["shop"] * 2 + ["office"] * 2
     for one, line in zip(names, lines, strict=True):
-        ways = dict(zip(names, re.split("  +", line.strip())[1:], strict=True))
+        # The first relay that answers is kept. It may be a member, as in "relay office-1".
+        kinds = [cell.split()[0] for cell in re.split("  +", line.strip())[1:]]
+        ways = dict(zip(names, kinds, strict=True))
         remote = {other: "relay" if "office" in one + other else "punched" for other in names}
         expected = remote | {other: "direct" for other in names if other[:4] == one[:4]}
         assert ways == expected | {one: "-"}, stdout
@@ -193,7 +195,7 @@ def test_a_failed_demo_reports_the_reason_and_keeps_the_logs(tmp_path: Path) -> 
     path = f"{broken.parent}:{PATH}"
     process = demo("--nodes", "1", "--timeout", "25", env=os.environ | {"TMPDIR": str(tmp_path), "PATH": path})
     stdout, stderr = process.communicate(timeout=60)
-    assert process.returncode == 1
+    assert process.returncode == 1, stderr
     assert "still waiting for 'engine'" in stderr
     kept = re.search(r"logs are kept in (\S+)", stderr)
     assert kept
