@@ -190,12 +190,14 @@ def test_the_default_demo_with_real_kubernetes_cleans_up_when_it_is_killed(tmp_p
 def test_a_failed_demo_reports_the_reason_and_keeps_the_logs(tmp_path: Path) -> None:
     broken = tmp_path / "bin" / "k3s"
     broken.parent.mkdir()
-    broken.write_text("#!/bin/sh\necho this k3s is broken on purpose >&2\nexit 1\n")
+    version = '[ "$1" = --version ] && exec echo k3s version v1.34.99+k3s1'  # or the demo would use the fake
+    broken.write_text(f"#!/bin/sh\n{version}\necho this k3s is broken on purpose >&2\nexit 1\n")
     broken.chmod(0o755)
     path = f"{broken.parent}:{PATH}"
     process = demo("--nodes", "1", "--timeout", "25", env=os.environ | {"TMPDIR": str(tmp_path), "PATH": path})
     stdout, stderr = process.communicate(timeout=60)
     assert process.returncode == 1, stderr
+    assert "with k3s v1.34.99+k3s1" in stderr
     assert "still waiting for 'engine'" in stderr
     kept = re.search(r"logs are kept in (\S+)", stderr)
     assert kept

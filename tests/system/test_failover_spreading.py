@@ -39,8 +39,10 @@ async def until_traefik_has(kubectl, replicas):
 
 
 async def doctor(laptop, *words):
-    """The exit code depends on other checks: this laptop has a node's configuration, but no Kubernetes."""
-    return (await laptop.run("kairos", "doctor", *words, env=KEY, check=False, timeout=TIMEOUT)).stdout
+    """Return the findings, whatever their verdicts."""
+    output = await laptop.run("kairos", "doctor", *words, env=KEY, check=False, timeout=TIMEOUT)
+    assert output.stdout, output.stderr
+    return output.stdout
 
 
 async def until_notes(laptop, holds, *words):
