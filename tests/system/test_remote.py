@@ -8,8 +8,9 @@ import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, until
 from kairos_testing.lab import Lab, Machine
+from tests.system.test_restore import form
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
 KEY = {"KAIROS_OPERATOR_KEY": "/etc/kairos/operator.key"}
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
@@ -21,6 +22,14 @@ async def kairos(machine: Machine, *arguments: str, code: int | None = 0) -> str
     return done.stdout if "--json" in arguments else done.stdout + done.stderr
 
 
+async def test_the_operator_gets_the_findings_of_another_machine(lab: Lab) -> None:
+    laptop = (await form(lab, 2)).admin
+    one = await laptop.run("kairos", "doctor", "node-1", "--json", env=KEY, check=False, timeout=300)
+    assert one.stdout, one.stderr
+    assert {"LAN", "first master"} <= {each["check"] for each in json.loads(one.stdout)}
+
+
+@pytest.mark.thorough
 async def test_the_operator_inspects_restarts_and_reboots_machines_from_a_laptop() -> None:
     async with Lab(systemd=True) as lab:
         install_engine(lab)

@@ -25,6 +25,8 @@ DOCTOR_TIMEOUT = 240.0
 PIECE = 45_000
 """Bytes of a support bundle in one item."""
 
+_FINDING_FIELDS = ("check", "verdict", "message", "remedy", "code", "subject", "commands")
+
 # A log is redacted line by line, and may begin inside a private key. PEM has 64 characters in a line, OpenSSH 70.
 _BASE64 = re.compile(r"[A-Za-z0-9+/]+={0,2}")
 _HEXADECIMAL = re.compile(r"[0-9a-f]+")
@@ -77,7 +79,7 @@ async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, 
             ) from None
         data = await asyncio.to_thread(_read_bundle, bundle) if with_bundle else b""
     for finding in findings[:MAX_FINDINGS]:
-        yield {name: _redacted(host, value) for name, value in finding.items()}
+        yield {name: _redacted(host, finding[name]) for name in _FINDING_FIELDS}
     for offset in range(0, len(data), PIECE):
         yield {"bundle": b64encode(data[offset : offset + PIECE]).decode()}
 
