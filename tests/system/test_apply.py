@@ -88,9 +88,12 @@ async def test_applied_settings_can_be_combined_removed_and_undone(lab: Lab) -> 
     await fleet.kairos("rollout", "undo", "--yes")
     assert await applied(worker) == both
 
-    output = await fleet.apply("p2p: {plugins: {transport: pigeon}}", code=1)
-    assert "no transport is called 'pigeon'" in output
+    output = await fleet.apply("p2p: {plugins: {transport: tlss}}", code=1)
+    assert "no transport is called 'tlss'" in output
     assert "halted" not in output
+    output = await fleet.apply("p2p: {plugins: {transport: pigeon}}", code=1)  # only the machines can tell
+    assert re.search("halted: .*no transport is called 'pigeon'", output), output
+    assert await applied(worker) == both
     output = await fleet.apply("p2p: {transport: {listen: [192.0.2.1]}}", code=1)  # no machine has this address
     assert re.search(r"halted: worker: the restarted agent exited: .*192\.0\.2\.1.* has gone back", output), output
     assert await applied(worker) == both

@@ -471,7 +471,7 @@ async def test_the_work_continues_after_a_command_with_no_wait(lab: Lab) -> None
     await cluster.until_row("db", lambda row: row["backup"]["id"] != first["id"])
 
     (volume / "file").write_text("newer")
-    await cluster.restore("db", first["id"], "--no-wait")
+    await cluster.restore("db", "--no-wait")
     await cluster.until_row("db", lambda row: "has data that the backup lacks" in row["failure"])
     assert "The last restore or move of default/db has changed nothing" in await cluster.kairos("volume", "list")
 
