@@ -164,8 +164,9 @@ async def test_the_advised_ports_let_the_machines_and_the_laptop_through_a_secur
 
 async def test_the_error_of_a_crashing_kubernetes_is_shown_by_deploy_and_by_the_advised_command(site):
     await site.add("node")
+    start = 'time="2026-01-01T00:00:00Z" level=info msg="Starting k3s v1.34.99+k3s1"'
     fatal = 'time="2026-01-01T00:00:00Z" level=fatal msg="the disk is on fire"'
-    site.publish_fake_k3s(first=f"""[ "$1" != server ] || {{ echo '{fatal}' >&2; exit 1; }}""")
+    site.publish_fake_k3s(first=f"""[ "$1" != server ] || {{ echo '{start}' >&2; echo '{fatal}' >&2; exit 1; }}""")
 
     cause, _, advice = (await problems(site, "node"))["node"].partition("For details: ")
 
