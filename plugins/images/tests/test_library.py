@@ -63,7 +63,11 @@ class Machine(FakeJobHost):
 
     @property
     def files(self):
-        return {file.read_bytes() for file in (self.state_directory / NAME).glob("*")}
+        contents = set()
+        for file in (self.state_directory / NAME).glob("*"):
+            with suppress(FileNotFoundError):  # the job's thread has just renamed or deleted it
+                contents.add(file.read_bytes())
+        return contents
 
     def members(self):
         return [each.me for each in self.shared.machines.values()]
