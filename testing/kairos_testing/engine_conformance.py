@@ -40,6 +40,9 @@ from kairos_testing.lab.link import HUB_HOST, ipv4_of
 POLL = 0.2
 """Seconds between two requests for an engine's status."""
 
+NO_ANSWER = 0
+"""In place of a status code. Deleting a k3s node removes its etcd member, so k3s may exit before it answers."""
+
 
 async def check_engine_on_machine(  # noqa: PLR0913 - the options are keyword-only
     machine: Machine,
@@ -151,11 +154,13 @@ class Conformance:
             headers = {"Content-Type": "application/merge-patch+json"} if patch else {}
             try:
                 return await request_server(parse_kubeconfig(kubeconfig), line, headers, patch)
-            except OSError:  # k3s exits when its node, and with it its etcd member, is deleted
-                return 0, ""
+            except OSError:
+                return NO_ANSWER, ""
 
+        assert (await request("GET"))[0] == 200, "the kubeconfig must give access to the node"
         for _ in range(2):  # a kubelet that has just started registers its node, but only once
-            assert (await request("DELETE"))[0] == 200, "the kubeconfig must be an administrator's"
+            code, answer = await request("DELETE")
+            assert code in (200, NO_ANSWER), f"the kubeconfig must be an administrator's: {code} {answer}"
             # k3s v1.21 does not remove its own etcd member, so its finalizer would keep the node.
             if '"deletionTimestamp"' in (await request("GET"))[1]:
                 await request("PATCH", '{"metadata": {"finalizers": null}}')
