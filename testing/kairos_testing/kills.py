@@ -65,7 +65,8 @@ def batch_of(number: int) -> StoreBatch:
     """Return write batch number N, which adds, changes and deletes entries of realistic sizes."""
     draw = random.Random(number)
     places = draw.sample([(f"bucket {key % 3}", str(key)) for key in range(KEYS)], 8)
-    put = places[: draw.randint(1, 6)]
+    # The next batch leaves the last place alone. Otherwise a lost batch could look like a part of the next one.
+    put = [*places[: draw.randint(1, 6)], ("latest", str(number % 2))]
     size = draw.choice((1, 10, 10, 100, 1000))
     return StoreBatch(
         put=tuple((bucket, key, f"batch {number}, {key}; ".encode() * size) for bucket, key in put),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 import sys
 from collections.abc import Callable, Iterator
+from itertools import pairwise
 from pathlib import Path
 from textwrap import dedent
 
@@ -136,3 +137,8 @@ def test_generated_batches_are_deterministic_and_include_writes_and_deletes() ->
     assert {len(batch.delete) for batch in batches} == {0, 1, 2}
     assert len({place for batch in batches for place in batch.delete}) == KEYS
     assert all(batch.put for batch in batches)
+
+
+def test_each_batch_has_an_entry_that_the_next_leaves_alone() -> None:
+    for batch, following in pairwise(map(batch_of, range(1000))):
+        assert {each[:2] for each in batch.put} - {each[:2] for each in following.put + following.delete}
