@@ -24,6 +24,14 @@ async def doctor(agent: Agent) -> tuple[int, dict[str, str]]:
     return answer.code, {finding["check"]: finding["verdict"] for finding in json.loads(answer.stdout)}
 
 
+async def assert_healthy(agent: Agent) -> None:
+    code, verdicts = await doctor(agent)
+    assert verdicts.pop("machine loss") == "note"  # it has only one master
+    assert verdicts.pop("operator key") == "note"
+    verdicts.pop("kernel modules", None)  # a note if the host has no list of its modules
+    assert (code, {check for check, verdict in verdicts.items() if verdict != "ok"}) == (0, set())
+
+
 @pytest.mark.remedy("kairos cluster new-generation", "kairos cluster adopt")
 async def test_a_new_cluster_generation_replaces_a_permanently_lost_master(lab: Lab) -> None:
     install_engine(lab)
@@ -31,11 +39,7 @@ async def test_a_new_cluster_generation_replaces_a_permanently_lost_master(lab: 
     agents = await launch(lab.machines, Network.new(3), auto={"ha": {"replace_after": 10}})
     before = await until(agents, all_ready, FORMED, "a cluster")
     await until(agents, lambda seen: all(each["verdict"]["verdict"] == "ok" for each in seen), FORMED, "all know it")
-    code, verdicts = await doctor(agents[0])
-    assert verdicts.pop("machine loss") == "note"  # it has only one master
-    assert verdicts.pop("operator key") == "note"
-    verdicts.pop("kernel modules", None)  # a note if the host has no list of its modules
-    assert (code, {check for check, verdict in verdicts.items() if verdict != "ok"}) == (0, set())
+    await assert_healthy(agents[0])
 
     refused = await agents[0].machine.run("kairos", "cluster", "new-generation", "--yes", check=False)
     assert refused.code == 1
