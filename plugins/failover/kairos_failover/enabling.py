@@ -35,11 +35,14 @@ def connect(host: JobHost) -> KubernetesClient:
 class Switch:
     """Follows whether failover is on. The `listeners` are called when `is_on` may have changed."""
 
-    def __init__(self, host: JobHost, settings: FailoverSettings, started: float) -> None:
+    def __init__(
+        self, host: JobHost, settings: FailoverSettings, started: float, unix_started: float | None = None
+    ) -> None:
         self.listeners: list[Callable[[], None]] = []
         self._host = host
         self._setting = settings.enable
         self._started = started
+        self._unix_started = unix_started
         self._marks: Table[bool] | None = None
 
     @property
@@ -53,7 +56,7 @@ class Switch:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        await on_by_default(self._host, NAME, self._started)
+        await on_by_default(self._host, NAME, self._started, self._unix_started)
         if self._setting is None:
             async with cache_of(self._host).follow(_MARK, self._notify) as self._marks:
                 self._notify()

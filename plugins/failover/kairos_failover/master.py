@@ -19,8 +19,10 @@ class Master:
     `started` is the monotonic time at which the agent started.
     """
 
-    def __init__(self, host: JobHost, settings: FailoverSettings, started: float) -> None:
-        self._switch = Switch(host, settings, started)
+    def __init__(
+        self, host: JobHost, settings: FailoverSettings, started: float, unix_started: float | None = None
+    ) -> None:
+        self._switch = Switch(host, settings, started, unix_started)
         self._spreader = Spreader(host, self._switch)
         self._monitor = NodeMonitor(host, self._switch, settings.after)
         self.surveyor = Surveyor(host, self._switch, self._spreader.obstacles)

@@ -41,6 +41,7 @@ class VolumesJob(Job):
         self._settings = settings or VolumeSettings()
         self._offsite = offsite or OffsiteSettings()
         self._started = time.monotonic()
+        self._unix_started = time.time()
         self._running: tuple[JobHost, asyncio.TaskGroup] | None = None
         self._parts: Parts | None = None
 
@@ -80,8 +81,7 @@ class VolumesJob(Job):
         if self._parts is None:
             from kairos_volumes.parts import Parts  # noqa: PLC0415 - most workers never need it
 
-            unix_started = time.time() - (time.monotonic() - self._started)  # the clock may have been corrected since
-            self._parts = Parts(*self._running, self._settings, unix_started)
+            self._parts = Parts(*self._running, self._settings, self._unix_started, self._started)
         return self._parts
 
     def examine(self) -> Sequence[Finding]:

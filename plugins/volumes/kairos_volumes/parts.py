@@ -66,8 +66,15 @@ _HANDLERS: dict[str, Callable[[Parts], _Handler]] = {
 class Parts(SharedParts):
     """The parts on one machine. The first use of a property imports its part, and runs it in the background."""
 
-    def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, settings: VolumeSettings, unix_started: float) -> None:
-        super().__init__(host, settings, unix_started)
+    def __init__(
+        self,
+        host: JobHost,
+        tasks: asyncio.TaskGroup,
+        settings: VolumeSettings,
+        unix_started: float,
+        started: float | None = None,
+    ) -> None:
+        super().__init__(host, settings, unix_started, started)
         self._tasks = tasks
         self._is_copying_offsite = False
 

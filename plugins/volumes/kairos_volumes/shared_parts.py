@@ -52,12 +52,14 @@ class _Transfers(Protocol):
 class SharedParts(ABC):
     """The state that the parts on one machine share. `stores` are the file stores from which peers may fetch."""
 
-    def __init__(self, host: JobHost, settings: VolumeSettings, unix_started: float) -> None:
+    def __init__(
+        self, host: JobHost, settings: VolumeSettings, unix_started: float, started: float | None = None
+    ) -> None:
         self.host = host
         self.settings = settings
         self.me = host.identity.peer_id
         self.unix_started = unix_started
-        self.started = time.monotonic() - (time.time() - unix_started)
+        self.started = time.monotonic() - (time.time() - unix_started) if started is None else started
         self.directory = host.state_directory / NAME
         self.stores: list[Blobs] = []
         self.client = PeerClient(host)

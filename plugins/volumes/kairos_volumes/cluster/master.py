@@ -61,7 +61,7 @@ class Master:
                 tasks.create_task(self._follow_ledger())
                 self._tables = (volumes,)
                 await self._until(lambda: volumes.is_synced)
-                tasks.create_task(on_by_default(self._host, NAME, self._parts.started))
+                tasks.create_task(on_by_default(self._host, NAME, self._parts.started, self._parts.unix_started))
                 if self._parts.settings.storage_class and self._host.engine and self._host.engine.needs_storage_class:
                     self._parts.start("storage_class")
                 while True:
@@ -80,7 +80,7 @@ class Master:
 
     async def is_cluster_new(self) -> bool:
         """Return True if the cluster was created while this agent ran. Raises EngineError."""
-        return await is_cluster_new(self.connect(), self._parts.started)
+        return await is_cluster_new(self.connect(), self._parts.started, self._parts.unix_started)
 
     async def on_volumes(self, caller: PeerId, request: Message) -> Message:
         """List the volumes for a node or a command. Raises KairosError."""
