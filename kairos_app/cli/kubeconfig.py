@@ -15,7 +15,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, checked_network, json_option, network_option
 from kairos_app.cli.output import print_json
 from kairos_app.cli.progress import Progress, duration_option, timeout_option
-from kairos_app.kubeconfig.errors import UnusableFileError, error_code
+from kairos_app.kubeconfig.errors import NOT_SHARED_YET, UnusableFileError, error_code
 from kairos_core.errors import ConfigError, ControlError
 
 __all__ = ["fetch_kubeconfig"]
@@ -152,6 +152,8 @@ def fetch_kubeconfig(
             return rebuild_kubeconfig(_fetch(client, {"direct": "true"} if direct else {}, progress))
         except (AgentError, NotFoundError) as error:
             is_permanent = isinstance(error, LeftError) or isinstance(error.__cause__, PermissionError)
+            if progress is None and NOT_SHARED_YET in str(error):
+                progress = Progress(SHARE_TIMEOUT)
             if progress is None and isinstance(error, NotFoundError) and client.get("status").get("searching"):
                 progress = Progress(SHARE_TIMEOUT if _wait_for_search(client) else 0.0)
                 continue

@@ -3,6 +3,7 @@
 from kairos_app.control.interface import NotGrantedError
 from kairos_app.control.refusals import NEEDS_ORDER
 from kairos_app.kubeconfig.api_servers import ranked_servers
+from kairos_app.kubeconfig.errors import NOT_SHARED_YET
 from kairos_app.kubeconfig.rewrite import rewrite_kubeconfig, server_address
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
@@ -10,7 +11,7 @@ from kairos_core.cluster import roles
 from kairos_core.cluster.fencing import DISPUTED, is_disputed
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError, KairosError
-from kairos_core.model import API_PORT, Role
+from kairos_core.model import API_PORT, PeerId, Role
 
 
 def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
@@ -32,7 +33,7 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
     if text is None and _needs_grant(node, view):
         raise NotGrantedError(f"the kubeconfig of a bridge {NEEDS_ORDER} kairos get-kubeconfig")
     if text is None:
-        raise ControlError(_why_no_kubeconfig(node, view))
+        raise ControlError(_why_no_kubeconfig(node, view, order))
     servers = ranked_servers(view, decision)
     local = failover.local_address(view, decision) if failover else None
     endpoint, port = (servers[0].endpoint, servers[0].port) if servers else (None, API_PORT)
@@ -48,7 +49,7 @@ def _needs_grant(node: Node, view: View) -> bool:
     return view.mandate is not None and node.kind == "operator" and view.me not in view.mandate.operators
 
 
-def _why_no_kubeconfig(node: Node, view: View) -> str:
+def _why_no_kubeconfig(node: Node, view: View, masters: list[PeerId]) -> str:
     role = node.reconciler.actions.role
     if role is Role.WORKER:
         return (
@@ -58,4 +59,6 @@ def _why_no_kubeconfig(node: Node, view: View) -> str:
     ready = [report for report in view.reports.values() if report.engine == "ready"]
     if not ready:
         return "no master is ready yet, so there is no kubeconfig. Watch: kairos status"
-    return "no master has shared the kubeconfig with this node yet; try again in a few seconds"
+    if view.alive.isdisjoint(masters):
+        return "no master is online to share the kubeconfig with this node. See: kairos status"
+    return NOT_SHARED_YET

@@ -1,8 +1,11 @@
-"""The reasons, for programs, why a kubeconfig was not merged."""
+"""The reasons, for programs, why a kubeconfig was not fetched or merged."""
 
 from __future__ import annotations
 
 from kairos_core.errors import ConfigError
+
+NOT_SHARED_YET = "no master has shared the kubeconfig with this node yet; try again in a few seconds"
+"""An agent's answer just after it has reached the cluster. Commands wait when they get this text."""
 
 
 class UnusableFileError(ConfigError):

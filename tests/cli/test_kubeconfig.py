@@ -7,6 +7,7 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -16,7 +17,8 @@ from kairos_deploy import kubectl_access
 from kairos_app.api.client import NotFoundError
 from kairos_app.cli.kubeconfig import default_file, get_kubeconfig
 from kairos_app.cli.progress import Progress
-from kairos_core.errors import ConfigError
+from kairos_app.kubeconfig.errors import NOT_SHARED_YET
+from kairos_core.errors import ConfigError, ControlError
 from kairos_testing.served import ServedNode, served_node
 
 KUBECONFIG = """\
@@ -117,6 +119,12 @@ def test_the_wait_option_shows_progress_until_the_kubeconfig_exists(
     monkeypatch.setattr(Progress, "pause", lambda _: setattr(agent.control, "config", KUBECONFIG))
     result = get(agent, "--wait", "5m")
     assert (result.stdout, result.stderr.startswith("Waiting for the kubeconfig: ")) == (KUBECONFIG, True)
+
+
+def test_a_bridge_that_has_just_reached_the_cluster_waits_for_the_masters_answer(agent, monkeypatch) -> None:
+    answers = Mock(side_effect=[ControlError(NOT_SHARED_YET), ControlError(NOT_SHARED_YET), KUBECONFIG])
+    monkeypatch.setattr(agent.control, "kubeconfig", answers)
+    assert (get(agent).stdout, answers.call_count) == (KUBECONFIG, 3)
 
 
 def test_the_wait_option_fails_with_the_reason_when_the_time_is_over(agent: ServedNode) -> None:
