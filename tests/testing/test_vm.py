@@ -77,6 +77,19 @@ async def test_connecting_to_the_qemu_guest_agent_skips_truncated_and_stale_resp
         await channel.synchronise(5)
 
 
+async def test_a_late_response_is_not_taken_for_that_of_the_next_request(tmp_path: Path) -> None:
+    answers = []
+
+    def reply(asked: dict[str, Any]) -> bytes:
+        answers.append(line(**{"return": asked["execute"], "id": asked["id"]}))
+        return b"".join(answers) if asked["execute"] == "next" else b""
+
+    async with served(tmp_path / "guest", reply) as channel:
+        with pytest.raises(LabError, match="no answer"):
+            await channel.ask("slow", timeout=0.05)
+        assert await channel.ask("next") == "next"
+
+
 async def test_a_request_without_a_response_times_out(tmp_path: Path) -> None:
     async with served(tmp_path / "guest", lambda _: b"") as channel:
         with pytest.raises(LabError, match=r"no answer to the command query within 0\.05 s"):

@@ -44,11 +44,14 @@ class Channel:
     async def ask(self, command: str, timeout: float = 60.0, **arguments: Any) -> Any:
         """Send a request and return its result. Raises LabError on an error response or after `timeout` seconds."""
         async with self._turn:
+            number = secrets.randbits(31)
             try:
                 async with asyncio.timeout(timeout):
-                    await self._send({"execute": command, "arguments": arguments})
+                    await self._send({"execute": command, "arguments": arguments, "id": number})
                     while True:
                         answer = await self._receive()
+                        if answer.get("id", number) != number:  # its request was cancelled, or has timed out
+                            continue
                         if "error" in answer:
                             raise LabError(f"{self._path.name}: {command}: {answer['error'].get('desc')}")
                         if "return" in answer:  # else an event or a greeting
