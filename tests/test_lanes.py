@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import getpass
 import os
 import subprocess
 import sys
@@ -17,12 +18,15 @@ MARKERS = "[pytest]\nmarkers =\n    system\n    simulation\n"
 
 
 def run(directory: Path, source: str) -> subprocess.CompletedProcess[str]:
-    """Run the tests of a module in lanes, with neither plugins nor options of this run."""
+    """Run the tests of a module in lanes, with neither plugins nor options of this run.
+
+    Without `--basetemp`, pytest ends by deleting the temporary files of earlier runs, which can take minutes.
+    """
     (directory / "pytest.ini").write_text(MARKERS)
     (directory / "test_module.py").write_text(f"import pytest\n{source}")
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
     environment |= {"PYTHONPATH": str(SCRIPTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-p", "lanes", *LANES]
+    command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-p", "lanes", "--basetemp=tmp", *LANES]
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
 
 
@@ -46,6 +50,16 @@ def test_a_worker_group_without_tests_does_not_fail_the_run(tmp_path: Path) -> N
     done = run(tmp_path, "def test_unit(): pass")
     assert "1 passed" in done.stdout, done.stdout
     assert done.returncode == 0
+
+
+def test_the_temporary_files_of_earlier_runs_are_left_alone(tmp_path, monkeypatch):
+    runs = tmp_path / f"pytest-of-{getpass.getuser()}"
+    earlier = {runs / f"pytest-{number}" for number in range(3)}
+    for directory in earlier:
+        directory.mkdir(parents=True)
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    assert run(tmp_path, "def test_unit(): pass").returncode == 0
+    assert set(runs.iterdir()) == earlier
 
 
 def test_a_failure_prints_the_command_that_reruns_the_test(tmp_path: Path) -> None:

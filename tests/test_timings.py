@@ -35,7 +35,7 @@ def run(directory: Path, *options: str) -> subprocess.CompletedProcess[str]:
     (directory / "test_module.py").write_text(MODULE)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
     environment |= {"PYTHONPATH": str(SCRIPTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "timings", "--times=build/times.csv", *options]
+    command = [sys.executable, "-m", "pytest", "-p", "timings", "--times=build/times.csv", "--basetemp=tmp", *options]
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
 
 

@@ -164,7 +164,7 @@ def test_a_generated_plugin_imports_each_name_from_the_package_that_defines_it(k
 def test_the_generated_test_passes_only_after_the_plugin_is_implemented(tmp_path: Path) -> None:
     run("plugins", "new", "ledger_store", "folder", str(tmp_path / "folder"))
     argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", ".", "-c", "pyproject.toml"]
-    environment = {"PYTHONPATH": ".", "PATH": "/usr/bin:/bin"}
+    environment = {"PYTHONPATH": ".", "PATH": "/usr/bin:/bin", "TMPDIR": str(tmp_path)}
     before = subprocess.run(argv, cwd=tmp_path / "folder", env=environment, capture_output=True, text=True, check=False)
     assert before.returncode == 1
     assert "NotImplementedError" in before.stdout

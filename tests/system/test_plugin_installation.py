@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import tempfile
 import zipfile
 from collections.abc import Callable
 from pathlib import Path
@@ -168,9 +169,9 @@ def test_a_generated_engine_passes_the_conformance_checks_and_forms_a_cluster(ou
     assert done.returncode == 0, done.stderr
     done = run(outside_venv, "python", "-m", "pip", "install", "--no-index", "--no-build-isolation", "-e", str(project))
     assert done.returncode == 0, done.stderr
-    tested = subprocess.run(
-        [outside_venv / "bin/python", "-m", "pytest", "-q"], cwd=project, capture_output=True, text=True, check=False
-    )
+    with tempfile.TemporaryDirectory() as temporary:  # shorter than tmp_path, for the paths of sockets
+        command = [outside_venv / "bin/python", "-m", "pytest", "-q", f"--basetemp={temporary}"]
+        tested = subprocess.run(command, cwd=project, capture_output=True, text=True, check=False)
     assert tested.returncode == 0, tested.stdout
     assert "2 passed" in tested.stdout
 
@@ -204,7 +205,8 @@ def test_each_kind_of_plugin_that_the_last_release_generates_installs_and_loads(
     states = [row["state"] for name, row in listed(outside_venv).items() if name.endswith("-owl")]
     assert states == ["loaded"] * 10
     for kind in ("job", "peer_service", "commands", "routes", "actions"):  # these work as generated
-        done = run(outside_venv, "python", "-m", "pytest", "-q", str(projects / kind))
+        with tempfile.TemporaryDirectory() as temporary:
+            done = run(outside_venv, "python", "-m", "pytest", "-q", f"--basetemp={temporary}", str(projects / kind))
         assert done.returncode == 0, done.stdout
 
 
