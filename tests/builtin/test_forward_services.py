@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from kairos_app.builtin.forward import ForwardSettings, ServiceForwarding
+from kairos_app.builtin.forward import ForwardSettings, ServiceForwarding, multiplexer
 from kairos_app.builtin.forward.client import ForwardClient
 from kairos_app.builtin.forward.expose import Exposure
 from kairos_app.builtin.forward.remote import ServicePort, parse_remote
@@ -193,6 +193,33 @@ async def test_a_forward_to_a_service_tries_each_live_master_and_no_other_member
     assert "Kubernetes is not ready" in client.last_error
     rig.laptop.others = [replace(MASTER, alive=False), WORKER]
     assert "no master answers" in await rig.refusal(DB)
+
+
+async def test_a_master_without_kubernetes_gives_up_a_forward_after_its_last_connection(rig, monkeypatch):
+    monkeypatch.setattr(multiplexer, "WATCH_INTERVAL", 0.01)
+    accepted = asyncio.Queue()
+    async with await asyncio.start_server(lambda _, writer: accepted.put_nowait(writer), "127.0.0.2") as pod:
+        await rig.add_service()
+        await rig.set_pods(pod.sockets[0].getsockname()[1], [("127.0.0.2", "worker", True)])
+        async with rig.forward(DB) as ask:
+            [serving], answer = rig.tasks, asyncio.create_task(ask())
+            writer = await accepted.get()
+            rig.server.kubeconfig, rig.server.online_masters = None, lambda: [SPARE.peer, MASTER.peer]
+            await asyncio.sleep(0.1)
+            writer.write(b"complete")
+            writer.close()
+            assert await answer == "complete"
+            await asyncio.wait_for(serving, 60)
+
+
+async def test_the_only_master_keeps_a_forward_while_its_kubernetes_is_stopped(rig, port, monkeypatch):
+    monkeypatch.setattr(multiplexer, "WATCH_INTERVAL", 0.01)
+    await rig.add_service()
+    await rig.set_pods(port, [("127.0.0.2", "worker", True)])
+    async with rig.forward(DB) as ask:
+        rig.server.kubeconfig, rig.server.cluster = None, rig.laptop.cluster
+        await asyncio.sleep(0.1)
+        assert (await ask(), rig.warnings) == ("127.0.0.2", [])
 
 
 async def test_the_peer_service_survives_invalid_requests():

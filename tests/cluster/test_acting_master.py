@@ -1,7 +1,7 @@
 """The other masters take over every duty of one whose agent runs, but whose Kubernetes does not.
 
-Give each new duty of a master a function in `DUTIES`. Virtual time has no VPN, so load balancers, DNS records and
-shared Services are left to the tests of their plugins. Rollouts wait for all masters on purpose.
+Give each new duty of a master a function in `DUTIES`. Virtual time has no VPN, so the duties that need it are in
+tests/system/test_acting_master.py. Rollouts wait for all masters on purpose.
 """
 
 import asyncio

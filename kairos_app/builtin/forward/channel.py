@@ -55,6 +55,11 @@ class Channel:
         # An interrupted transfer must not look complete to the application, even if this process is killed.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
 
+    @property
+    def is_established(self) -> bool:
+        """Whether the socket has connected."""
+        return self._is_started
+
     def connect(self, host: str, port: int) -> None:
         """Connect the socket to an IP address and start forwarding, or send the peer a RESET with the reason."""
         if sys.platform == "linux":

@@ -31,15 +31,24 @@ DEAD_GRACE = 10.0
 class Multiplexer:
     """Carries many forwarded TCP connections over one stream to a peer.
 
-    `everywhere` is the set of the channels of all multiplexers. It is used to limit their total memory.
+    `everywhere` is the set of the channels of all multiplexers. It is used to limit their total memory. While
+    `is_draining` returns True, the stream ends as soon as it has no established connection.
     """
 
-    def __init__(self, stream: Stream, host: JobHost, everywhere: set[Channel]) -> None:
+    def __init__(
+        self,
+        stream: Stream,
+        host: JobHost,
+        everywhere: set[Channel],
+        *,
+        is_draining: Callable[[], bool] = lambda: False,
+    ) -> None:
         self.peer = stream.peer
         self.channels: dict[int, Channel] = {}
         self._stream = stream
         self._host = host
         self._everywhere = everywhere
+        self._is_draining = is_draining
         self._queue: deque[bytes | Channel] = deque()
         self._has_work = asyncio.Event()
 
@@ -110,5 +119,7 @@ class Multiplexer:
                 alive_at = time.monotonic()
             elif time.monotonic() - alive_at > DEAD_GRACE:
                 raise TransportError(f"{self.peer.short} does not answer")
+            if self._is_draining() and not any(each.is_established for each in self.channels.values()):
+                raise TransportError("the port forward is left to another machine")
             await asyncio.sleep(WATCH_INTERVAL)
         raise TransportError(f"the peer {self.peer.short} is no longer a member of the network")

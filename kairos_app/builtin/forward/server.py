@@ -32,13 +32,17 @@ class Destination(NamedTuple):
 
 
 class ForwardServer:
-    """Accepts port forwarding requests from peers, for the allowed `ports` of this node."""
+    """Accepts port forwarding requests from peers, for the allowed `ports` of this node.
 
-    def __init__(self, host: JobHost, ports: PortRanges) -> None:
+    While `is_draining` returns True, it closes the streams that have no established connection.
+    """
+
+    def __init__(self, host: JobHost, ports: PortRanges, *, is_draining: Callable[[], bool] = lambda: False) -> None:
         self._host = host
         self._channels: set[Channel] = set()
         self._callers = 0
         self._ports = ports
+        self._is_draining = is_draining
         self._access_log = AccessLog()
 
     async def serve(self, stream: Stream, destination: Destination | None = None) -> None:
@@ -51,7 +55,7 @@ class ForwardServer:
             self._access_log.record(stream.peer, name, None, refusal, time.monotonic())
             await stream.send(encode_control(FrameKind.RESET, 0, refusal))
             return
-        multiplexer = Multiplexer(stream, self._host, self._channels)
+        multiplexer = Multiplexer(stream, self._host, self._channels, is_draining=self._is_draining)
         multiplexer.enqueue(DIAL)
         self._callers += 1
         try:

@@ -37,7 +37,7 @@ class ServiceServer:
 
     def __init__(self, host: JobHost, ports: PortRanges) -> None:
         self._host = host
-        self._server = ForwardServer(host, ports)
+        self._server = ForwardServer(host, ports, is_draining=self._is_draining)
         self._is_allowed = ports == PortRanges.parse(["1-65535"])
 
     async def serve(self, stream: Stream) -> None:
@@ -67,6 +67,10 @@ class ServiceServer:
         finally:
             if watching:
                 watching.cancel()
+
+    def _is_draining(self) -> bool:
+        """Return True if callers should use another master, because this one no longer learns of new pods."""
+        return self._host.kubeconfig is None and self._host.online_masters()[:1] not in ([], [self._host.me.peer])
 
     def _connect(self) -> KubernetesClient:
         if not self._is_allowed:
