@@ -1,6 +1,7 @@
 import asyncio
 import json
 import os
+import re
 
 import pytest
 
@@ -8,10 +9,11 @@ from kairos_app.api.route import Call
 from kairos_app.builtin.edgevpn_api.routes import OPERATIONS
 from kairos_app.control.agent_control import AgentControl, as_json
 from kairos_app.control.node_report import figures
+from kairos_app.kubeconfig.errors import NOT_SHARED_YET
 from kairos_core.agent.agent import Node
 from kairos_core.cluster.controller import Actions, LocalState
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import Report, View
 from kairos_core.config import parse_config
 from kairos_core.crypto.token import format_token
 from kairos_core.errors import ControlError, NetworkError, StoreError
@@ -173,6 +175,16 @@ async def test_the_error_explains_why_no_kubeconfig_is_available(control, node):
     node.reconciler.vault.share(decision.cluster_id, "kubeconfig", "no: config", [], View(me=node.driver.me))
     node.driver.publish(CLUSTERS, f"{decision.cluster_id}/{node.driver.me}", {"endpoint": "10.1.0.7"})
     with pytest.raises(ControlError, match="is not a kubeconfig"):
+        control.kubeconfig()
+
+
+@pytest.mark.parametrize(("is_online", "reason"), [(True, NOT_SHARED_YET), (False, "no master is online")])
+async def test_a_kubeconfig_is_expected_only_from_a_master_that_is_online(control, node, is_online, reason):
+    me, master = node.driver.me, PeerId(b"m" * 32)
+    decide(node, master)
+    alive = frozenset({me, master} if is_online else {me})
+    node.reconciler.look = lambda: View(me=me, alive=alive, reports={master: Report(engine="ready")})
+    with pytest.raises(ControlError, match=re.escape(reason)):
         control.kubeconfig()
 
 
