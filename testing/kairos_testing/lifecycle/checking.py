@@ -12,6 +12,7 @@ from kairos_testing.lifecycle.image_recovery import confirm_images, repair_image
 from kairos_testing.lifecycle.invariants import problems_of
 from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.notifications import add_destination, asks_for_senders
+from kairos_testing.lifecycle.observation import Observation
 from kairos_testing.lifecycle.stateless_pods import create_pods
 from kairos_testing.lifecycle.volume_recovery import confirm_volumes, repair_volumes
 from kairos_testing.lifecycle.world import POLL, World
@@ -21,6 +22,9 @@ STEADY = 2
 
 MAX_REPAIRS = 3
 """Commands that the status may ask for, one after the other."""
+
+STRANDED_AFTER = 120.0
+"""Seconds for which a restored cluster waits for the offline node of a moved volume: see back-up-volumes.md."""
 
 _TRACEBACK_LINES = 40
 _ADVICE = re.compile(" -> |To fix it: ")
@@ -42,7 +46,6 @@ _NO_REPAIRS = (
 async def check(world: World) -> None:
     """Wait until all invariants hold. Raises Violation if the cluster makes no progress, or takes too long."""
     model = world.model
-    patience = world.engine.patience
     began = progressed = time.monotonic()
     history: list[list[str]] = []
     repairs = MAX_REPAIRS if model.may_need_repair else 0
@@ -78,7 +81,7 @@ async def check(world: World) -> None:
             repairs = repairs - 1
             history = []
             began = time.monotonic()
-        elif problems and (now - progressed > patience or now - began > world.engine.longest_wait):
+        elif problems and (now - progressed > _patience(world, seen) or now - began > world.engine.longest_wait):
             raise Violation("\n".join(problems))
         await asyncio.sleep(min(max(POLL, REST * (now - asked)), 5 * POLL))  # less often on a busy host
     confirm_volumes(world, seen)
@@ -89,6 +92,12 @@ async def check(world: World) -> None:
     model.recent.clear()
     for host in world.live:
         host.checked_starts = len(world.engine.starts(host.machine))
+
+
+def _patience(world: World, seen: Observation) -> float:
+    """Return the seconds for which the problems may stay the same."""
+    is_withdrawn = not isinstance(seen.api, str) and bool(world.model.contents.claims - seen.volumes.keys())
+    return world.engine.patience + (STRANDED_AFTER if is_withdrawn and world.absent else 0)
 
 
 def require_no_crash(world: World) -> None:
