@@ -216,7 +216,12 @@ class KubeadmEngine(Engine):
         return KubeadmBackupTest(self._disk)
 
     def upgrader(self) -> KubeadmUpgrader:
-        return KubeadmUpgrader(self._disk, self._settings, lambda: self._work.plan.node_name if self._work else "")
+        return KubeadmUpgrader(
+            self._disk,
+            self._settings,
+            lambda: self._work.plan.node_name if self._work else "",
+            expecting_restart=self._health.expecting_restart,
+        )
 
     def _settings_for(self, plan: NodePlan) -> KubeadmSettings:
         return self._cluster.of_master() if plan.role.is_master else self._own

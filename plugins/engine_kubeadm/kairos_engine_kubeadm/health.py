@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 
 from kairos_core import EngineState, EngineStatus, SecretStr, server_health, with_server
@@ -27,6 +29,16 @@ class Health:
         self.failure = FailureTimer()
         self._elastic_ip = ElasticIp()
         self._message = ""
+        self._expects_restart = False
+
+    @contextmanager
+    def expecting_restart(self) -> Iterator[None]:
+        """Report a master as starting although its API server answers, so that clients stay with the other masters."""
+        self._expects_restart = True
+        try:
+            yield
+        finally:
+            self._expects_restart = False
 
     async def status(self, record: Membership | None, work: Reconciler | None) -> EngineStatus:
         """Return the status of Kubernetes on this machine. Raises EngineError.
@@ -72,9 +84,12 @@ class Health:
             trouble += ", which needs more than half of the masters"
         if trouble:
             return EngineStatus(EngineState.STARTING, trouble)
+        status = await self._node_status(work, "this master serves the cluster")
+        if self._expects_restart and status.state is EngineState.READY:
+            status = EngineStatus(EngineState.STARTING, "the new kubelet may restart the API server")
         secrets = JoinSecrets.of_master(record.secret, record.ca_hash)
         return replace(
-            await self._node_status(work, "this master serves the cluster"),
+            status,
             join_token=secrets.master_token(),
             worker_token=secrets.worker_token(record.revocations),
             kubeconfig=SecretStr(with_server(admin, endpoint or record.address)),

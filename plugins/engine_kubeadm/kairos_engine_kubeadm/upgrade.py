@@ -11,7 +11,7 @@ import re
 import shutil
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
 from kairos_core import EngineError, ReleaseFile
@@ -33,7 +33,7 @@ POLL = 1.0
 """Seconds between two requests to the API server."""
 
 STATIC_POD_RESTART = 10.0
-"""Seconds in which a new kubelet may restart the API server once more. The master must not count as done before."""
+"""Seconds in which a new kubelet may restart the API server once more. The master must not count as ready before."""
 
 _log = logging.getLogger(__name__)
 _ANYTHING = re.compile(".*", re.DOTALL)
@@ -51,7 +51,10 @@ _CLUSTER_VERSION = re.compile(r"^kubernetesVersion: (\S+)", re.MULTILINE)
 
 
 class KubeadmUpgrader(BinaryUpgrader):
-    """Upgrades Kubernetes on this node with kubeadm. The callback `node_name` returns the Kubernetes node name."""
+    """Upgrades Kubernetes on this node with kubeadm. The callback `node_name` returns the Kubernetes node name.
+
+    `expecting_restart` is entered for the time in which a new kubelet may restart the API server.
+    """
 
     engine = "kubeadm"
     url = "https://dl.k8s.io/release"
@@ -61,10 +64,18 @@ class KubeadmUpgrader(BinaryUpgrader):
         "add --fail-cgroupv1=false to kubeadm.kubelet_args, and SystemVerification to kubeadm.ignore_preflight_errors"
     )
 
-    def __init__(self, disk: Disk, settings: KubeadmSettings, node_name: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        settings: KubeadmSettings,
+        node_name: Callable[[], str],
+        *,
+        expecting_restart: Callable[[], AbstractContextManager[None]] = nullcontext,
+    ) -> None:
         super().__init__(disk, paths.HOME)
         self._settings = settings
         self._node_name = node_name
+        self._expecting_restart = expecting_restart
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         places = {name: f"{version}/bin/linux/{architecture}/{name}" for name in self.programs}
@@ -123,13 +134,16 @@ class KubeadmUpgrader(BinaryUpgrader):
     async def confirm(self, version: str) -> None:
         """Wait until the new kubelet has reported. Until then, the Node keeps the old kubelet's Ready condition."""
         query = (f"node/{self._node_name()}", "--output=jsonpath={.status.nodeInfo.kubeletVersion}")
-        await self._wait_for(re.compile(rf"^{re.escape(version)}$"), f"the kubelet {version} has not started", *query)
-        if self._is_master():
+        expected = re.compile(rf"^{re.escape(version)}$")
+        with self._expecting_restart():
+            await self._wait_for(expected, f"the kubelet {version} has not started", *query)
+            if not self._is_master():
+                return
             await asyncio.sleep(STATIC_POD_RESTART)
-            try:
-                await self._restart_proxy()
-            except EngineError as error:
-                _log.warning("Services may use outdated endpoints on this node for two minutes: %s", error)
+        try:
+            await self._restart_proxy()
+        except EngineError as error:
+            _log.warning("Services may use outdated endpoints on this node for two minutes: %s", error)
 
     async def _restart_proxy(self) -> None:
         """Replace this master's kube-proxy pod, if it has one. Its rules stay in the kernel meanwhile.

@@ -1,12 +1,18 @@
 """The end of an upgrade on a master. tests/system/test_kubernetes_upgrade.py runs the real `kubeadm upgrade`."""
 
+from unittest.mock import AsyncMock
+
 import pytest
-from kairos_engine_kubeadm import upgrade
+from kairos_engine_kubeadm import health, upgrade
 from kairos_engine_kubeadm.bootstrap import Bootstrap
+from kairos_engine_kubeadm.engine import KubeadmEngine
 from kairos_engine_kubeadm.membership import Membership
 from kairos_engine_kubeadm.paths import HOME, KUBELET_FLAGS, KUBELET_INSTANCE_CONFIG
 from kairos_engine_kubeadm.settings import KubeadmSettings
 
+from kairos_core import EngineError, EngineState
+from kairos_sdk.engine.health import ServerHealth
+from kairos_sdk.engine.node_status import NodeHealth, OwnNode
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
@@ -35,6 +41,28 @@ async def test_only_a_master_restarts_its_kube_proxy_after_an_upgrade(tmp_path, 
     Bootstrap(disk, KubeadmSettings()).save(record)
     await upgrade.KubeadmUpgrader(disk, KubeadmSettings(), lambda: "node-1").confirm("v1.34.3")
     assert deleted.read_text().split() == expected
+
+
+@pytest.mark.parametrize(("is_master", "meanwhile"), [(True, EngineState.STARTING), (False, EngineState.READY)])
+async def test_a_master_is_not_ready_until_its_upgrade_is_confirmed_or_fails(
+    tmp_path, monkeypatch, is_master, meanwhile
+):
+    engine = KubeadmEngine(root=tmp_path, supervisor=AsyncMock())
+    monkeypatch.setattr(health, "server_health", AsyncMock(return_value=ServerHealth()))
+    monkeypatch.setattr(health, "with_server", lambda *_: "kubeconfig")
+    monkeypatch.setattr(OwnNode, "health", AsyncMock(return_value=NodeHealth()))
+    record, seen = Membership(is_master=is_master, address="192.0.2.1", is_complete=True), []
+
+    async def wait_in_vain(*_):
+        seen.append(await engine._health.status(record, None))
+        raise EngineError("the kubelet has not started")
+
+    monkeypatch.setattr(upgrade.KubeadmUpgrader, "_wait_for", wait_in_vain)
+    with pytest.raises(EngineError, match="has not started"):
+        await engine.upgrader().confirm("v1.34.3")
+    seen.append(await engine._health.status(record, None))
+    assert [each.state for each in seen] == [meanwhile, EngineState.READY]
+    assert seen[0].kubeconfig == seen[1].kubeconfig
 
 
 @pytest.mark.parametrize(("version", "is_older"), [("v1.33.4", True), ("v1.34.1", False)])
