@@ -200,3 +200,25 @@ async def check_pod_and_node_failures(cluster, addresses):
         page_from(guest, "127.0.0.1:8000", workers.keys() - {used}),
         until_addresses(cluster, "second", set(addresses.values()) - {addresses[used]}),
     )
+
+
+async def test_a_forward_follows_the_pods_while_kubernetes_is_stopped_on_any_one_master(forks):
+    async with cluster_of(forks, 3, masters=3) as cluster:
+
+        async def select(master):
+            spec = {"selector": {"node": master.name}, "ports": [{"port": 80}]}
+            kubectl, pod = cluster.kubectl, (await cluster.workload.pods())[master.name]
+            await kubectl.run("label", "pod", pod.name, "--overwrite", f"node={master.name}")
+            await kubectl.apply({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "back"}, "spec": spec})
+
+        async def move_to(master):
+            await eventually(lambda: select(master), TIMEOUT)  # etcd may be electing a leader
+            await page_from(cluster.laptop, "127.0.0.1:8000", [master.name])
+
+        await cluster.laptop.start("kairos", "forward", "svc/back:80", "--listen=8000", "--wait=5m", log="forward")
+        await move_to(cluster.masters[0])
+        for number, stopped in enumerate(cluster.masters):
+            await kairos(stopped.machine, "engine", "stop")
+            await move_to(cluster.masters[number - 1])
+            await kairos(stopped.machine, "engine", "start")
+            await cluster.until_working()
