@@ -8,6 +8,7 @@ from kairos_testing.lifecycle import Move, generate, membership, play
 from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.lifecycle.kubeadm import Kubeadm
+from kairos_testing.lifecycle.notifications import END_TIME
 from kairos_testing.lifecycle.steps import STEPS
 
 pytestmark = pytest.mark.system
@@ -28,10 +29,10 @@ async def test_a_short_life_keeps_the_invariants(forks):
 
 
 @pytest.mark.thorough
-@pytest.mark.timeout(2400)
+@pytest.mark.timeout(2400 + END_TIME)  # the steps, and then the messages about the end of each problem
 @pytest.mark.parametrize("seed", [1, 2, 3, 4])
 async def test_a_long_life_keeps_the_invariants(forks, seed):
-    result = await play(seed, generate(seed, 12), FakeK3s(), forks)
+    result = await play(seed, generate(seed, 12), FakeK3s(), forks, report=print)  # a timeout has no result
     assert not result.failure, result.describe()
 
 
