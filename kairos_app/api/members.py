@@ -19,6 +19,7 @@ class MemberShape:
     is_new: bool
     can_follow: bool
     has_secret: bool
+    network_id: str = ""
 
 
 @shape(title="Visitor")

@@ -8,11 +8,12 @@ from typing import Any
 
 from starlette.responses import Response
 
+from kairos_app.api.machine_lookup import resolve_peer
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_app.api.schema import shape
-from kairos_app.api.v1 import find_named
 from kairos_app.control.interface import MachineStatus
 from kairos_app.health.summary import MachineState
+from kairos_core.cluster.machine_lookup import MachineNames, UnknownMachineError, match_machines
 from kairos_core.model import PeerId
 
 
@@ -61,13 +62,9 @@ class ReplacementShape:
     message: str
 
 
-def listed_names(machines: Sequence[MachineStatus], text: str) -> dict[PeerId, str]:
-    """Return the machines' names. Of those named `text`, the removed ones are left out if another one remains."""
-    namesakes = [each for each in machines if each.name == text]
-    removed = {each.peer for each in namesakes if each.state is MachineState.REMOVED}
-    if len(removed) == len(namesakes):
-        removed = set()
-    return {each.peer: each.name for each in machines if each.peer not in removed}
+def listed_machines(machines: Sequence[MachineStatus]) -> list[MachineNames]:
+    """Return the names of the machines in the status. A shared name does not mean a removed one if another remains."""
+    return [each.names(preference=each.state is not MachineState.REMOVED) for each in machines]
 
 
 def _find(call: Call) -> PeerId:
@@ -77,16 +74,16 @@ def _find(call: Call) -> PeerId:
     the others, one whose removal is finished comes last.
     """
     text = call.parameters["node"]
-    listed = listed_names(call.control.status().machines, text)
-    absent = call.control.absent_machines()
-    is_listed = any(text in (name, peer.short) for peer, name in listed.items())
-    if len(namesakes := [peer for peer, name in absent.items() if name == text]) > 1:
-        unfinished = [peer for peer in namesakes if call.control.removal(peer)["state"] != "removed"]
-        absent = dict.fromkeys(unfinished or namesakes[-1:], text)
+    listed = listed_machines(call.control.status().machines)
+    names = call.control.absent_machines()
+    absent = [MachineNames(peer=str(peer), name=name, preference=-1) for peer, name in names.items()]
+    if len(namesakes := match_machines(text, absent, lambda each: each)) > 1:
+        unfinished = [each for each in namesakes if call.control.removal(PeerId.parse(each.peer))["state"] != "removed"]
+        absent = unfinished or namesakes[-1:]
     try:
-        return find_named(listed if is_listed else {**absent, **listed}, text)
+        return resolve_peer(call.control, text, [*absent, *listed])
     except Refusal as refusal:
-        if refusal.status == 404 and call.control.order_book() is None:
+        if isinstance(refusal.__cause__, UnknownMachineError) and call.control.order_book() is None:
             refusal.advice = "A machine that has been offline for a day is no longer listed: kubectl delete node NAME"
         raise
 

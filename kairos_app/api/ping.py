@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
+from kairos_app.api.machine_lookup import resolve_peer
 from kairos_app.api.route import Call, Route, json_response
 from kairos_app.api.schema import shape
-from kairos_app.api.v1 import find_peer
 from kairos_core.errors import ControlError
 
 
@@ -32,10 +32,9 @@ class PingShape:
 
 async def _ping(call: Call) -> Response:
     status = call.control.status()
-    text = call.parameters["node"].removesuffix(".kairos")
+    text = call.parameters["node"]
     machines = {machine.peer: machine for machine in status.machines}
-    by_address = [machine.peer for machine in status.machines if machine.address == text]
-    machine = machines.get(by_address[0] if len(by_address) == 1 else find_peer(status.machines, text))
+    machine = machines.get(resolve_peer(call.control, text))
     if machine is None:
         raise ControlError(f"no machine of this cluster has the peer id {text}. See: kairos status")
     if machine.peer == status.me.peer:

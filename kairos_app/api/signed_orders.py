@@ -8,10 +8,12 @@ from typing import Any
 
 from starlette.responses import Response
 
+from kairos_app.api.machine_lookup import resolve_peer
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_app.api.schema import GenerationWish, shape
-from kairos_app.api.v1 import find_peer
 from kairos_core.cluster.continuation import Change
+from kairos_core.cluster.machine_lookup import is_peer_id
+from kairos_core.model import PeerId
 
 
 @shape(title="Order")
@@ -63,7 +65,8 @@ class ClusterDraft:
 class SubjectShape:
     """The node that a signed order is about. `node` is its Kubernetes name; `values` are the entry keys it wrote last.
 
-    `time` is the agent's network time in Unix seconds.
+    `time` is the agent's network time in Unix seconds. `other_cluster` is the node's network id, if it is not the
+    agent's; the agent then does not know whether the node is a master.
     """
 
     peer: str
@@ -76,6 +79,7 @@ class SubjectShape:
     expulsion: dict[str, Any] | None
     values: list[str]
     time: int
+    other_cluster: str = ""
 
 
 @shape(title="ClusterChange", extra="forbid")
@@ -98,7 +102,6 @@ class ClusterChange:
 
 async def _continue(call: Call) -> Response:
     body = read_body(call)
-    machines = call.control.status().machines
     defaults = {"restore": "", "origin": "", "add": [], "pause": False, "dry_run": False}
     match defaults | body if isinstance(body, dict) else None:
         case {
@@ -110,15 +113,20 @@ async def _continue(call: Call) -> Response:
             "dry_run": bool(dry_run),
             **others,
         } if not others and (not node or re.fullmatch("[0-9A-Za-z]{1,64}", origin)):
-            restore = (find_peer(machines, node), origin) if node else None
-            change = Change(restore=restore, add=tuple(find_peer(machines, str(each)) for each in add), pause=pause)
+            restore = (resolve_peer(call.control, node), origin) if node else None
+            added = tuple(resolve_peer(call.control, str(each)) for each in add)
+            change = Change(restore=restore, add=added, pause=pause)
             return json_response(dict(await call.control.continue_cluster(change, after=after, dry_run=dry_run)))
     raise Refusal(400, "bad_body", 'the body must be like {"after": 1, "restore": NODE, "origin": LETTERS AND DIGITS}')
 
 
 async def _subject(call: Call) -> Response:
     drafts = call.control.drafts()
-    return json_response(drafts.subject(find_peer(call.control.status().machines, call.parameters["node"])))
+    text = call.parameters["node"]
+    # Some orders, such as approvals of routes, apply to all clusters.
+    peer = PeerId.parse(text) if is_peer_id(text) else resolve_peer(call.control, text)
+    other = call.control.machines_of_other_clusters().get(peer)
+    return json_response({**drafts.subject(peer), "other_cluster": other.other_cluster if other else ""})
 
 
 async def _undisputed(call: Call) -> Response:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from itertools import chain
 from typing import Any
@@ -11,6 +10,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp
 
 from kairos_app.api.json_stream import JsonStream, json_table, json_tables
+from kairos_app.api.machine_lookup import resolve_peer
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_app.api.schema import (
     ClusterWish,
@@ -27,11 +27,10 @@ from kairos_app.api.schema import (
     status_document,
 )
 from kairos_app.api.sse import EventStream, ledger_events
-from kairos_app.control.interface import MachineStatus, NotGrantedError
+from kairos_app.control.interface import NotGrantedError
 from kairos_app.load_balancer.failover import PortReadiness
-from kairos_core.cluster.machine_names import unknown_name_message
 from kairos_core.errors import ControlError
-from kairos_core.model import PeerId, Role
+from kairos_core.model import Role
 
 
 async def _status(call: Call) -> Response:
@@ -122,7 +121,7 @@ async def _set_role(call: Call) -> Response:
             pass
         case _:
             raise Refusal(400, "bad_body", f'the body must be {{"role": ROLE}} with one of {", ".join(roles)}')
-    peer = find_peer(call.control.status().machines, call.parameters["node"])
+    peer = resolve_peer(call.control, call.parameters["node"])
     await call.control.set_role(peer, None if role == "auto" else Role(role))
     return json_response({"peer": str(peer), "role": str(role)})
 
@@ -169,32 +168,6 @@ async def _adopt(call: Call) -> Response:
 async def _leave(call: Call) -> Response:
     await call.control.leave(at_once=_is_forced(call))
     return json_response({"peer": str(call.control.status().me.peer)})
-
-
-def find_peer(machines: Sequence[MachineStatus], text: str) -> PeerId:
-    """Find a node by its name, its peer id, or the last eight characters of its peer id.
-
-    A peer id is accepted also for a node that was never seen, so that its role can be set before it joins.
-    Of several machines with one name, the online one is meant. Raises Refusal when no node, or more than one, matches.
-    """
-    online = {machine.name for machine in machines if machine.alive}
-    machines = [each for each in machines if each.alive or each.name != text or text not in online]
-    return find_named({machine.peer: machine.name for machine in machines}, text)
-
-
-def find_named(names: Mapping[PeerId, str], text: str) -> PeerId:
-    """Find a node like `find_peer`, given the name of each peer. Raises Refusal."""
-    try:
-        return PeerId.parse(text)
-    except ValueError:
-        pass
-    found = sorted(peer for peer, name in names.items() if text in (name, peer.short))
-    if not found:
-        raise Refusal(404, "no_node", unknown_name_message(text, names.values()))
-    if len(found) > 1:
-        which = ", ".join(map(str, found))
-        raise Refusal(409, "ambiguous", f"{text!r} names {len(found)} nodes: {which}", "give the peer id of one")
-    return found[0]
 
 
 _NETWORK = "/api/v1/networks/{network}"

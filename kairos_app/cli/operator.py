@@ -16,7 +16,7 @@ from kairos_app.cli.output import format_columns, print_json, print_result, prin
 from kairos_app.cli.progress import confirm, yes_option
 from kairos_app.cli.rotate import (
     CONFIRMATION_TIME,
-    find_row,
+    find_members,
     plan_rotation,
     rotate,
     secret_no_wait_option,
@@ -114,8 +114,7 @@ def adopt(
             "use --api to connect to a master's agent instead."
         )
         return
-    members = signer.client.get("members")["members"]
-    left_out = {PeerId.parse(find_row(members, name, "is a member")["peer"]) for name in without}
+    left_out = {PeerId.parse(row["peer"]) for row in find_members(signer.client, without)}
     plan = plan_rotation(signer, left_out) if rotates else None
     click.echo(
         f"The new operator key will sign the {len(inherited)} order(s) below again (previous key: "

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.api.client import ApiClient
 from kairos_app.cli.key_holders import key_holder_reason
 from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.options import api_option, complete_nodes
@@ -17,6 +17,7 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.rotate import CONFIRMATION_TIME, RotationPlan, find_row, plan_rotation, rotate
 from kairos_app.cli.signing import Signer
+from kairos_core.cluster.machine_lookup import is_peer_id
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
@@ -73,6 +74,8 @@ def revoke(  # noqa: PLR0913 - one for each option
     """
     signer = Signer.require(ApiClient(api), "revoke a machine")
     subject = _find(signer, node)
+    lock_out = f"kairos rotate --without {subject['peer']}"  # a thief can make a machine report any network id
+    signer.check_cluster(subject, f"If that cluster does not exist, lock the machine out: {lock_out}")
     _check(subject, force=force)
     left_out = {PeerId.parse(each["peer"]) for each in (subject, *(_find(signer, name) for name in without))}
     plan = _plan(signer, left_out)
@@ -106,18 +109,14 @@ def _find(signer: Signer, text: str) -> Subject:
     """Look up a machine, even if it is revoked, removed, or has been offline for days. Raises ControlError."""
     revoked = {order.subject: {"name": "", **order.body} for order in signer.book.of(REVOKE).values()}
     known = {row["peer"]: {"name": row["name"]} for row in signer.client.get("members")["members"]} | revoked
-    if len(namesakes := [row["peer"][-8:] for row in signer.client.get("machines") if row["name"] == text]) > 1:
-        # Elsewhere a name means the online machine, but a stolen machine is often the offline one.
-        raise ControlError(f"{len(namesakes)} machines are named {text}. Use one of these ids: {', '.join(namesakes)}")
-    try:
-        subject = signer.subject(text)
-    except NotFoundError:
-        with suppress(ControlError):  # the member list omits a machine after `kairos node remove`
-            removed = signer.client.get("machines", text, "removal")
-            known.setdefault(removed["peer"], {"name": removed["name"]})
-        subject = signer.subject(
-            find_row(({**row, "peer": peer} for peer, row in known.items()), text, "is known")["peer"]
-        )
+    with suppress(ControlError):  # the member list omits a machine after `kairos node remove`
+        removed = signer.client.get("machines", text, "removal")
+        known.setdefault(removed["peer"], {"name": removed["name"]})
+    listed = {row["peer"]: row for row in signer.client.get("machines")}
+    rows = {peer: {"peer": peer, "name": row["name"]} for peer, row in known.items()} | listed
+    # Elsewhere a name means the online machine, but a stolen machine is often the offline one.
+    peer = text if is_peer_id(text) else find_row(rows.values(), text, "is known", preferred=listed)["peer"]
+    subject = signer.subject(peer)
     if subject["node"] or not (row := known.get(subject["peer"])):
         return subject
     return {**subject, "node": row["name"] and kubernetes_name(row["name"]), **row}

@@ -64,7 +64,9 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
     if network_id:
         checked_network(client, network_id)
     if signer := Signer.find(client, "set a role"):
-        peer = signer.subject(node)["peer"]
+        subject = signer.subject(node)
+        signer.check_cluster(subject)
+        peer = subject["peer"]
         if wish != "auto" and Role(wish).is_master:
             _refuse_second_master(client, peer)  # the agent refuses too, but only after the order has taken effect
         signer.send(signer.sign(ROLE, peer, {"role": "" if wish == "auto" else wish}))

@@ -14,6 +14,7 @@ from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.signing import Signer
+from kairos_core.cluster.machine_lookup import MachineNames, UnknownMachineError, find_machine
 from kairos_core.cluster.machine_names import name_suggestion
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
@@ -69,8 +70,7 @@ def rotate_command(  # noqa: PLR0913 - one parameter for each option
     longer allow a machine to join.
     """
     signer = Signer.require(ApiClient(api), "rotate the network's secret")
-    members = signer.client.get("members")["members"]
-    left_out = [find_row(members, name, "is a member") for name in without]
+    left_out = find_members(signer.client, without)
     plan = plan_rotation(signer, {PeerId.parse(row["peer"]) for row in left_out}, force=force)
     if left_out:
         click.echo(f"Left out: {labels(left_out)}.")
@@ -164,19 +164,22 @@ def await_secret(client: ApiClient, rows: Sequence[Row], timeout: float = CONFIR
         progress.pause()
 
 
-def find_row(rows: Iterable[Row], name: str, where: str) -> Row:
-    """Return the one machine that has this name, peer id or peer id suffix. Raises ControlError."""
+def find_row(rows: Iterable[Row], name: str, where: str, *, preferred: Collection[str] = ()) -> Row:
+    """Return the row of the machine `name`. Of namesakes, the `preferred` peer ids are meant. Raises ControlError."""
     known = list(rows)
-    found = [row for row in known if name == row["peer"]]
-    found = found or [row for row in known if name in (row["peer"][-8:], row["name"])]
-    if len(found) > 1:
-        peers = ", ".join(str(_peer(row)) for row in found)
-        raise ControlError(f"{len(found)} machines are named {name!r}: {peers}. Select one by its peer id")
-    if not found:
+    try:
+        return find_machine(name, known, lambda row: MachineNames.from_json(row, preference=row["peer"] in preferred))
+    except UnknownMachineError:
         suggestion = name_suggestion(name, (row["name"] for row in known))
         advice = "Give its full peer id; to print it, run on that machine: kairos uuid"
-        raise ControlError(f"no machine called {name!r} {where}. {suggestion or advice}")
-    return found[0]
+        raise ControlError(f"no machine called {name!r} {where}. {suggestion or advice}") from None
+
+
+def find_members(client: ApiClient, names: Iterable[str]) -> list[Row]:
+    """Return the named members, of any cluster, since all share the network secret. Raises ControlError."""
+    addresses = {row["peer"]: row["address"] for row in client.get("machines")}
+    members = [{**row, "address": addresses.get(row["peer"])} for row in client.get("members")["members"]]
+    return [find_row(members, name, "is a member") for name in names]
 
 
 def labels(rows: Iterable[Row]) -> str:

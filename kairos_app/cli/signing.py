@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.operator_key import VARIABLE, key_files, read_keys
+from kairos_core.cluster.machine_lookup import other_cluster_message
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError, ProtocolError
 from kairos_core.ledger.entry import unpack
@@ -184,6 +185,25 @@ class Signer:
     def subject(self, node: str) -> Mapping[str, Any]:
         """Ask the agent for the details of a node, given its name or peer id. Raises ControlError."""
         return dict(self.client.get("drafts", "nodes", node))
+
+    def check_cluster(self, subject: Mapping[str, Any], advice: str = "") -> None:
+        """Raise ControlError if a `subject` is in another cluster. It would obey an order that nobody has checked."""
+        other = subject.get("other_cluster")
+        if other is None and not subject["is_master"]:  # older agents do not report it
+            other = self._other_cluster_in_ledger(subject["peer"])
+        if other:
+            message = other_cluster_message(subject["peer"][-8:], other)
+            raise ControlError(f"the machine {message}. {advice}".rstrip())
+
+    def _other_cluster_in_ledger(self, peer: str) -> str:
+        try:
+            entry = self.client.get("ledger", "peers", peer)["value"]
+        except NotFoundError:
+            return ""
+        if not isinstance(entry, dict) or entry.get("kind") == "operator":
+            return ""
+        network_id = str(entry.get("network_id", ""))
+        return "" if network_id == self.client.get("status")["network_id"] else network_id
 
     def confirm(self, draft: Mapping[str, Any]) -> None:
         """Sign and send an order that declares this cluster to be the valid one. Raises ControlError."""

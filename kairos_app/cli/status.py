@@ -16,7 +16,6 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
 from kairos_app.cli.output import print_colored, print_result
 from kairos_app.cli.status_text import Document, format_machine, format_status, format_verbose_status, machines_of
-from kairos_core.cluster.machine_names import unknown_name_message
 from kairos_core.errors import ControlError
 
 STATE_DIRECTORY = Path("/var/lib/kairos")
@@ -67,6 +66,12 @@ def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = No
         _watch(read, as_json=as_json)
 
 
+def _find_machine(document: Document, node: str) -> Document:
+    from kairos_core.cluster.machine_lookup import MachineNames, find_machine
+
+    return find_machine(node, machines_of(document), MachineNames.from_json)
+
+
 def _watch(read: Callable[[], str], *, as_json: bool) -> None:
     """Print the text from `read` whenever the text changes. On a terminal, new text replaces the old text."""
     shown = None
@@ -77,19 +82,6 @@ def _watch(read: Callable[[], str], *, as_json: bool) -> None:
             print_colored(text if as_json else f"{text}\n")
             shown = text
         time.sleep(WATCH_INTERVAL)
-
-
-def _find_machine(document: Document, node: str) -> Document:
-    """Return the one machine with this name, peer id or short peer id. Raises ControlError."""
-    machines = machines_of(document)
-    found = [machine for machine in machines if node == machine["peer"]]
-    found = found or [machine for machine in machines if node in (machine["name"], machine["peer"][-8:])]
-    if not found:
-        raise ControlError(unknown_name_message(node, (machine["name"] for machine in machines)))
-    if len(found) > 1:
-        ids = ", ".join(machine["peer"][-8:] for machine in found)
-        raise ControlError(f"{len(found)} machines are named {node!r}. Select one by its id: {ids}")
-    return found[0]
 
 
 @click.command()

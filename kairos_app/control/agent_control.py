@@ -13,6 +13,7 @@ from kairos_app.control.guests import await_inheritance, guests_of
 from kairos_app.control.interface import NO_KEY, Control, NodeStatus
 from kairos_app.control.kubeconfig import admin_kubeconfig
 from kairos_app.control.node_report import NodeReport
+from kairos_app.control.other_clusters import machines_of_other_clusters
 from kairos_app.control.ping import ping
 from kairos_app.control.refusals import NEEDS_ORDER
 from kairos_app.control.tunnel_meter import TunnelMeter
@@ -22,6 +23,7 @@ from kairos_core.agent.traffic import Traffic, total
 from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.continuation import Change
 from kairos_core.cluster.leases import held_by
+from kairos_core.cluster.machine_lookup import MachineNames
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.cluster.role_authorization import may_set
 from kairos_core.cluster.view import NodeEntry
@@ -271,9 +273,10 @@ class AgentControl(Control):
 
         it = self._report.cluster_facts().situation
         leases = self._node.leases
-        dead = replacement.find_dead(it, {**self._absent_machines(), **it.view.nodes}, name)
+        known = {**self._absent_machines(), **it.view.nodes}
+        dead = replacement.find_dead(it, known, name)
         replacement.check_is_not_only_master(it, dead)
-        heir = replacement.find_successor(it, dead, successor)
+        heir = replacement.find_successor(it, dead, successor, known)
         address = held_by(dead.peer, leases.node_addresses()) or leases.last_address(dead.peer)
         plan = replacement.describe_replacement(it, dead, heir, str(address or ""), has_etcd=self._has_etcd(it))
         lists = (read_topic(self._driver, SAVED_LABELS).get(master, {}).get("machines") for master in it.serving)
@@ -287,6 +290,9 @@ class AgentControl(Control):
             raise ControlError(f"replacing a machine {NEEDS_ORDER} kairos node replace {plan['peer'][-8:]}")
         if plan["state"] == "present":
             await self.put(ROLES, plan["peer"], plan["request"])
+
+    def machines_of_other_clusters(self) -> Mapping[PeerId, MachineNames]:
+        return machines_of_other_clusters(self._node)
 
     def absent_machines(self) -> Mapping[PeerId, str]:
         return {peer: machine.name for peer, machine in self._absent_machines().items()}
@@ -302,7 +308,8 @@ class AgentControl(Control):
                 names[PeerId.parse(row["peer"])] = row["name"]
         known = {peer: NodeEntry(peer, name, node=name and kubernetes_name(name)) for peer, name in names.items()}
         known |= leave_requests.requested(view, decision)
-        return {peer: machine for peer, machine in known.items() if peer not in view.nodes}
+        others = self.machines_of_other_clusters()
+        return {peer: machine for peer, machine in known.items() if peer not in view.nodes and peer not in others}
 
     def kubeconfig(self) -> str:
         return admin_kubeconfig(self._node, self.failover)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_app.health.summary import MachineState
 from kairos_core.agent.traffic import Traffic
+from kairos_core.cluster.machine_lookup import MachineNames
 from kairos_core.errors import ControlError
 from kairos_core.health.connectivity import Connectivity
 from kairos_core.health.events import Event
@@ -61,6 +62,10 @@ class MachineStatus:
     has_voted: bool = False
     reach: Connectivity = field(default_factory=Connectivity)
     details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)  # `Job.machine_details`
+
+    def names(self, *, preference: int = 0) -> MachineNames:
+        """Describe the machine for `find_machine`."""
+        return MachineNames(peer=str(self.peer), name=self.name, address=self.address, preference=preference)
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +189,10 @@ class Control(ABC):
     async def ping(self, peer: PeerId) -> Mapping[str, Any] | None:
         """Ping a member once. Return the round-trip time and the path as JSON, or None if there is no reply."""
         raise ControlError(f"this agent cannot send pings, so it cannot check the path to {peer}")
+
+    def machines_of_other_clusters(self) -> Mapping[PeerId, MachineNames]:
+        """Return the nodes that have the same token, but another network id."""
+        return {}
 
     def absent_machines(self) -> Mapping[PeerId, str]:
         """Return the names of known machines that the status omits: removed ones, and those offline for days."""

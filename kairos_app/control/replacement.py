@@ -7,6 +7,7 @@ from typing import Any
 
 from kairos_app.control.removal import check_removal
 from kairos_core.cluster import leave_requests, node_removal, succession
+from kairos_core.cluster.machine_lookup import MachineNames, match_machines
 from kairos_core.cluster.machine_names import safe_name, unknown_name_message
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.cluster.view import NodeEntry, Phase, Report
@@ -15,9 +16,17 @@ from kairos_core.health.situation import Situation
 from kairos_core.model import EngineState, PeerId, Role
 
 
+def _match(it: Situation, known: Mapping[PeerId, NodeEntry], text: str) -> list[NodeEntry]:
+    def describe(machine: NodeEntry) -> MachineNames:
+        address = it.view.reports.get(machine.peer, Report()).address
+        return MachineNames(peer=str(machine.peer), name=machine.name, address=address)
+
+    return match_machines(text, (known[peer] for peer in sorted(known)), describe)
+
+
 def find_dead(it: Situation, known: Mapping[PeerId, NodeEntry], text: str) -> NodeEntry:
     """Return the offline machine that `text` names, or else the one that was last replaced. Raises ControlError."""
-    named = [each for peer, each in sorted(known.items()) if text in (each.name, peer.short, str(peer))]
+    named = _match(it, known, text)
     if not named:
         raise ControlError(unknown_name_message(text, (each.name for each in known.values())))
     removed = leave_requests.requested(it.view, it.decision)
@@ -36,14 +45,19 @@ def find_dead(it: Situation, known: Mapping[PeerId, NodeEntry], text: str) -> No
     raise ControlError(f"{text} {state}, so there is nothing to replace. See: kairos status")
 
 
-def find_successor(it: Situation, dead: NodeEntry, text: str) -> NodeEntry:
+def find_successor(
+    it: Situation, dead: NodeEntry, text: str, known: Mapping[PeerId, NodeEntry] | None = None
+) -> NodeEntry:
     """Return the online machine that `text` names; without a text, the dead one's namesake. Raises ControlError."""
     view = it.view
     name = safe_name(dead.name, dead.peer)
     if earlier := leave_requests.replacements(view, it.decision).get(dead.peer):
         return view.nodes.get(earlier.successor) or NodeEntry(earlier.successor)
-    online = (each for peer, each in sorted(view.nodes.items()) if peer in view.alive and each.kind == "node")
-    found = [each for each in online if (text or dead.name) in (each.name, each.peer.short, str(each.peer))]
+    if text:
+        named = _match(it, known or view.nodes, text)
+    else:  # the dead machine has chosen its name, so that must not be read as an id or an address
+        named = [each for _, each in sorted(view.nodes.items()) if each.name == dead.name]
+    found = [each for each in named if each.peer in view.nodes and each.peer in view.alive and each.kind == "node"]
     if len(found) > 1:
         raise ControlError(
             f"{len(found)} online machines are named {text or name}. Choose one, for example: "

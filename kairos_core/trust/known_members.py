@@ -7,13 +7,13 @@ too.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
 from kairos_core.ledger.buckets import AWAY, PEERS
-from kairos_core.ledger.entry import Entry
+from kairos_core.ledger.entry import Entry, pack
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import PeerId
 from kairos_core.trust.enrollment import plain_name
@@ -22,6 +22,12 @@ from kairos_core.trust.signed_orders import ROLE
 
 MAX_LISTED = 150
 """Absent machines in one node's entry, which has room for 16 kB. Other nodes list the rest."""
+
+MAX_LIST_BYTES = 15_500
+"""The size of that entry. With many long names and network ids, it lists fewer machines."""
+
+MAX_NETWORK_ID = 253
+"""Characters of a network id that are remembered. Members report their own."""
 
 MAX_REMEMBERED = 4096
 """Maximum machines that a node remembers; the earliest are kept. Stops fake identities from filling the disk."""
@@ -38,6 +44,7 @@ class KnownMember:
     is_new: bool = False  # no rotation or admission has named it yet
     can_follow: bool = True  # as far as is known, its version supports rotation and it trusts this operator key
     has_secret: bool = False
+    network_id: str = field(default="", kw_only=True)  # its cluster; empty if only older versions have seen it
 
 
 class KnownMembers:
@@ -51,23 +58,30 @@ class KnownMembers:
         self._ledger = ledger
         self._me = me
         self._versions, self._names = _decode(saved)
+        self._network_ids = _decode_network_ids(saved)
 
     @property
     def memory(self) -> Mapping[str, Any]:
         """The remembered members, in the form that is saved on disk."""
-        return _encode(self._versions, self._names.items())
+        return _encode(self._versions, self._names.items(), self._network_ids)
 
     def update(self) -> Mapping[str, Any] | None:
         """Remember the machines found in the ledger. Return the offline members, to publish in the bucket `away`."""
         present = self._present()
         machines = {peer: _name(entry) for peer, entry in present.items() if not _is_bridge(entry)}
         self._names = dict(islice((self._remembered() | machines).items(), MAX_REMEMBERED))
+        network_ids = self._network_ids | {peer: _network_id(entry) for peer, entry in present.items()}
+        self._network_ids = {peer: network_ids[peer] for peer in self._names if network_ids.get(peer)}
         self._versions = self._rotation.eras
         lists = dict(self._lists())
         own = lists.pop(self._me, {})
         named = set(present).union(*lists.values()) - (own.keys() - present.keys())
         away = [(peer, name) for peer, name in self._names.items() if peer not in named]
-        return _encode(self._versions, away[:MAX_LISTED]) if away else None
+        for count in range(min(len(away), MAX_LISTED), 0, -1):
+            value = _encode(self._versions, away[:count], self._network_ids)
+            if len(pack(value)) <= MAX_LIST_BYTES:
+                return value
+        return None
 
     def members(self, alive: Collection[PeerId]) -> list[KnownMember]:
         """Return all members of the network, of all its clusters, sorted by name."""
@@ -75,8 +89,12 @@ class KnownMembers:
         names = dict.fromkeys(history.recipients.difference(*(version.bridges for version in history.heads)), "")
         for _, listed in self._lists():
             names |= listed
+        network_ids: dict[PeerId, str] = {}
+        for entry in self._of_members(AWAY):
+            network_ids |= _decode_network_ids(entry.content)
+        network_ids |= self._network_ids
         found = {
-            peer: KnownMember(peer, name, is_new=peer not in history.recipients)
+            peer: KnownMember(peer, name, is_new=peer not in history.recipients, network_id=network_ids.get(peer, ""))
             for peer, name in (names | self._remembered()).items()
             if not self._is_gone(peer)
         }
@@ -90,7 +108,16 @@ class KnownMembers:
         is_new = entry.author not in self._rotation.lineage.recipients
         has_former_key = any(self._rotation.is_proven(entry, key) for key in self._rotation.book.former)
         can_follow = has_secret or (not is_new and PROOF in entry.content and not has_former_key)
-        return KnownMember(entry.author, _name(entry), _is_bridge(entry), is_alive, is_new, can_follow, has_secret)
+        return KnownMember(
+            entry.author,
+            _name(entry),
+            _is_bridge(entry),
+            is_alive,
+            is_new,
+            can_follow,
+            has_secret,
+            network_id=_network_id(entry),
+        )
 
     def _remembered(self) -> dict[PeerId, str]:
         """Return the remembered machines, except those that a later secret rotation has excluded."""
@@ -129,8 +156,26 @@ def _is_bridge(entry: Entry) -> bool:
     return bool(entry.content.get("kind") == "operator")
 
 
-def _encode(eras: tuple[str, ...], names: Iterable[tuple[PeerId, str]]) -> Mapping[str, Any]:
-    return {"eras": list(eras), "machines": [[peer.public_key, name] for peer, name in names]}
+def _network_id(entry: Entry) -> str:
+    return str(entry.content.get("network_id", ""))[:MAX_NETWORK_ID]
+
+
+def _encode(
+    eras: tuple[str, ...], names: Collection[tuple[PeerId, str]], network_ids: Mapping[PeerId, str]
+) -> Mapping[str, Any]:
+    return {
+        "eras": list(eras),
+        "machines": [[peer.public_key, name] for peer, name in names],
+        "network_ids": [network_ids.get(peer, "") for peer, _ in names],  # older versions reject longer rows
+    }
+
+
+def _decode_network_ids(value: Any) -> dict[PeerId, str]:
+    try:
+        rows = zip(value["machines"], value["network_ids"], strict=True)
+        return {PeerId(key): str(text)[:MAX_NETWORK_ID] for (key, _), text in rows if text and isinstance(key, bytes)}
+    except (TypeError, ValueError, KeyError):
+        return {}
 
 
 def _decode(value: Any) -> tuple[tuple[str, ...], dict[PeerId, str]]:
