@@ -24,6 +24,9 @@ class RemovalShape:
     `node` is the Kubernetes Node to delete, if any. `refusal` is why the removal cannot start, and `message` is the
     step in progress. `stays_in_network` is true for a machine whose older Kairos leaves only Kubernetes. `guests` lose
     their access, and `set_aside` are the paths of old control plane data that is erased.
+
+    `master_refusals` has the reason, or "", why a master cannot `leave` Kubernetes, become a worker (`demote`), or be
+    erased while it is a member of etcd (`erase`). `is_leaving` is true once a role change cannot stop its drain.
     """
 
     peer: str
@@ -39,6 +42,8 @@ class RemovalShape:
     message: str
     guests: list[str]
     set_aside: list[str]
+    master_refusals: dict[str, str]
+    is_leaving: bool
 
 
 @shape(title="Replacement")

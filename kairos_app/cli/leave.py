@@ -8,21 +8,26 @@ from pathlib import Path
 import click
 
 from kairos_app.api.client import ApiClient, HungAgentError
+from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.loss_handlers import plan_loss, save_before_loss, warn_of_losses
 from kairos_app.cli.options import api_option, json_option, state_option
 from kairos_app.cli.output import print_result, printable, text_beside_json
-from kairos_app.cli.progress import Progress, no_wait_option, timeout_option
+from kairos_app.cli.progress import Progress, no_wait_option, timeout_option, yes_option
+from kairos_app.cli.removal_checks import confirm_on_terminal, find_removal, master_refusal, node_lines, warn_of_erasure
 from kairos_core.errors import ControlError
 from kairos_core.interfaces.loss import Loss
 
 
 @click.command()
-@click.option("--force", is_flag=True, help="Leave immediately, without waiting for a master to remove the node.")
+@click.option("--force", is_flag=True, help="Leave immediately, without a drain, even if the cluster then stops.")
+@yes_option()
 @timeout_option("5m", "How long to wait. The removal continues afterwards.")
 @no_wait_option("Return when the removal is requested.")
 @api_option
 @json_option
-def leave(force: bool, timeout: float, api: str | None, as_json: bool, no_wait: bool = False) -> None:
+def leave(  # noqa: PLR0913 - one parameter for each option
+    force: bool, timeout: float, api: str | None, as_json: bool, no_wait: bool = False, *, yes: bool = False
+) -> None:
     """Remove this machine from the cluster and the network.
 
     A master drains and deletes the node, and removes its datastore member. Then Kubernetes and its data are deleted
@@ -33,10 +38,12 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool, no_wait: 
     with text_beside_json(as_json):
         if force:
             with suppress(ControlError):  # an agent that cannot report its status may still be able to leave
-                warn_of_losses(api, client.get("status")["me"]["peer"])
+                _warn(client, api)
+            confirm_on_terminal("Erase Kubernetes, its data and the identity on this machine now?", yes=yes)
         else:
             loss = Loss(api=api, peer=client.get("status")["me"]["peer"], will_save=True, timeout=timeout)
-            plan_loss(loss)
+            _check_and_plan(client, loss)
+            confirm_on_terminal("Remove this machine?", yes=yes)
             save_before_loss(loss)
     answer = client.post({"force": force}, "leave")
     if no_wait:
@@ -45,6 +52,27 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool, no_wait: 
         wait_until_left(client, Progress(timeout))
         text = "This machine has left the network. To remove the agent: kairos uninstall. To rejoin: kairos join"
     print_result(answer, text, as_json=as_json)
+
+
+def _warn(client: ApiClient, api: str | None) -> None:
+    peer = client.get("status")["me"]["peer"]
+    warn_of_losses(api, peer)
+    warn_of_erasure(client, find_removal(client, peer))
+
+
+def _check_and_plan(client: ApiClient, loss: Loss) -> None:
+    """Print what leaving does. Raises ControlError if the cluster would stop without this machine."""
+    removal = find_removal(client, loss.peer)
+    if refusal := master_refusal(removal, "leave"):
+        raise ControlError(f"{refusal}. To leave anyway, and stop the cluster: kairos leave --force")
+    lines = (
+        "The removal of this machine will:",
+        *(node_lines(client, removal) if removal else ()),
+        "  - erase Kubernetes, its data and the identity on the machine",
+    )
+    click.echo("\n".join(map(printable, lines)), err=True)
+    plan_loss(loss)
+    warn_of_activities(client, [loss.peer])
 
 
 def wait_until_left(client: ApiClient, progress: Progress) -> None:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator
 
 import click
 
@@ -17,17 +16,13 @@ from kairos_app.cli.leave import wait_until_left
 from kairos_app.cli.loss_handlers import plan_loss, recover, save_before_loss
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, print_result, printable, text_beside_json
-from kairos_app.cli.plugin_commands import plugin_command_names
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
+from kairos_app.cli.removal_checks import Removal, volume_lines
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
-from kairos_core.errors import ControlError, KairosError
+from kairos_core.errors import ControlError
 from kairos_core.interfaces.loss import Loss, Recovery
 from kairos_core.trust.signed_orders import ROLE
-
-Removal = Mapping[str, Any]
-"""The plan and the progress of a removal, as `api.node_removal.RemovalShape` describes them."""
-
 
 _EXAMPLES = examples(
     {
@@ -135,22 +130,8 @@ def _losses(client: ApiClient, removal: Removal) -> Iterator[str]:
 
 
 def _volumes(client: ApiClient, node_name: str, effect: str, *, is_online: bool) -> Iterator[str]:
-    """Yield the plan's lines about the local volumes of a Node, and how to save their data."""
-    import asyncio
-
-    from kairos_app.cli.kubeconfig import fetch_kubeconfig
-    from kairos_sdk.kubernetes.local_volumes import local_volumes
-
-    try:
-        if node_name and (volumes := asyncio.run(local_volumes(fetch_kubeconfig(client), node_name))):
-            yield f"  - {effect}: {', '.join(volumes)}"
-            if "volume" in plugin_command_names():
-                yield "    Those with a backup can be restored afterwards, without later writes."
-                yield "    --yes does so unasked, except with --no-wait."
-                if is_online:
-                    yield "    To lose no write, first move each: kairos volume move NAMESPACE/CLAIM NODE"
-    except KairosError:
-        yield f"  - {effect}, if there are any. They cannot be listed from here; see: kubectl get pv"
+    """Yield the plan's lines about the local volumes of a Node, which this command offers to restore."""
+    return volume_lines(client, node_name, effect, is_online=is_online, offers_restore=True)
 
 
 def _request(client: ApiClient, signer: Signer | None, removal: Removal) -> None:

@@ -15,6 +15,7 @@ from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
+from kairos_app.cli.removal_checks import find_removal, warn_of_erasure
 from kairos_app.cli.rotate import CONFIRMATION_TIME, RotationPlan, find_row, plan_rotation, rotate
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.machine_lookup import is_peer_id
@@ -81,6 +82,7 @@ def revoke(  # noqa: PLR0913 - one for each option
     plan = _plan(signer, left_out)
     past = "" if subject["is_master"] else key_holder_reason(signer.client, subject["peer"])
     click.echo("\n".join(_announcement(subject, plan, past)))
+    warn_of_erasure(signer.client, find_removal(signer.client, subject["peer"]))
     warn_of_losses(api, subject["peer"])
     if dry_run:
         return

@@ -8,9 +8,12 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, checked_network, complete_nodes, json_option, network_option
 from kairos_app.cli.output import format_columns, print_json, print_result, printable
+from kairos_app.cli.progress import yes_option
+from kairos_app.cli.removal_checks import Removal, confirm_on_terminal, find_removal, master_refusal, node_lines
 from kairos_app.cli.status_text import machine_names
 from kairos_app.health.words import machine_words
 from kairos_core.errors import ControlError
@@ -49,13 +52,25 @@ def list_roles(network_id: str | None, api: str | None, as_json: bool) -> None:
 @role.command("set")
 @click.argument("node", shell_complete=complete_nodes)
 @click.argument("wish", metavar="ROLE", type=click.Choice([*map(str, Role), "auto"]))
+@yes_option()
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @network_option
 @api_option
 @json_option
-def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_json: bool) -> None:
+def set_role(  # noqa: PLR0913 - one parameter for each option
+    node: str,
+    wish: str,
+    network_id: str | None,
+    api: str | None,
+    as_json: bool,
+    *,
+    yes: bool = False,
+    dry_run: bool = False,
+) -> None:
     """Set the role of NODE. NODE is a machine name, a peer id, or the last eight characters of a peer id.
 
-    ROLE is master, master/clusterinit, master/ha, worker, none, or auto to let the network decide.
+    ROLE is master, master/clusterinit, master/ha, worker, none, or auto to let the network decide. A master
+    gets the role worker or none only if the cluster keeps running without it.
     """
     from kairos_app.cli.signing import Signer
     from kairos_core.trust.signed_orders import ROLE
@@ -63,18 +78,60 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
     client = ApiClient(api)
     if network_id:
         checked_network(client, network_id)
+    peer = node
     if signer := Signer.find(client, "set a role"):
         subject = signer.subject(node)
         signer.check_cluster(subject)
         peer = subject["peer"]
         if wish != "auto" and Role(wish).is_master:
             _refuse_second_master(client, peer)  # the agent refuses too, but only after the order has taken effect
+    removal = find_removal(client, peer)
+    if removal and _deletes_node(removal, wish):
+        _check_and_plan(client, removal, wish)
+        confirm_on_terminal(f"Set the role of {node} to {wish}?", yes=yes or dry_run)
+    if dry_run:
+        peer = peer if signer else client.get("machines", node, "removal")["peer"]  # reports an unknown name
+        print_result({"peer": peer, "role": wish}, f"{printable(node)}: role would be set to {wish}", as_json=as_json)
+        return
+    if signer:
         signer.send(signer.sign(ROLE, peer, {"role": "" if wish == "auto" else wish}))
     answer = client.put({"role": wish}, "roles", node)  # also sent with a key: older versions read only this
     text = f"{printable(node)}: role set to {wish}"
     if wish == "auto":
         text = f"The role of {printable(node)} is now chosen automatically."
     print_result(answer, text, as_json=as_json)
+    if removal and (step := _remaining_step(removal, wish)):
+        click.echo(f"{step}. To follow it: kairos status --watch", err=True)
+
+
+def _deletes_node(removal: Removal, wish: str) -> bool:
+    if removal["is_master"]:
+        return wish in (Role.NONE, Role.WORKER)
+    return wish == Role.NONE and bool(removal["node"])
+
+
+def _check_and_plan(client: ApiClient, removal: Removal, wish: str) -> None:
+    """Print what a role that deletes the machine's Node does. Raises ControlError if the cluster needs the machine."""
+    if refusal := master_refusal(removal, "leave" if wish == Role.NONE else "demote"):
+        raise ControlError(refusal)
+    lines = [f"For {removal['name']}, the role {wish} will:"]
+    if wish == Role.NONE:
+        lines += node_lines(client, removal)
+        lines.append("  - erase Kubernetes and its data on the machine, which stays in the VPN")
+    else:
+        lines += node_lines(client, removal, "make its local volumes unavailable until it is a worker")
+        lines.append("  - erase Kubernetes on the machine, which then joins as a worker with a new Node")
+    click.echo("\n".join(map(printable, lines)), err=True)
+    warn_of_activities(client, [removal["peer"]])
+
+
+def _remaining_step(removal: Removal, wish: str) -> str:
+    """Return what must still happen before a machine has its new role, or ""."""
+    if removal.get("is_leaving") and wish != Role.NONE:
+        return "It has already begun to leave Kubernetes, and finishes that first"
+    if not _deletes_node(removal, wish):
+        return ""
+    return "A master drains it first" if removal["alive"] else "It is offline, so nothing changes until it returns"
 
 
 def _refuse_second_master(client: ApiClient, peer: str) -> None:

@@ -16,6 +16,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.engine import configuration, configured_engine
 from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.progress import confirm, yes_option
+from kairos_app.cli.removal_checks import find_removal, master_refusal, warn_of_erasure
 from kairos_app.cli.start import DEFAULT_RUN
 from kairos_app.install import trial_service
 from kairos_app.install.definition import AgentService
@@ -24,7 +25,8 @@ from kairos_app.install.installer import Installation
 from kairos_app.install.purge import Leftovers, remove_all
 from kairos_core.agent.assembly import make_engine, make_networks, remove_jobs
 from kairos_core.agent.state_directory import DEFAULT_STATE
-from kairos_core.errors import KairosError
+from kairos_core.errors import ControlError, KairosError
+from kairos_core.model import Role
 from kairos_sdk.firewall.port_filter import remove_port_filter
 
 WHAT_IT_DOES = """\
@@ -40,6 +42,7 @@ HERE = Path("/")
 
 @click.command()
 @click.option("--purge", is_flag=True, help="Also delete the agent's state and Kubernetes, permanently.")
+@click.option("--force", is_flag=True, help="With --purge: also erase a master that the cluster needs.")
 @yes_option()
 @click.option(
     "--state",
@@ -53,7 +56,9 @@ HERE = Path("/")
     help="Remove the service from the image in this directory; not with --purge.",
 )
 @click.option("--relay", is_flag=True, help="Remove only the relay's service.")
-def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: bool, **context: bool) -> None:
+def uninstall(  # noqa: PLR0913 - one parameter for each option
+    purge: bool, yes: bool, state: Path | None, root: Path, relay: bool, *, force: bool = False, **context: bool
+) -> None:
     """Remove the agent's service from this machine.
 
     Kubernetes keeps running, and the identity and ledger are kept, so a reinstalled agent is the same node. --purge
@@ -74,12 +79,12 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
         click.echo("\n".join((relays and relays.uninstall(purge=False)) or ["nothing to remove"]))
         return
     agent = installation.installed() if installation else None
-    is_agents_state = state is None
-    state = (state or Path(agent.state if agent else "/var/lib/kairos")).absolute()
+    agents_state = Path(agent.state if agent else "/var/lib/kairos").absolute()
+    state = (state or agents_state).absolute()
     if purge and not yes:
         click.echo(WHAT_IT_DOES.format(state=state), err=True)
-    if purge and is_agents_state:
-        _warn_of_losses()
+    if purge and state == agents_state:
+        _check_losses(force=force)
     if purge:
         confirm("Remove it?", yes=yes)
     done = trial_service.uninstall(is_agent=False) if running else []
@@ -98,11 +103,27 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
         click.echo("The relay service was not removed. To remove it: kairos uninstall --relay")
 
 
-def _warn_of_losses() -> None:
-    """Say what only this machine holds. That is known only while its agent runs."""
+def _check_losses(*, force: bool) -> None:
+    """Say what only this machine holds. That is known only while its agent runs.
+
+    Raises ControlError for a master that other machines need, unless `force` is set.
+    """
     api = DEFAULT_ENDPOINTS[0]  # another endpoint could be the agent of another machine
+    client = ApiClient(api)
+    try:
+        status = client.get("status")
+        peer = status["me"]["peer"]
+        removal = find_removal(client, peer)
+    except KairosError:
+        return
+    others = (each for each in status["machines"] if each["kind"] == "node" and each["peer"] != peer)
+    # To purge a cluster's last machine is to give up the cluster.
+    if any(each["alive"] or each["role"] in (Role.CLUSTER_INIT, Role.HA) for each in others):
+        if not force and (refusal := master_refusal(removal, "erase")):
+            raise ControlError(f"{refusal}. Nothing was changed. To erase it anyway, and stop the cluster, add --force")
+        warn_of_erasure(client, removal)
     with contextlib.suppress(KairosError), contextlib.redirect_stdout(sys.stderr):
-        warn_of_losses(api, ApiClient(api).get("status")["me"]["peer"])
+        warn_of_losses(api, peer)
 
 
 def _stop_without_kairos(agent: AgentService | None) -> str:

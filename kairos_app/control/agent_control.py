@@ -6,6 +6,7 @@ import asyncio
 import base64
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from kairos_app.control.generations import request_adoption, request_generation
@@ -27,7 +28,7 @@ from kairos_core.cluster.machine_lookup import MachineNames
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.cluster.role_authorization import may_set
 from kairos_core.cluster.view import NodeEntry
-from kairos_core.errors import ControlError, NetworkError, StoreError
+from kairos_core.errors import ControlError, NetworkError, ProtocolError, StoreError
 from kairos_core.health.events import Event
 from kairos_core.health.situation import Situation
 from kairos_core.interfaces import Network, Stream
@@ -41,6 +42,7 @@ from kairos_core.runtime.leave_requests import request_leave
 from kairos_core.runtime.master_reports import read_master_reports
 from kairos_core.runtime.order_preview import OrderPreview
 from kairos_core.runtime.plugin_hosts import read_topic
+from kairos_core.trust.signed_orders import ROLE, decode_order
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.action import DashboardAction
@@ -178,6 +180,8 @@ class AgentControl(Control):
                 f"the bucket {bucket!r} is not writable: each of its entries belongs to the node that its key "
                 "names. Store your own data in the bucket 'values'"
             )
+        if bucket == ROLES and self._node.trust is None:  # with an operator key, only signed orders count
+            self._check_role_request(key, value)
         try:
             self._driver.publish(bucket, key, value)
             await self._driver.saved()
@@ -216,6 +220,22 @@ class AgentControl(Control):
         if role.is_master and decision.masters is None and peer != decision.init:
             raise ControlError(roles.SECOND_MASTER)
 
+    def _check_role_request(self, subject: str, request: object) -> None:
+        """Refuse a ledger entry or a signed order that gives up a needed master. Raises ControlError."""
+        from kairos_app.control.removal import role_refusal  # noqa: PLC0415 - few agents need it
+
+        name = request.get("role") if isinstance(request, Mapping) else None
+        try:
+            peer = PeerId.parse(subject)
+            role = Role(name) if name else None
+        except ValueError:  # all nodes ignore such a request
+            return
+        it = Situation(self._reconciler.look(), self._reconciler.actions.decision)
+        if it.view.overrides.get(peer) is role:  # a new operator key signs all orders again
+            return
+        if refusal := role_refusal(it, peer, role, has_etcd=self._has_etcd(it)):
+            raise ControlError(refusal)
+
     def order_book(self) -> OrderBook | None:
         return self._node.trust.book if self._node.trust else None
 
@@ -228,6 +248,10 @@ class AgentControl(Control):
     def give_orders(self, raws: Sequence[bytes]) -> None:
         if self._node.trust is None:
             raise ControlError(NO_KEY)
+        for raw in raws:
+            with suppress(ProtocolError):  # `give` reports an invalid order
+                if decode_order(raw).kind == ROLE and (order := self._node.trust.book.check(raw)):
+                    self._check_role_request(order.subject, order.body)
         self._node.trust.give(raws)
 
     async def new_generation(self, *, force: bool = False) -> int:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from kairos_core.cluster import leave_requests, node_removal, roles
+from kairos_app.control.refusals import TWO_STEPS
+from kairos_core.cluster import leave_requests, master_departure, node_removal, roles
 from kairos_core.cluster.machine_names import is_safe_name, safe_name
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.roles import ready_masters
 from kairos_core.cluster.view import NodeEntry, Phase, Report, View
 from kairos_core.errors import ControlError
+from kairos_core.health.needed_masters import why_needed
 from kairos_core.health.situation import Situation
 from kairos_core.model import PeerId, Role
 
@@ -35,8 +37,8 @@ def check_removal(view: View, decision: Decision | None, machine: NodeEntry, *, 
         if machine.node:
             raise ControlError(f"no elected master is known that can remove {name}. On {name}: kairos leave")
         return
-    if machine.peer in roles.masters(view, decision):
-        _check_remaining_masters(view, decision, machine.peer, name, has_etcd=has_etcd)
+    if reason := why_needed(Situation(view, decision), machine.peer, has_etcd=has_etcd):
+        raise ControlError(reason)
     if machine.node and not ready_masters(view, decision):
         raise ControlError(f"no master is ready to remove {name} from Kubernetes. See: kairos status")
     if machine.node and machine.peer not in view.alive and not node_removal.offline_removers(view, decision):
@@ -48,28 +50,41 @@ def check_removal(view: View, decision: Decision | None, machine: NodeEntry, *, 
         )
 
 
-def _check_remaining_masters(view: View, decision: Decision, peer: PeerId, name: str, *, has_etcd: bool) -> None:
-    """Raise ControlError unless the other masters can keep the cluster running without the master `peer`."""
-    others = roles.masters(view, decision) - {peer}
-    if not others:
-        advice = (
-            "First move the control plane: kairos cluster move-master NODE"
-            if peer in view.alive
-            else "First restore a backup on another machine: kairos restore"
-        )
-        raise ControlError(f"{name} is the only master, so its removal would end the cluster. {advice}")
-    ready = {each for each in ready_masters(view, decision) if view.wish_of(each) is not Role.NONE}
-    # etcd needs a majority to delete the member, and a majority of the remaining members afterwards.
-    keeps_quorum = 2 * len(ready) > len(others) + 1 and 2 * len(ready - {peer}) > len(others)
-    if keeps_quorum if has_etcd else ready - {peer}:
-        return
-    problem = "etcd would have no quorum" if has_etcd else "no other master is ready"
-    unready = Situation(view, decision).names_of(others - ready or {peer})
-    advice = "remove the lost master first" if 2 * len(ready) > len(others) + 1 else "run: kairos restore"
-    raise ControlError(
-        f"the master {name} cannot be removed, because {problem}. Not ready: {unready}. Wait until all masters are "
-        f"ready. If a master is permanently lost, {advice}"
-    )
+def role_refusal(it: Situation, peer: PeerId, role: Role | None, *, has_etcd: bool) -> str:
+    """Return why a master cannot get this role now, or "". With None, the role in its configuration applies."""
+    machine = it.view.nodes.get(peer)
+    if role is None and machine is not None and machine.wish is Role.NONE:
+        role = Role.NONE
+    if it.decision is None or role not in (Role.NONE, Role.WORKER) or not _holds_datastore(it, peer):
+        return ""
+    if reason := why_needed(it, peer, has_etcd=has_etcd):
+        return reason
+    if role is Role.NONE or (it.decision.cluster_id, peer) in it.view.departures:
+        return ""
+    name = it.name_of(peer)
+    if master_departure.is_first_master(it.view, it.decision, peer):
+        return f"{name} is the first master. {TWO_STEPS.format(name=name)}"
+    if machine is not None and master_departure.FEATURE not in machine.reads:
+        return f"the master {name} runs an older Kairos. {TWO_STEPS.format(name=name)}"
+    return ""
+
+
+def _holds_datastore(it: Situation, peer: PeerId) -> bool:
+    """Return True for a master, unless it has not joined yet or has lost its disk."""
+    if it.decision is None or peer not in it.masters:
+        return False
+    if master_departure.is_first_master(it.view, it.decision, peer):
+        return not roles.is_without_disk(it.view, it.decision, peer)
+    return peer not in it.view.nodes or master_departure.has_control_plane(it.view, it.decision, peer)
+
+
+def _master_refusals(it: Situation, peer: PeerId, *, has_etcd: bool) -> dict[str, str]:
+    """Return the result of the check for each way to give up a master."""
+    return {
+        "leave": role_refusal(it, peer, Role.NONE, has_etcd=has_etcd),
+        "demote": role_refusal(it, peer, Role.WORKER, has_etcd=has_etcd),
+        "erase": why_needed(it, peer, has_etcd=has_etcd, at_once=True) if _holds_datastore(it, peer) else "",
+    }
 
 
 def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, *, has_etcd: bool) -> dict[str, Any]:
@@ -84,6 +99,8 @@ def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, 
         except ControlError as error:
             refusal = str(error)
     pending = pending_step(view, decision, machine) if is_requested else ""
+    if pending and peer in view.alive:
+        pending = why_needed(Situation(view, decision), peer, has_etcd=has_etcd) or pending
     # Older versions ignore a signed request to leave the network, and most of them obey an unsigned one.
     is_old = peer in view.nodes and peer in view.alive and leave_requests.FEATURE not in machine.reads
     state = "removing" if pending else "removed"
@@ -97,6 +114,8 @@ def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, 
         "is_etcd_member": is_master and has_etcd,
         "stays_in_network": is_old and (view.mandate is not None or (is_requested and not pending)),
         "refusal": refusal,
+        "master_refusals": _master_refusals(Situation(view, decision), peer, has_etcd=has_etcd),
+        "is_leaving": decision is not None and (decision.cluster_id, peer) in view.departures,
         "state": state if is_requested else "present",
         "message": pending,
     }

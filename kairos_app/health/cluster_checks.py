@@ -13,10 +13,11 @@ from itertools import islice
 
 from kairos_app.health.rival_clusters import ONE_CLUSTER, rival_clusters
 from kairos_app.health.summary import REVOCATION, WATCH
-from kairos_core.cluster import master_replacement, node_removal, roles
+from kairos_core.cluster import master_departure, master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.election import JOIN_ONLY, guarantee, is_stranded, largest_needed_to_start
 from kairos_core.cluster.paxos import read_quorum
+from kairos_core.cluster.role_authorization import authorized_view
 from kairos_core.cluster.view import Phase, View
 from kairos_core.health.situation import Situation
 from kairos_core.model import Cause, Command, EngineState, Finding, FindingKind, PeerId, Remedy, Role, Severity
@@ -96,6 +97,20 @@ def _removals(it: ClusterFacts) -> Iterator[Finding]:
     for name, reason in islice(failed.items(), MAX_MACHINES):
         message = f"the removed machine {name} is still in Kubernetes: {reason}"
         yield Finding("removal", Severity.WRONG, message, remedy, code="removal-failed", subject=name)
+
+
+def _needed_masters(it: ClusterFacts) -> Iterator[Finding]:
+    """Report the masters whose role asks them to leave, and that wait until the cluster can do without them."""
+    decision = it.actions.decision
+    if decision is None:
+        return
+    view = authorized_view(it.view, decision)
+    for peer in sorted(master_departure.pending(view, decision) & view.alive & view.overrides.keys()):
+        if master_departure.obstacle(view, decision, peer, has_etcd=it.spec.datastore is None):
+            name = it.name_of(peer)
+            message = f"the master {name} is asked to leave, and will do so as soon as the cluster can run without it"
+            remedy = Remedy("to keep it: ", Command(f"kairos role set {name} auto"))
+            yield Finding("role", Severity.NOTE, message, remedy, code="master-still-needed", subject=name)
 
 
 def _guarantee(it: ClusterFacts) -> Finding | None:
@@ -374,6 +389,7 @@ def configuration_advice(sentence: str) -> Finding:
 CHECKS: tuple[Callable[[ClusterFacts], Finding | Iterable[Finding] | None], ...] = (
     _revocations,
     _removals,
+    _needed_masters,
     _guarantee,
     _quorum,
     _memory,

@@ -11,11 +11,12 @@ import shlex
 from dataclasses import replace
 from typing import Any
 
-from kairos_core.cluster import continuation, master_replacement, node_removal, roles, succession
+from kairos_core.cluster import continuation, master_departure, master_replacement, node_removal, roles, succession
 from kairos_core.cluster.actions import Actions, Publication, Spec
 from kairos_core.cluster.durable_state import (
     ClusterTokens,
     DurableState,
+    Leaving,
     fenced_off,
     in_generation,
     switched_to,
@@ -81,10 +82,18 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
     base = continuation.catch_up(base, view, rules.network_id, moment.now)
     if spec.kind != "node":
         return replace(base, phase=Phase.READY, message="connected as an operator: no role, no vote")
-    if view.wish_of(view.me) is Role.NONE or local.durable.leaving:
-        return _leave(base, view, spec, moment)
+    is_demoted = master_departure.is_demoted(view, decision, local.durable)
+    if view.wish_of(view.me) is Role.NONE or local.durable.leaving or is_demoted:
+        return _leave_unless_needed(base, view, spec, moment)
     if decision is None:
         return replace(base, phase=election.phase, message=election.message, needed=election.needed)
+    return _take_part(base, view, spec, decision, moment)
+
+
+def _take_part(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
+    """Return the actions of a node that stays in the elected cluster."""
+    local = base.local
+    view = master_departure.without_pending_roles(view, decision)
     if is_outdated := continuation.is_outdated(decision, local.durable):
         base = replace(base, publish=(*base.publish, *continuation.withdrawn_secrets(view, decision)))
     if (is_outdated and view.me != decision.init) or master_replacement.is_replaced(view, decision, local.durable):
@@ -121,6 +130,28 @@ def _take_over(base: Actions, view: View, spec: Spec, replacement: Replacement, 
     return replace(base, phase=Phase.WAITING, message=f"replacing {replacement.name}: waiting for {step}")
 
 
+def _leave_unless_needed(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
+    """Leave the cluster. A master keeps running instead, for as long as the cluster would stop without it."""
+    decision = base.decision
+    durable = base.local.durable
+    may_stay = spec.has_engine and not base.local.is_dismissed and durable.leaving is not Leaving.AT_ONCE
+    if decision is None or durable.served != decision.cluster_id or not may_stay:
+        return _leave(base, view, spec, moment)
+    obstacle = master_departure.reason_to_stay(view, decision, has_etcd=spec.datastore is None)
+    if obstacle is None:
+        return _leave(base, view, spec, moment)
+    withdrawn = tuple(Publication(*entry) for entry in node_removal.withdrawn(view))
+    base = replace(base, publish=(*base.publish, *withdrawn))
+    base = _take_part(base, master_departure.as_staying(view, {view.me}), spec, decision, moment)
+    if base.phase != Phase.READY:
+        return base
+    is_for_quorum = obstacle is master_departure.Obstacle.NO_QUORUM
+    reason = "etcd would have no quorum" if is_for_quorum else "no other master is ready to take over"
+    can_cancel = view.me in view.overrides and not durable.leaving
+    advice = f". To cancel: kairos role set {view.me.short} auto" if can_cancel else ""
+    return replace(base, message=f"asked to leave, but stays a master for now: {reason}{advice}")
+
+
 def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
     """Request this node's removal from its cluster, then uninstall Kubernetes, then run without a role."""
     durable = base.local.durable
@@ -128,8 +159,9 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
     if is_dismissed and durable.runs is not None and node_removal.is_over(view, base.decision, durable):
         durable = without_kubernetes(durable, moment.draw)
     base = replace(base, role=Role.NONE, local=replace(base.local, durable=durable))
-    asked = tuple(Publication(*entry) for entry in node_removal.request(view, durable, stopped=is_dismissed))
-    base = replace(base, publish=(*base.publish, *asked))
+    if is_dismissed or not node_removal.is_postponed(view, base.decision, durable):
+        asked = tuple(Publication(*entry) for entry in node_removal.request(view, durable, stopped=is_dismissed))
+        base = replace(base, publish=(*base.publish, *asked))
     if durable.runs is None and (spec.automatic or is_dismissed):
         if durable.leaving:
             return replace(base, phase=Phase.LEFT, message="has left the network")
@@ -353,7 +385,7 @@ def _why_held(decision: Decision, role: Role, durable: DurableState) -> str:
     advice = f"kairos cluster adopt {decision.cluster_id}"
     if served == decision.cluster_id:
         return (
-            f"replaced: this machine was a master of {served} and was unreachable for so long that it was replaced. "
+            f"replaced: this machine is no longer a master of {served}, but still has its control plane. "
             f"Remove it from the cluster (kubectl delete node), then let it join as a worker: {advice}"
         )
     return (

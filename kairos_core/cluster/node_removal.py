@@ -10,7 +10,7 @@ One ready master drains the node and deletes it, with its datastore member. So p
 quorum does not count a lost member. All nodes with the same view choose the same master. Two masters with different
 views do no harm, because removal is idempotent.
 
-The only master of a cluster waits, because the cluster would end without it. The data of an abandoned cluster stays on
+A master waits while the cluster would stop without it (`master_departure`). The data of an abandoned cluster stays on
 disk until the administrator tells this machine to leave.
 """
 
@@ -59,13 +59,23 @@ def request(view: View, durable: DurableState, *, stopped: bool = False) -> tupl
     """
     if durable.runs is None:
         # A node that leaves permanently keeps its departure to the end, or it could be made a master again.
-        return () if durable.leaving else tuple(_withdrawn(view))
+        return () if durable.leaving else tuple(withdrawn(view))
     place = f"{durable.runs}/{view.me}"
     value = {"node": durable.node_name or ""} | ({"stopped": True} if stopped else {})
     entries: list[Entry] = [(buckets.DEPARTURES, place, value)]
     if any((server.cluster_id, server.peer) == (durable.runs, view.me) for server in view.servers):
         entries.append((buckets.CLUSTERS, place, None))
     return tuple(entries)
+
+
+def is_postponed(view: View, decision: Decision | None, durable: DurableState) -> bool:
+    """Return True if a worker with the role `none` waits for a ready master before it publishes its request.
+
+    A published request is final, because a master may have begun the removal. Until then, another role cancels it.
+    """
+    if decision is None or durable.runs != decision.cluster_id or durable.leaving or durable.serves:
+        return False
+    return (decision.cluster_id, view.me) not in view.departures and not _removers(view, decision)
 
 
 def deletion_order(bucket: str) -> int:
@@ -76,7 +86,8 @@ def deletion_order(bucket: str) -> int:
     return {buckets.PEERS: 1, buckets.DEPARTURES: 2}.get(bucket, 0)
 
 
-def _withdrawn(view: View) -> Iterator[Entry]:
+def withdrawn(view: View) -> Iterator[Entry]:
+    """Yield the ledger deletions that cancel this node's requests to leave."""
     for cluster_id, peer in view.departures:
         if peer == view.me:
             yield buckets.DEPARTURES, f"{cluster_id}/{peer}", None

@@ -16,7 +16,7 @@ from math import inf
 from random import Random
 from typing import Any
 
-from kairos_core.cluster import continuation, fencing, leave_requests, roles, succession
+from kairos_core.cluster import continuation, fencing, leave_requests, master_departure, roles, succession
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.controller import reconcile
 from kairos_core.cluster.durable_state import DurableState, Leaving, adopted, forgotten
@@ -67,6 +67,7 @@ READS = (
     SERVER_TOKEN,
     continuation.FEATURE,
     leave_requests.FEATURE,
+    master_departure.FEATURE,
     succession.FEATURE,
     sealed_secrets.FEATURE,
     fencing.FEATURE,

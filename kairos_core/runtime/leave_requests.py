@@ -6,8 +6,9 @@ import logging
 
 from kairos_core.cluster import leave_requests
 from kairos_core.cluster.durable_state import Leaving
-from kairos_core.cluster.roles import ready_masters
 from kairos_core.errors import ControlError, KairosError
+from kairos_core.health.needed_masters import why_needed
+from kairos_core.health.situation import Situation
 from kairos_core.model import Role
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
@@ -28,19 +29,14 @@ async def request_leave(reconciler: ReconcilerDriver, *, at_once: bool) -> None:
 
 
 def _check_can_leave(reconciler: ReconcilerDriver) -> None:
-    """Raise ControlError if this node is the cluster's only ready master."""
+    """Raise ControlError if the cluster would stop without this machine."""
     view = reconciler.look()
     decision = reconciler.actions.decision
     durable = reconciler.actions.local.durable
-    if decision is None or durable.served != decision.cluster_id or set(ready_masters(view, decision)) - {view.me}:
+    if decision is None or durable.served != decision.cluster_id:
         return
-    others = len(view.candidates()) - 1
-    for_others = f", for {others} more nodes too" if others else ""
-    raise ControlError(
-        f"this is the only master of cluster {decision.cluster_id} that is ready: if it leaves, the cluster ends"
-        f"{for_others}. Start another master first, or end the cluster with: "
-        "kairos leave --force"
-    )
+    if reason := why_needed(Situation(view, decision), view.me, has_etcd=reconciler.spec.datastore is None):
+        raise ControlError(f"{reason}. To leave anyway, and stop the cluster: kairos leave --force")
 
 
 async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:

@@ -233,6 +233,52 @@ def _worker(value: object) -> bytes:
     return second
 
 
+# -- masters that the cluster needs
+
+
+def with_control_planes(state: View) -> View:
+    nodes = {peer: replace(node, serves=ID if peer in (A, B, C) else "") for peer, node in state.nodes.items()}
+    return replace(state, nodes=nodes)
+
+
+@pytest.mark.parametrize("role", [Role.NONE, Role.WORKER])
+def test_a_master_begins_to_leave_only_when_etcd_can_do_without_it(role: Role) -> None:
+    healthy = with_control_planes(view(B, overrides={B: role}))
+    assert published(actions_for(healthy, running(B)), "departures") == {f"{ID}/{B}": {"node": "b"}}
+    degraded = replace(healthy, alive=healthy.alive - {C})
+    staying = actions_for(degraded, running(B, join_token=SimpleNamespace(text="token")))
+    assert (staying.role, staying.phase, published(staying, "departures")) == (Role.HA, "ready", {})
+    assert "no quorum" in staying.message
+    assert published(actions_for(replace(degraded, me=A), running(A)), "assignments") == {}, "it stays in the list"
+
+
+@pytest.mark.parametrize("overrides", [{A: Role.NONE}, {}])
+def test_the_only_master_withdraws_a_request_to_leave_that_an_older_version_has_published(overrides) -> None:
+    actions = actions_for(view(A, departures={(ID, A): Departure("a")}, overrides=overrides), running(A, ONE))
+    assert (actions.role, actions.phase) == (Role.MASTER, "ready")
+    assert published(actions, "departures") == {f"{ID}/{A}": None}
+    assert published(actions, "clusters")[f"{ID}/{A}"]
+
+
+def test_exactly_one_master_stays_if_all_have_asked_to_leave() -> None:
+    departures = {(ID, peer): Departure(NAMES[peer]) for peer in (A, B, C)}
+    actions = [actions_for(view(me, departures=departures), running(me, leaving=Leaving.ORDERLY)) for me in (A, B, C)]
+    assert [each.role for each in actions] == [Role.NONE, Role.HA, Role.NONE]
+    assert [each.peer for each in actions[1].expel] == [A, C]
+
+
+def test_the_role_none_of_a_worker_can_be_taken_back_until_a_master_is_ready_to_remove_it() -> None:
+    alone = view(D, alive=frozenset({D}))
+    waiting = actions_for(replace(alone, overrides={D: Role.NONE}), running(D))
+    assert (waiting.phase, published(waiting, "departures")) == ("leaving", {})
+    assert actions_for(alone, waiting.local).role is Role.WORKER
+    assert actions_for(replace(alone, departures={(ID, D): Departure("d")}), waiting.local).phase == "leaving"
+
+
+def test_a_restored_master_keeps_running_although_its_role_is_set_to_worker() -> None:
+    assert actions_for(with_control_planes(view(A, overrides={A: Role.WORKER})), running(A)).role is Role.CLUSTER_INIT
+
+
 # -- assigning masters when the first one is gone
 
 

@@ -11,5 +11,5 @@ ACTIONS = (
     # The plan lists the machines that get the new network secret, so no machine may join it after the confirmation.
     DashboardAction("revoke", "revoke", (_NODE,), has_plan=True, checks_plan=True, needs_key=True),
     DashboardAction("admit", "admit", (_NODE,), needs_key=True),
-    DashboardAction("set-role", "role set", (_NODE, ActionParameter("role", "[a-z/]+"))),
+    DashboardAction("set-role", "role set", (_NODE, ActionParameter("role", "[a-z/]+")), has_plan=True),
 )

@@ -29,7 +29,10 @@ ETCD_TIMEOUT = 2.0
 """Seconds that the API server waits for an etcd without quorum before it reports not ready, as in k3s."""
 
 UNHEALTHY = "etcdserver: unhealthy cluster"
-"""etcd's error for adding a member while another is unreachable (server/etcdserver/server.go, mayAddMember)."""
+"""etcd's error for a change of members that risks the quorum (server/etcdserver/server.go)."""
+
+TOO_FEW_MEMBERS = "etcdserver: re-configuration failed due to not enough started members"
+"""etcd's error for removing its last member."""
 
 SILENT = 3.0
 """Seconds without a response until a server counts as unreachable."""
@@ -134,10 +137,27 @@ class Api:
         return [str(node["ip"]) for _, node, _ in self.store.nodes(self._grace)]
 
     def delete_node(self, name: str) -> None:
-        """Delete a node. k3s also removes its etcd member (pkg/etcd/member_controller.go); k0s does not."""
-        self.store.forget(name)
+        """Delete a node. k3s also removes its etcd member (pkg/etcd/member_controller.go); k0s does not.
+
+        Raises ErrorAnswer if etcd refuses. The Node then stays, as it does behind the finalizer of k3s.
+        """
         if self.members_are_nodes:
-            self.store.remove_member(name)
+            self.remove_member(name)
+        self.store.forget(name)
+
+    def remove_member(self, name: str) -> None:
+        """Remove a server, by the rule of etcd's mayRemoveMember. Raises ErrorAnswer.
+
+        An unreachable member may always go. Any other may go if a majority of the remaining ones is reachable.
+        """
+        answering = self._answering()
+        if self.store.kind == "etcd" and name in answering:
+            remaining = len(self.store.members()) - 1
+            if remaining == 0:
+                raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, TOO_FEW_MEMBERS)
+            if 2 * (len(answering) - 1) <= remaining:
+                raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, UNHEALTHY)
+        self.store.remove_member(name)
 
     def add_member(self, name: str, url: str) -> None:
         """Add a server and mark it as reachable. Raises ErrorAnswer while another server is unreachable."""

@@ -176,7 +176,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         """Return the etcd members. For a DELETE request, first remove the member that the request body names."""
         self.api.nodes()  # without a quorum this raises, as for nodes
         if self.command == "DELETE":
-            self.api.store.remove_member(str(body.get("name")))
+            self.api.remove_member(str(body.get("name")))
         return json.dumps(self.api.store.members())
 
     def _supervisor(self, path: str, body: Mapping[str, Any]) -> str:

@@ -13,6 +13,7 @@ const RESTART_EFFECTS = {
   engine: "Kubernetes restarts on this machine.",
   reboot: "The machine is drained, and then reboots.",
 };
+const NO_COPIES = "Its local volumes and the backups that it holds are lost. To list them, and to copy the backups first, run “kairos node remove” instead.";
 const MAX_PENDING = 10; // pending machines that the dialog lists
 
 export async function openAddMachine() {
@@ -55,8 +56,8 @@ export function openRole(machine) {
 function setRole(machine, role) {
   const { label, peer } = machine, isDemoted = isMaster(machine) && ["none", "worker"].includes(role);
   const title = `Set the role of ${label} to “${ROLES[role]}”`;
-  const effect = isDemoted ? "This machine is a master. The cluster needs another master that is ready."
-    : role === "none" ? "A master drains the machine first. The machine stays in the VPN." : "If the role changes, Kubernetes restarts on the machine.";
+  const effect = isDemoted ? "This master is drained, and leaves the control plane. Kairos refuses that if the cluster would stop."
+    : role === "none" ? "A master drains the machine first. Pods lose its local volumes. The machine stays in the VPN." : "If the role changes, Kubernetes restarts on the machine.";
   return perform({
     name: "set-role", values: { node: peer, role }, title, effect, label: "Change the role", isDangerous: isDemoted || role === "none",
     command: shellCommand("kairos", "role", "set", peer, role),
@@ -77,7 +78,7 @@ export function openRemove({ label, peer, alive }) {
   perform({
     name: "remove-machine", values: { node: peer }, title, effect, label: "Remove the machine", isDangerous: true,
     command: shellCommand("kairos", "node", "remove", peer),
-    unsigned: alive && (() => confirm(`${title}?`, effect, "Remove the machine", () => send("POST", `machines/${peer}/leave`).then(close))),
+    unsigned: alive && (() => confirm(`${title}?`, `${effect} ${NO_COPIES}`, "Remove the machine", () => send("POST", `machines/${peer}/leave`).then(close))),
   });
 }
 

@@ -1,0 +1,91 @@
+"""What each command checks before it gives up a machine: whether the cluster needs it, and which volumes are on it.
+
+The agent decides the first (`cluster.master_departure`). `loss_handlers` covers the backups that a machine holds.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping
+from typing import Any, Literal
+
+import click
+
+from kairos_app.api.client import ApiClient, HungAgentError
+from kairos_app.cli.output import printable
+from kairos_app.cli.plugin_commands import plugin_command_names
+from kairos_app.cli.progress import confirm
+from kairos_app.control.refusals import TWO_STEPS
+from kairos_core.errors import ControlError, KairosError
+
+Removal = Mapping[str, Any]
+"""The plan and the progress of a removal, as `api.node_removal.RemovalShape` describes them."""
+
+
+def find_removal(client: ApiClient, peer: str) -> Removal | None:
+    """Return the plan for a machine, or None if it has not joined or the agent has none. Raises HungAgentError."""
+    try:
+        return dict(client.get("machines", peer, "removal"))
+    except HungAgentError:
+        raise
+    except ControlError:
+        return None
+
+
+def master_refusal(removal: Removal | None, way: Literal["leave", "demote", "erase"]) -> str:
+    """Return why a machine must stay a master, or "" if it may be given up in this way."""
+    if removal is None or not removal["is_master"]:
+        return ""
+    if "master_refusals" in removal:
+        return str(removal["master_refusals"][way])
+    # An older agent has only the check of `kairos node remove`.
+    if way == "demote" and not removal["refusal"]:
+        return f"the agent runs an older Kairos, and this is a master. {TWO_STEPS.format(name=removal['peer'][-8:])}"
+    return str(removal["refusal"])
+
+
+def volume_lines(
+    client: ApiClient, node_name: str, effect: str, *, is_online: bool, offers_restore: bool = False
+) -> Iterator[str]:
+    """Yield the plan's lines about the local volumes of a Node, and how to save their data."""
+    import asyncio
+
+    from kairos_app.cli.kubeconfig import fetch_kubeconfig
+    from kairos_sdk.kubernetes.local_volumes import local_volumes
+
+    try:
+        if node_name and (volumes := asyncio.run(local_volumes(fetch_kubeconfig(client), node_name))):
+            yield f"  - {effect}: {', '.join(volumes)}"
+            if "volume" in plugin_command_names():
+                yield "    Those with a backup can be restored afterwards, without later writes."
+                if offers_restore:
+                    yield "    --yes does so unasked, except with --no-wait."
+                if is_online:
+                    yield "    To lose no write, first move each: kairos volume move NAMESPACE/CLAIM NODE"
+    except KairosError:
+        yield f"  - {effect}, if there are any. They cannot be listed from here; see: kubectl get pv"
+
+
+def node_lines(client: ApiClient, removal: Removal, volumes: str = "leave its local volumes behind") -> Iterator[str]:
+    """Yield the plan's lines about a machine's Node, its etcd member, and what happens to its `volumes`."""
+    if removal["node"]:
+        yield f"  - drain and delete its Kubernetes Node {removal['node']}"
+        if removal["is_etcd_member"]:
+            yield "  - remove its etcd member"
+        yield from volume_lines(client, removal["node"], volumes, is_online=removal["alive"])
+
+
+def warn_of_erasure(client: ApiClient, removal: Removal | None) -> None:
+    """Say what the cluster loses with a machine that is erased without a drain."""
+    if removal is None:
+        return
+    if refusal := master_refusal(removal, "erase"):
+        click.echo(printable(f"Warning: --force overrides this check: {refusal}"), err=True)
+    if lines := list(volume_lines(client, removal["node"], "lose its local volumes", is_online=False)):
+        click.echo("\n".join(map(printable, ("Without the machine, the cluster will:", *lines))), err=True)
+
+
+def confirm_on_terminal(question: str, *, yes: bool) -> None:
+    """Ask like `confirm`, but only on a terminal: released scripts run the command without `--yes`."""
+    if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
+        confirm(question, yes=yes)
