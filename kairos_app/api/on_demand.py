@@ -17,7 +17,6 @@ import errno
 import hashlib
 import json
 import os
-import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -30,6 +29,7 @@ from kairos_app.api.clusters import VARIABLE, Cluster, file_digest
 from kairos_core.errors import ControlError
 from kairos_core.system.files import lock, make_private_directory
 from kairos_core.version import __version__
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.system.processes import start_detached
 
 __all__ = ["ClusterBridge"]
@@ -167,7 +167,7 @@ class ClusterBridge(OnDemandBridge):
         _wait(lambda: not is_held(directory / "alive.lock"), STOP_TIMEOUT)  # the last one may still have the ports
         if (directory / "api.sock").exists():  # the last bridge was killed, and has left its ledger and files
             for state in directory.glob("bridge-*"):
-                shutil.rmtree(state, ignore_errors=True)
+                delete_tree(state, ignore_errors=True)
         (directory / "stop").unlink(missing_ok=True)
         (directory / "waited").unlink(missing_ok=True)
         (directory / "searching").write_text("")

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -19,6 +18,7 @@ import click
 from kairos_app.api.on_demand import is_held
 from kairos_core.system import is_root
 from kairos_core.system.files import lock, make_private_directory
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.system.directories import cache_directory
 
 _ALIVE = "alive.lock"
@@ -51,8 +51,8 @@ def _create(parent: Path, stack: ExitStack) -> Path:
         lock(turn.fileno(), wait=True)  # another bridge must not see a new directory before it is locked
         for each in parent.iterdir():
             if each.is_dir() and not is_held(each / _ALIVE):
-                shutil.rmtree(each, ignore_errors=True)
+                delete_tree(each, ignore_errors=True)
         directory = Path(tempfile.mkdtemp(prefix="", dir=parent))
-        stack.callback(shutil.rmtree, directory, ignore_errors=True)
+        stack.callback(delete_tree, directory, ignore_errors=True)
         lock(stack.enter_context((directory / _ALIVE).open("a")).fileno())
     return directory

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import shutil
+import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from kairos_app.install.installer import Installation
-from kairos_core.agent.state_directory import DEFAULT_STATE, StateDirectory
+from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.state_files import agent_files, remove_shared_directories
 from kairos_core.errors import KairosError, ServiceError
 from kairos_core.interfaces import Engine, Network
+from kairos_core.system.trees import delete_trees, explain_failure
 from kairos_sdk.firewall.port_filter import remove_port_filter
 
 _RUN = ("api.sock", "api.token")
@@ -69,15 +70,16 @@ def without_agent(state: Path) -> Iterator[None]:
 def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
     """Delete an agent's state, sockets and logs; return the steps done. Raises ServiceError.
 
-    The default state directory is deleted entirely. Any other may contain unrelated files, so only the agent's files
-    are deleted there, and the directory only if it is then empty.
+    Others may use the state directory too, so it is removed only if it is then empty.
     """
-    done: list[str] = []
-    files = sorted(state.glob("*")) if state == DEFAULT_STATE else agent_files(state)
-    for path in (*files, *(run / name for name in _RUN), *logs):
-        if path.exists() or path.is_symlink():
-            _delete(path)
-            done.append(f"removed {path}")
+    files = [path for path in (*agent_files(state), *(run / name for name in _RUN), *logs) if os.path.lexists(path)]
+    try:
+        delete_trees(files, own_disks=files)
+    except OSError as error:
+        raise ServiceError(
+            f"cannot delete all files of the agent: {explain_failure(error)}. Then run this command again"
+        ) from None
+    done = [f"removed {path}" for path in files]
     done += [f"removed {directory}" for directory in remove_shared_directories(state)]
     for directory in (state, run):
         if directory.is_dir() and not directory.is_mount():
@@ -87,13 +89,3 @@ def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
     if state.is_dir() and any(state.iterdir()):
         done.append(f"kept {state}: it contains files that Kairos did not create")
     return done
-
-
-def _delete(path: Path) -> None:
-    try:
-        if path.is_dir() and not path.is_symlink():
-            shutil.rmtree(path)
-        else:
-            path.unlink(missing_ok=True)
-    except OSError as error:
-        raise ServiceError(f"cannot delete {path}: {error.strerror}. Is something still using it?") from None

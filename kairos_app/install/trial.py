@@ -14,7 +14,6 @@ Going back needs no disk space: beside each replaced file or link lies a copy, `
 from __future__ import annotations
 
 import json
-import shutil
 import signal
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -25,6 +24,7 @@ from typing import Any
 from kairos_app.install.this_agent import is_service, restart_agent, run_command_again
 from kairos_core.errors import KairosError
 from kairos_core.host.files import sync_to_disk, write_whole
+from kairos_sdk.host.trees import remove_if_empty
 
 __all__ = ["Trial", "TrialStep"]
 
@@ -58,7 +58,7 @@ class Trial:
     @property
     def is_open(self) -> bool:
         """True while a change to the agent is being tested: from the call of `begin` until `close`."""
-        return self._directory.is_dir()
+        return bool(self._files())
 
     @property
     def step(self) -> TrialStep | None:
@@ -81,7 +81,7 @@ class Trial:
     def begin(self, paths: Sequence[Path], notes: Mapping[str, Any]) -> None:
         """Back up these text files or symlinks, and start the rollback watchdog. Raises OSError, ServiceError."""
         self.close()
-        self._directory.mkdir(0o700)
+        self._directory.mkdir(0o700, exist_ok=True)
         saved = {str(path): _save(path) for path in paths}
         write_whole(self._directory / "record", json.dumps({"saved": saved, "notes": notes}).encode())
         write_whole(self._directory / "reason", _SILENT.encode())
@@ -142,7 +142,14 @@ class Trial:
             with suppress(FileNotFoundError, ValueError):  # `begin` was interrupted
                 for name in self._record()["saved"]:
                     _copy_of(Path(name)).unlink(missing_ok=True)
-            shutil.rmtree(self._directory)
+            for file in self._files():
+                file.unlink(missing_ok=True)
+        remove_if_empty(self._directory)
+
+    def _files(self) -> list[Path]:
+        """Return the trial's files and their drafts. With --state, the directory may have files of the user too."""
+        names = ("record", "reason", *map(str, TrialStep))
+        return [file for name in names for pattern in (name, f".{name}.*") for file in self._directory.glob(pattern)]
 
     def _start_watchdog(self) -> None:
         from kairos_app.install import trial_service  # noqa: PLC0415 - keeps the agent's start fast

@@ -21,6 +21,7 @@ from pathlib import Path
 from kairos_core.errors import ServiceError
 from kairos_core.system import user_id
 from kairos_core.system.files import lock
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.installed_files import replace_link
 
 DEFAULT_HOME = Path("/opt/kairos")
@@ -83,14 +84,14 @@ class Versions:
         tree = self.home / build_of(source)
         partial = self.home / ".partial"
         if not tree.exists():
-            shutil.rmtree(partial, ignore_errors=True)
+            delete_tree(partial, ignore_errors=True)
             try:
                 shutil.copytree(source, partial, symlinks=True, copy_function=_link_or_copy)
                 (partial / PACKAGED).unlink(missing_ok=True)
                 _sync(self.home)
                 partial.rename(tree)
             finally:
-                shutil.rmtree(partial, ignore_errors=True)
+                delete_tree(partial, ignore_errors=True)
         return tree
 
     def link(self) -> None:
@@ -127,11 +128,11 @@ class Versions:
         used = {self.target("current"), self.target("previous"), *_running_trees()}
         for path in self.home.iterdir():
             if path.name.startswith(".unpack.") and path.stat().st_mtime < time.time() - _ABANDONED_AFTER:
-                shutil.rmtree(path)
+                delete_tree(path)
             elif path not in used and _is_tree(path) and not (path / PACKAGED).exists():
                 # Renamed first: a half-deleted tree must not look installed.
-                shutil.rmtree(self.home / ".partial", ignore_errors=True)
-                shutil.rmtree(path.rename(self.home / ".partial"))
+                delete_tree(self.home / ".partial", ignore_errors=True)
+                delete_tree(path.rename(self.home / ".partial"))
 
 
 def _is_tree(path: Path) -> bool:

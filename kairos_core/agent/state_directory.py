@@ -23,7 +23,6 @@ import errno
 import json
 import os
 import secrets
-import shutil
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -40,8 +39,9 @@ from kairos_core.host.files import write_whole
 from kairos_core.ledger.entry import pack, unpack
 from kairos_core.settings import SecretStr
 from kairos_core.system.files import lock, open_private
+from kairos_core.system.trees import delete_trees, explain_failure
 
-DEFAULT_STATE = Path("/var/lib/kairos")
+DEFAULT_STATE = state_files.DEFAULT_STATE
 _LEFT = "left"  # this file exists after the machine has left the network
 _LOCK = "lock"
 _IDENTITY = ("machine", "identity")
@@ -103,8 +103,8 @@ class StateDirectory:
             self._clear()
         except OSError as error:
             raise StoreError(
-                f"cannot remove the contents of {self.path}: {error.strerror}. The machine has left its network; "
-                "delete the directory manually"
+                f"the machine has left its network, but cannot delete its state in {self.path}: "
+                f"{explain_failure(error)}. Then run: kairos uninstall --purge"
             ) from error
 
     def renew(self) -> None:
@@ -113,21 +113,18 @@ class StateDirectory:
         The old identity is deleted last, so after a crash the copy is detected again. Raises StoreError.
         """
         try:
+            self._clear(keep=_IDENTITY)
             self._clear()
         except OSError as error:
             raise StoreError(
-                f"cannot remove the contents of {self.path}: {error.strerror}. The directory was copied from another "
-                "machine. Delete it manually, and start the agent again"
+                f"cannot delete the state in {self.path}, which was copied from another machine: "
+                f"{explain_failure(error)}. Then start the agent again"
             ) from error
 
-    def _clear(self) -> None:
-        """Delete the agent's files except the `left` marker and the lock. The identity goes last. Raises OSError."""
-        files = self.path.iterdir() if self.path == DEFAULT_STATE else state_files.agent_files(self.path)
-        for file in sorted(files, key=lambda file: file.name in _IDENTITY):
-            if file.is_dir() and not file.is_symlink():
-                shutil.rmtree(file)
-            elif file.name not in (_LEFT, _LOCK):
-                file.unlink()
+    def _clear(self, keep: tuple[str, ...] = ()) -> None:
+        """Delete the agent's files except `left`, the lock and `keep`. The identity goes last. Raises OSError."""
+        files = [file for file in state_files.agent_files(self.path) if file.name not in (_LEFT, _LOCK, *keep)]
+        delete_trees(sorted(files, key=lambda file: file.name in _IDENTITY), own_disks=files)
         state_files.remove_shared_directories(self.path)
 
     def release(self) -> None:

@@ -1,4 +1,4 @@
-"""Tells the agent's files from the user's in a state directory that was chosen with --state.
+"""Tells the agent's files in a state directory from those of the user, and of the Kairos OS.
 
 The files of Kairos and its own plugins are known by their names, and other plugins have `plugin_directory`. Kairos
 0.4.0 listed the files of such plugins in `created-files`, which still counts.
@@ -15,10 +15,11 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from kairos_core.host.files import APPLIED_SETTINGS, write_whole
-from kairos_core.registry.builtin_names import SHARED_STATE_DIRECTORIES, STATE_FILES
+from kairos_core.registry.builtin_names import FIXED_STATE_DIRECTORIES, SHARED_STATE_DIRECTORIES, STATE_FILES
 
 __all__ = ["plugin_directory"]
 
+DEFAULT_STATE = Path("/var/lib/kairos")
 RECORD = "created-files"
 
 _PLUGINS = "kairos-plugins"
@@ -75,10 +76,15 @@ def plugin_directory(root: Path, name: str) -> Path:
 def agent_files(state: Path) -> list[Path]:
     """Return the files and directories that are the agent's with all their contents. The record is last."""
     recorded = set(_read_record(state))
+    if state == DEFAULT_STATE:
+        recorded.update(FIXED_STATE_DIRECTORIES)
     found = []
     for path in _entries(state):
         name = path.relative_to(state).as_posix()
-        if name in recorded or _is_known(name, is_directory=path.is_dir()):
+        # The name comes first: looking at somebody else's mount could hang.
+        is_own_directory = _is_known(name, is_directory=True) and path.is_dir()
+        is_own_file = _is_known(name, is_directory=False) and not path.is_dir()
+        if name in recorded or is_own_directory or is_own_file:
             found.append(path)
     return sorted(found, key=lambda path: path.name == RECORD)
 

@@ -170,7 +170,9 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
     if is_dismissed or not node_removal.is_out(view, base.decision, durable):
         message = node_removal.leave_status_message(view, base.decision, durable, stopped=is_dismissed)
         return replace(base, phase=Phase.LEAVING, message=message)
-    return replace(base, dismiss=True, phase=Phase.LEAVING, message="leaving: Kubernetes is being removed")
+    engine = base.local.engine
+    problem = f": {engine.message}" if engine.state is EngineState.FAILED else ""
+    return replace(base, dismiss=True, phase=Phase.LEAVING, message=f"leaving: Kubernetes is being removed{problem}")
 
 
 def _step_down(base: Actions, view: View, decision: Decision) -> Actions:

@@ -68,6 +68,9 @@ STATE_FILES = (
 )
 """The files that the built-in plugins keep in a state directory. A purge deletes them even without the plugins."""
 
+FIXED_STATE_DIRECTORIES = ("engine_k0s", "engine_k3s", "engine_kubeadm", "provider")
+"""Directories that built-in plugins keep in the default state directory, whichever one the agent uses."""
+
 SHARED_STATE_DIRECTORIES = ("images", "notify", "volumes")
 """Directories of built-in plugins in a state directory. The user may keep other data under these names."""
 

@@ -15,6 +15,7 @@ from kairos_core.interfaces.datastore import Snapshot
 from kairos_sdk.datastore import etcd, sqlite
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.host.files import file_digest
+from kairos_sdk.host.trees import delete_trees
 
 __all__ = ["SnapshotFiles", "check_restore_space"]
 
@@ -148,11 +149,7 @@ class SnapshotFiles:
         _write_private(self._data, b"")
 
     def _empty(self) -> None:
-        for path in self._directory.iterdir():
-            if path.is_dir():
-                shutil.rmtree(path)
-            else:
-                path.unlink()
+        delete_trees(self._directory.iterdir())
 
     def _seal(self) -> None:
         paths = sorted(self._directory.iterdir())

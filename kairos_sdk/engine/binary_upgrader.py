@@ -24,6 +24,7 @@ from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
 from kairos_sdk.engine.release_names import release_name
 from kairos_sdk.host.files import replacing
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk
 
@@ -144,7 +145,7 @@ class BinaryUpgrader(Upgrader):
         for name in self._record().programs:
             self.disk.remove(f"{BINARIES}/{name}")
         for directory in (self._binaries, self._images):
-            shutil.rmtree(directory, ignore_errors=True)
+            delete_tree(directory, ignore_errors=True)
         self.disk.remove(self._file)
 
     async def _check_cgroups(self, version: str) -> None:
@@ -192,7 +193,7 @@ class BinaryUpgrader(Upgrader):
     def _delete_except(self, versions: Collection[str]) -> None:
         for directory in (*self._binaries.glob("*"), *self._images.glob("*")):
             if directory.name not in versions:
-                shutil.rmtree(directory)
+                delete_tree(directory)
 
     async def _keep(self, name: str) -> str:
         """Back up an installed binary for a rollback, and return its version; "" if no working binary exists."""

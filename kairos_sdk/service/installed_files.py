@@ -115,6 +115,18 @@ class Disk:
         except OSError as error:
             raise EngineError(f"cannot remove {path}: {error.strerror}.") from None
 
+    def remove_installed(self) -> None:
+        """Remove the files that the record lists, and restore those that they replaced. Raises EngineError.
+
+        They leave the record, so that a second call does not delete the restored files.
+        """
+        files = self.state().files
+        for name in files:
+            self.remove(name)
+        if files:
+            with contextlib.suppress(EngineError):  # a full disk must not prevent a removal
+                self.remember(files=())
+
     def keep_aside(self, name: str) -> None:
         """Back up a file by creating a hard link to it. Raises OSError.
 

@@ -38,11 +38,21 @@ Description: {summary}
  {description}
 """
 
+# Kairos is gone when this runs. findmnt is in util-linux, an essential package.
+_PURGE = """\
+if [ "$1" = purge ] && [ -d {home} ] && [ ! -e {home}/current ]; then
+    if findmnt --list --output TARGET | grep -F "$(readlink -f {home})/plugins" >&2; then
+        echo "{home}/plugins was kept because of these mounts. Unmount them, and delete it." >&2
+    else
+        rm -rf {home}/plugins
+    fi
+    rmdir {home} 2>/dev/null || true
+fi"""
+
 _DEB_SCRIPTS = {
     "postinst": f'case "$1" in configure | abort-upgrade | abort-remove) {_ACTIVATE} ;; esac',
     "prerm": f'if [ "$1" = remove ]; then {_DEACTIVATE}; fi',
-    "postrm": 'if [ "$1" = purge ] && [ ! -e {home}/current ]; then\n'
-    "    rm -rf {home}/plugins\n    rmdir {home} 2>/dev/null || true\nfi",
+    "postrm": _PURGE,
 }
 
 _SPEC = f"""\

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from kairos_sdk.host import trees
+from kairos_core.system import trees
 from kairos_sdk.host.trees import delete_tree
 
 
@@ -69,3 +69,10 @@ def test_a_bind_mount_of_the_same_disk_is_not_entered(tmp_path, point):
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "Device or resource busy" in done.stderr
     assert (tmp_path / "outside/file").exists()
+
+
+def test_a_path_that_leads_up_is_refused(tmp_path):
+    (tmp_path / "tree/below").mkdir(parents=True)
+    with pytest.raises(OSError, match="does not end with a name"):
+        delete_tree(tmp_path / "tree/below/..")
+    assert (tmp_path / "tree/below").exists()

@@ -17,6 +17,22 @@ fail() {
     exit 1
 }
 
+# delete_trees PATH...: fails if something is mounted in one. `rm --one-file-system` would enter a bind mount.
+delete_trees() {
+    for tree in "$@"; do
+        parent=$(cd -P "${tree%/*}" 2>/dev/null && pwd) || continue
+        escaped=$(printf '%s\n' "$parent/${tree##*/}" | sed "s/\\\\/&134/g; s/ /\\\\040/g; s/$(printf '\t')/\\\\011/g")
+        while read -r _ _ _ _ mounted _; do
+            case $mounted/ in "$escaped"/*)
+                printf 'Cannot delete %s: %s is a mount point. Unmount it.\n' "$tree" "$mounted" >&2
+                return 1
+                ;;
+            esac
+        done </proc/self/mountinfo || return
+        rm -rf "$tree" || return
+    done
+}
+
 installed_program() {
     for program in "$ROOT/current/bin/kairos" "$ROOT/bin/kairos" "$(command -v kairos)"; do
         if [ -x "$program" ]; then break; fi
@@ -229,8 +245,8 @@ read_clock() {
 begin() {
     mkdir -p "$ROOT"
     (umask 077 && mkdir -p "$STAGE")
-    if [ "$(cat "$STAGE/kairos/BUILD" 2>/dev/null)" != "$1" ]; then rm -rf "$STAGE/kairos"; fi
-    rm -rf "$STAGE/config" "$STAGE/unpacking" "$STAGE/k3s"
+    if [ "$(cat "$STAGE/kairos/BUILD" 2>/dev/null)" != "$1" ]; then delete_trees "$STAGE/kairos"; fi
+    delete_trees "$STAGE/config" "$STAGE/unpacking" "$STAGE/k3s"
     mkdir "$STAGE/config"
 }
 
@@ -299,7 +315,7 @@ examine_staged() {
 
 discard() {
     if [ -e "$STAGE/installing" ]; then return; fi
-    rm -rf "$STAGE"
+    delete_trees "$STAGE"
     rmdir "$ROOT" 2>/dev/null || true
 }
 
@@ -364,7 +380,7 @@ commit() {
     : >>"$STAGE/installing" # lists the files to remove on failure
     if [ ! -e /etc/kairos/agent.env ]; then echo /etc/kairos/agent.env >>"$STAGE/installing"; fi
     if log=$(install_staged 2>&1); then
-        rm -rf "$STAGE"
+        delete_trees "$STAGE"
         return
     fi
     if ! $had_service; then undo >/dev/null 2>&1 || true; fi
@@ -374,7 +390,7 @@ commit() {
 # Runs in a condition, where `set -e` has no effect.
 install_staged() {
     if [ -d "$STAGE/kairos" ]; then "$STAGE/kairos/bin/kairos" self activate --no-test --no-restart >/dev/null || return; fi
-    if [ -d "$STAGE/k3s" ]; then rm -rf "$ROOT/k3s" && mv "$STAGE/k3s" "$ROOT/k3s" || return; fi
+    if [ -d "$STAGE/k3s" ]; then delete_trees "$ROOT/k3s" && mv "$STAGE/k3s" "$ROOT/k3s" || return; fi
     mkdir -p /etc/kairos || return
     for file in "$STAGE"/config/*.yaml; do
         target=/etc/kairos/${file##*/}
@@ -392,12 +408,12 @@ undo() {
         "$ROOT/current/bin/kairos" uninstall
     else
         "$ROOT/current/bin/kairos" self deactivate
-        build=$(cat "$STAGE/kairos/BUILD") && rm -rf "${ROOT:?}/${build:?}" "$ROOT/k3s"
+        build=$(cat "$STAGE/kairos/BUILD") && delete_trees "${ROOT:?}/${build:?}" "$ROOT/k3s"
     fi
     while read -r file; do
         rm -f "$file" "$file.new"
         if [ -f "$file.before-deploy" ]; then mv "$file.before-deploy" "$file"; fi
     done <"$STAGE/installing"
-    rm -rf "$STAGE"
+    delete_trees "$STAGE"
     rmdir "$ROOT"
 }

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import shutil
 import socket
 import tarfile
 from collections.abc import Callable
@@ -25,6 +24,7 @@ from kairos_engine_k0s.tokens import authority_in, format_tokens
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -98,7 +98,7 @@ class K0sDatastore(Datastore):
                     if own := kubeconfig_for(self._disk, launch.data_directory, plan.attachment.node_ip or "localhost"):
                         self._disk.write(own)
             finally:
-                await finish_in_thread(shutil.rmtree, work, ignore_errors=True)
+                await finish_in_thread(delete_tree, work, ignore_errors=True)
         if "worker" not in tokens:
             return plan
         return replace(
@@ -120,7 +120,7 @@ class K0sDatastore(Datastore):
 
         After a failure, k0s is restarted with its old data.
         """
-        await finish_in_thread(shutil.rmtree, work, ignore_errors=True)
+        await finish_in_thread(delete_tree, work, ignore_errors=True)
         files.check_space(work, _COPIES)
         await finish_in_thread(work.parent.mkdir, mode=0o755, parents=True, exist_ok=True)
         await files.export_data(work / "etcd-snapshot.db")

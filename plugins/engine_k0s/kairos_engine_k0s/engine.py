@@ -154,10 +154,12 @@ class K0sEngine(Engine):
             program = await asyncio.to_thread(find_program, self._root)
             if state.service:
                 await self._supervisor.stop(state.service)
-            if state.data_directory:
-                await tear_down(self._disk, program, state.data_directory)
-            for name in state.files:
-                await asyncio.to_thread(self._disk.remove, name)
+            try:
+                if state.data_directory:
+                    await tear_down(self._disk, program, state.data_directory)
+            finally:  # these have the join tokens
+                await asyncio.to_thread(self._disk.remove_installed)
+                await asyncio.to_thread(self._disk.remove, TOKENS)
             await asyncio.to_thread(self._remove_files, state)
             self._applied = None
             self._kubeconfig = (0, "")
@@ -321,11 +323,10 @@ class K0sEngine(Engine):
             self._disk.write(File(f"{data_directory}/pki/ca.crt", authority, 0o644))  # the kubelet needs it
 
     def _remove_files(self, state: DiskState) -> None:
-        """Remove the remaining files that Kairos created: binary, tokens, log and saved state."""
+        """Remove the remaining files that Kairos created: binary, log and saved state."""
         self.upgrader().remove()
         if state.program:
             Path(state.program).unlink(missing_ok=True)
-        self._disk.remove(TOKENS)
         self._disk.remove(REVOCATIONS)
         self._disk.remove(RESTORED)
         self._disk.forget()

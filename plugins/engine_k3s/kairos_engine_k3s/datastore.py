@@ -6,7 +6,6 @@ import asyncio
 import json
 import logging
 import shlex
-import shutil
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -37,6 +36,7 @@ from kairos_engine_k3s.tokens import TokenState, password, shared_token
 from kairos_sdk.datastore.compatibility import check_restorable, version_numbers
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
@@ -161,7 +161,7 @@ class K3sDatastore(Datastore):
             scratch = server.path.with_name("server.before-etcd")
             try:
                 await self._parts.supervisor.stop(launch.service)
-                await finish_in_thread(shutil.rmtree, scratch, ignore_errors=True)
+                await finish_in_thread(delete_tree, scratch, ignore_errors=True)
                 snapshot = await self._stopped_snapshot(scratch, launch, server)
                 with datastore_errors("convert SQLite to etcd"):
                     files = SnapshotFiles(scratch, "sqlite")
@@ -170,7 +170,7 @@ class K3sDatastore(Datastore):
             except EngineError as error:
                 raise EngineError(f"{str(error).rstrip('.')}. The cluster continues with SQLite.") from None
             finally:
-                await finish_in_thread(shutil.rmtree, scratch, ignore_errors=True)
+                await finish_in_thread(delete_tree, scratch, ignore_errors=True)
                 await self._parts.supervisor.start(launch.service)  # k3s uses the datastore that it finds
 
     async def _replace(self, files: SnapshotFiles, snapshot: Snapshot, launch: Launch) -> None:
@@ -205,9 +205,9 @@ class K3sDatastore(Datastore):
         if (await self._stopped_snapshot(scratch, launch, server)).cluster_uid != before.cluster_uid:
             raise EngineError(f"k3s started an empty cluster instead of converting SQLite to etcd (see {k3s.log}).")
         # The conversion numbers the revisions from 1 again. A restore advances them, which running clients need.
-        await finish_in_thread(shutil.rmtree, server.path / "db")
+        await finish_in_thread(delete_tree, server.path / "db")
         await reset_etcd(SnapshotFiles(scratch, "etcd"), server.path, k3s)
-        await finish_in_thread(shutil.rmtree, scratch)
+        await finish_in_thread(delete_tree, scratch)
 
     async def _stopped_snapshot(self, directory: Path, launch: Launch, server: ServerDirectory) -> Snapshot:
         async with SnapshotFiles.create(directory, server.kind or "") as files:

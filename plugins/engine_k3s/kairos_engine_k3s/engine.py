@@ -179,7 +179,8 @@ class K3sEngine(Engine):
             state = await asyncio.to_thread(self._disk.state)
             if state.service:
                 await self._supervisor.stop(state.service)
-            for name in state.files:
+            await asyncio.to_thread(self._disk.remove_installed)
+            for name in filter(None, (state.kubeconfig, MEMORY)):  # secrets go first, because the next step can fail
                 await asyncio.to_thread(self._disk.remove, name)
             if state.data_directory:
                 await tear_down(self._root, state.data_directory)
@@ -432,11 +433,11 @@ class K3sEngine(Engine):
         return SecretStr(agents) if agents != servers else None
 
     def _remove_files(self, state: DiskState) -> None:
-        """Remove the remaining files that Kairos created: binary, images, kubeconfig, log and saved state."""
+        """Remove the remaining files that Kairos created: binary, images, log and saved state."""
         self._installer.upgrader.remove()
         remove_partial_downloads(self._disk.path(PROGRAM).parent)
         unlink_kubectl(self._disk)
-        for name in (state.program, state.images, state.kubeconfig, HAS_DATA, MEMORY, ISOLATED_LOG):
+        for name in (state.program, state.images, HAS_DATA, ISOLATED_LOG):
             if name:
                 self._disk.remove(name)
         self._disk.forget()

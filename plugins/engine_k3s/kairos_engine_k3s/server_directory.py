@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 
 from kairos_core import sync_to_disk
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
 
@@ -82,8 +83,7 @@ class ServerDirectory:
 
     def _go_back(self) -> None:
         if self.is_interrupted:
-            if self.path.exists():
-                shutil.rmtree(self.path)
+            delete_tree(self.path)
             self._previous.rename(self.path)
             sync_to_disk(self.path.parent)
 

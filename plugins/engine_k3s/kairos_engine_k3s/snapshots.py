@@ -19,6 +19,7 @@ from kairos_engine_k3s.isolated import IsolatedServer
 from kairos_engine_k3s.server_directory import ETCD, SQLITE
 from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.supervisor import run_program
 
 TIMEOUT = 900.0
@@ -97,7 +98,7 @@ def _collect(files: SnapshotFiles, scratch: Path, found: Iterable[Path]) -> None
     saved = next(iter(found), None)
     if saved is None:
         raise EngineError("k3s reported success, but saved no etcd snapshot. See: kairos engine logs")
-    saved = Path(shutil.move(saved, scratch / saved.name))
+    saved = Path(shutil.move(saved, scratch / saved.name))  # noqa: TID251 - one file
     if saved.suffix == ".zip":  # with etcd-snapshot-compress
         try:
             with zipfile.ZipFile(saved) as archive:
@@ -105,5 +106,5 @@ def _collect(files: SnapshotFiles, scratch: Path, found: Iterable[Path]) -> None
         except (zipfile.BadZipFile, IndexError):
             raise ValueError("k3s wrote a damaged archive") from None
     files.add_etcd_snapshot(saved)
-    shutil.rmtree(scratch)
-    shutil.rmtree(scratch.with_name(".metadata"), ignore_errors=True)  # k3s may write this beside the directory
+    delete_tree(scratch)
+    delete_tree(scratch.with_name(".metadata"), ignore_errors=True)  # k3s may write this beside the directory

@@ -13,20 +13,31 @@ import contextlib
 import logging
 import os
 import signal
+from collections.abc import Iterable
 from pathlib import Path
 
-from kairos_core import EngineError
+from kairos_engine_k3s.launch import DATA_DIRECTORY
+from kairos_sdk.engine.teardown import delete_data, unmount_below, unmount_volumes
 from kairos_sdk.errors import OperationError
 from kairos_sdk.firewall.iptables_programs import delete_chains
 from kairos_sdk.host.files import read_or_empty
+from kairos_sdk.host.trees import remove_if_empty
 from kairos_sdk.service.supervisor import run_program
 
-MOUNTS = ("run/k3s", "var/lib/kubelet/pods", "var/lib/kubelet/plugins", "run/netns/cni-")
-DIRECTORIES = ("run/k3s", "run/flannel", "var/lib/kubelet", "var/lib/cni")
-DATA = ("agent", "data", "server.until-*", "server.previous", "server.previous.until-*", "server.before-etcd", "server")
+DIRECTORIES = ("run/k3s", "run/flannel", "var/lib/kubelet")
+CNI_FILES = ("flannel", "networks/cbr0", "networks/k8s-pod-network", "results/cbr0-*", "results/cni-loopback-*")
+"""The pod network's files in /var/lib/cni, which Podman and nerdctl use too."""
+DATA = ("agent", "server.until-*", "server.previous", "server.previous.until-*", "server.before-etcd", "server")
 """The subdirectories of k3s' data directory that are deleted, including the copies of `server` that Kairos has made.
 
 `storage`, with the pods' local volumes, is kept."""
+OWN_DISKS = (
+    *("agent", "agent/containerd", "agent/containerd/io.containerd.*", "agent/kubelet"),
+    *("server", "server/cred", "server/db", "server/db/etcd", "server/tls"),
+)
+"""Only k3s writes to these, so a disk that is mounted there is emptied. Snapshots or images may be on a NAS."""
+UNPACKED = ("[0-9a-f]" * 64 + "*", ".lock", "cni", "current", "previous")
+"""What k3s puts into the subdirectory `data`. Source: `extract` in cmd/k3s/main.go."""
 INTERFACES = ("cni0", "flannel.1", "flannel-v6.1", "flannel-wg", "flannel-wg-v6", "kube-ipvs0")
 CHAINS = ("KUBE-", "CNI-", "FLANNEL-")
 """The prefixes of the iptables chains that are deleted. They would keep sending host ports to the killed pods."""
@@ -35,12 +46,23 @@ _log = logging.getLogger(__name__)
 
 
 async def tear_down(root: Path, data_directory: str) -> None:
-    """Kill the containers that k3s left running, unmount and delete its directories. Raises EngineError."""
+    """Kill the containers that k3s left running, unmount and delete its directories.
+
+    Raises EngineError if something stays, such as a mount. The cluster's keys are deleted even then.
+    """
     data = root / data_directory.lstrip("/")
-    if has_unpacked(data):
-        await _remove_pods(root, data)
-    for directory in [path for pattern in DATA for path in data.glob(pattern)]:
-        await asyncio.to_thread(_delete, directory)
+    try:
+        if has_unpacked(data):
+            await _remove_pods(root, data)
+    finally:
+        await delete_data(_without_links(_matches(data, DATA)), own_disks=_matches(data, OWN_DISKS))
+    # The binaries go last: they tell the next attempt that the kubelet's directory is that of k3s.
+    for unpacked in _without_links([data / "data"]):
+        if data_directory == DATA_DIRECTORY:
+            await delete_data([unpacked], own_disks=[unpacked])
+        else:  # with `--data-dir /srv`, the user may have files in /srv/data too
+            await delete_data(_matches(unpacked, UNPACKED))
+            remove_if_empty(unpacked)
     remove_if_empty(data)
 
 
@@ -55,8 +77,11 @@ def has_unpacked(data: Path) -> bool:
 async def _remove_pods(root: Path, data: Path) -> None:
     """Remove the pods' containers, mounts, interfaces and chains, and their directories outside k3s' data directory."""
     _kill_containers(data)
-    for mount in await asyncio.to_thread(_mounts, root):
-        await run_program("umount", "-f", mount, accept=(0, 1, 32))
+    for kubelet in (root / "var/lib/kubelet", data / "agent/kubelet"):
+        await unmount_volumes(kubelet)
+    await unmount_below(root / "run/k3s")
+    await unmount_below(root / "run/netns", prefix="cni-")
+    await unmount_below(data / "agent/containerd/tmpmounts")
     if root == Path("/"):
         for interface in INTERFACES:
             await run_program("ip", "link", "delete", interface, accept=(0, 1, 2))  # 1: no such interface
@@ -64,8 +89,12 @@ async def _remove_pods(root: Path, data: Path) -> None:
             await asyncio.to_thread(delete_chains, CHAINS, [data / "data/current/bin/aux"])
         except OperationError as error:  # the cluster's keys must still be deleted
             _log.warning("cannot delete the firewall rules of Kubernetes: %s. Reboot to clear them", error)
-    for name in DIRECTORIES:
-        await asyncio.to_thread(_delete, root / name)
+    cni = root / "var/lib/cni"
+    directories = _without_links(root / name for name in DIRECTORIES)
+    own_disks = [*directories, root / "var/lib/kubelet/pods"]
+    await delete_data([*directories, *_matches(cni, CNI_FILES)], own_disks=own_disks)
+    for directory in (cni / "networks", cni / "results", cni):
+        remove_if_empty(directory)
 
 
 def _kill_containers(data: Path) -> None:
@@ -93,36 +122,16 @@ def _parent(pid: int) -> int:
     return int(fields[1]) if fields else 0
 
 
-def _mounts(root: Path) -> list[str]:
-    """Return the mount points of k3s, the deepest first."""
-    starts = tuple(str(root / name) for name in MOUNTS)
-    points = [line.split()[1] for line in Path("/proc/self/mounts").read_text().splitlines()]
-    return sorted((point for point in points if point.startswith(starts)), reverse=True)
+def _matches(directory: Path, patterns: Iterable[str]) -> list[Path]:
+    return [path for pattern in patterns for path in directory.glob(pattern)]
 
 
-def _delete(directory: Path) -> None:
-    """Delete a directory. A mount point inside it, such as a separate disk, is emptied but kept."""
-    from kairos_sdk.host.trees import delete_tree  # noqa: PLC0415 - an idle agent never needs it
-
-    if not directory.is_dir() or directory.is_symlink():
-        return
-    for entry in list(directory.iterdir()):
-        try:
-            if entry.is_dir() and not entry.is_symlink() and _holds_mounts(entry):
-                _delete(entry)
-            else:
-                delete_tree(entry)  # a pod may have nested directories to any depth
-        except OSError as error:
-            raise EngineError(f"cannot delete {entry}: {error.strerror}. Is something still using it?") from None
-    if not directory.is_mount():
-        remove_if_empty(directory)  # not empty if it contains a mount point
-
-
-def remove_if_empty(directory: Path) -> None:
-    with contextlib.suppress(OSError):
-        directory.rmdir()
-
-
-def _holds_mounts(directory: Path) -> bool:
-    points = [line.split()[1] for line in Path("/proc/self/mounts").read_text().splitlines()]
-    return any(point == str(directory) or point.startswith(f"{directory}/") for point in points)
+def _without_links(directories: Iterable[Path]) -> list[Path]:
+    """Leave out the links with which the user has moved a directory to another disk."""
+    found = []
+    for directory in directories:
+        if directory.is_symlink():
+            _log.warning("%s is a link, so the files in %s are not deleted", directory, directory.readlink())
+        else:
+            found.append(directory)
+    return found

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 
 from kairos_core import API_PORT, EngineError, NodePlan
 from kairos_engine_kubeadm import paths
@@ -12,6 +11,7 @@ from kairos_engine_kubeadm.kubelet import JOURNAL
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.programs import kubectl_command
 from kairos_engine_kubeadm.tokens import JoinSecrets
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import complete_program
@@ -63,7 +63,7 @@ async def reset_kubelet_keys(disk: Disk, config: KubeletConfig) -> None:
 
 def forget_addons(disk: Disk) -> None:
     """Delete the local copies of the applied manifests. The objects stay in the cluster."""
-    shutil.rmtree(disk.path(DIRECTORY), ignore_errors=True)
+    delete_tree(disk.path(DIRECTORY), ignore_errors=True)
 
 
 async def _kubectl(disk: Disk, *arguments: str) -> str:

@@ -14,15 +14,20 @@ from kairos_engine_kubeadm.cluster_settings import GENERATED
 from kairos_engine_kubeadm.configuration import init_config, join_config
 from kairos_engine_kubeadm.membership import Action, FoundFiles, Membership, check_is_ours, next_action
 from kairos_engine_kubeadm.programs import kubectl_command, require, run_kubeadm
+from kairos_engine_kubeadm.reset import reset_node
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets, ca_hash_of
 from kairos_sdk.datastore.operations import datastore_errors
+from kairos_sdk.engine.teardown import delete_data
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
 
 _RECORD = f"{paths.HOME.state}/membership.json"
 _USERS_FILES = f"{paths.HOME.state}/kept-pki"
+_KUBECONFIGS = ("admin", "super-admin", "kubelet", "bootstrap-kubelet", "controller-manager", "scheduler")
+_KEYS = (f"{paths.PKI}/*", f"{paths.KUBELET}/pki", *(f"/etc/kubernetes/{name}.conf" for name in _KUBECONFIGS))
 _CONFIG = f"--config={paths.KUBEADM_CONFIG}"
 _log = logging.getLogger(__name__)
 
@@ -91,7 +96,7 @@ class Bootstrap:
             await self._reset()
         if plan.role.is_master:
             self._copy_users_files(_USERS_FILES, paths.PKI)
-        shutil.rmtree(self._disk.path(_USERS_FILES), ignore_errors=True)
+        delete_tree(self._disk.path(_USERS_FILES), ignore_errors=True)
         self._disk.remove(paths.KUBELET_KEYS)
         address = plan.attachment.node_ip or ""
         self.save(
@@ -157,22 +162,25 @@ class Bootstrap:
         """Delete the Kubernetes containers and data if Kairos set them up. The caller must stop the kubelet first.
 
         `etcd_directory` is the one that was in use, which an inherited setting may have chosen.
+        The cluster's keys are deleted even if the reset fails.
         """
         etcd_directory = etcd_directory or self._settings.etcd_directory
         self._etcd_data = f"{etcd_directory}/member"
-        if self._disk.path(_RECORD).exists():
-            await self._reset()
         # The data of earlier control planes, and of an interrupted restore, contains the cluster's keys and Secrets.
-        for name in (
+        secrets = [
             f"{self._etcd_data}.until-*",
             f"{paths.PKI}.until-*",
             f"{etcd_directory}/kairos-restore",
             _USERS_FILES,
-        ):
-            pattern = self._disk.path(name)
-            for directory in list(pattern.parent.glob(pattern.name)):
-                shutil.rmtree(directory, ignore_errors=True)
-        for name in (paths.KUBEADM_CONFIG, paths.KUBEADM_LOG, paths.JOINED_SERVER, paths.KUBELET_KEYS, _RECORD):
+            paths.KUBEADM_CONFIG,
+        ]
+        try:
+            if self._disk.path(_RECORD).exists():
+                secrets += [*_KEYS, self._etcd_data, f"{paths.UPGRADE_COPIES}/kubeadm-*"]
+                await self._reset()
+        finally:
+            await self._delete(secrets)
+        for name in (paths.KUBEADM_LOG, paths.JOINED_SERVER, paths.KUBELET_KEYS, _RECORD):
             self._disk.remove(name)
 
     async def _remove_own_etcd_member(self, plan: NodePlan) -> None:
@@ -209,10 +217,14 @@ class Bootstrap:
             self._disk.write(File(paths.ETCD_EXPECTED, ""))
 
     async def _reset(self) -> None:
-        # Without a kubeconfig, kubeadm does not wait for an API server that may be gone.
-        await run_kubeadm(self._disk, "reset", "phase", "cleanup-node")
-        shutil.rmtree(self._disk.path(self._etcd_data), ignore_errors=True)
+        await reset_node(self._disk)
+        await self._delete([self._etcd_data])
         self._disk.remove(paths.ETCD_EXPECTED)
+
+    async def _delete(self, patterns: Sequence[str]) -> None:
+        found = [path for pattern in map(self._disk.path, patterns) for path in pattern.parent.glob(pattern.name)]
+        member = self._disk.path(self._etcd_data)
+        await delete_data(found, own_disks=[member, member / "wal", member / "snap"])
 
 
 async def kubeadm_version(program: str) -> str:

@@ -6,7 +6,6 @@ Source: etcd.io, op-guide/recovery.
 from __future__ import annotations
 
 import asyncio
-import shutil
 import time
 from pathlib import Path
 from secrets import token_hex
@@ -20,6 +19,7 @@ from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.engine.manifests import format_manifest
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
@@ -82,7 +82,7 @@ class EtcdRestore:
     async def clean(self) -> None:
         """Remove the pod and the temporary files, also those of an interrupted restore."""
         self._disk.remove(MANIFEST)
-        await finish_in_thread(shutil.rmtree, self._disk.path(self._directory), ignore_errors=True)
+        await finish_in_thread(delete_tree, self._disk.path(self._directory), ignore_errors=True)
 
     def _move_into_place(self) -> None:
         member = self._disk.path(f"{self._directory}/data/member")

@@ -8,10 +8,12 @@ ADMIN_KUBECONFIG = "/etc/kubernetes/admin.conf"
 KUBELET_KUBECONFIG = "/etc/kubernetes/kubelet.conf"
 BOOTSTRAP_KUBECONFIG = "/etc/kubernetes/bootstrap-kubelet.conf"
 STATIC_PODS = "/etc/kubernetes/manifests"
+UPGRADE_COPIES = "/etc/kubernetes/tmp"
 PKI = "/etc/kubernetes/pki"
 CA_CERTIFICATE = f"{PKI}/ca.crt"
 ETCD_CLIENT = tuple(f"{PKI}/etcd/{name}" for name in ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key"))
 
+KUBELET = "/var/lib/kubelet"
 KUBELET_CONFIG = "/var/lib/kubelet/config.yaml"
 KUBELET_FLAGS = "/var/lib/kubelet/kubeadm-flags.env"
 KUBELET_INSTANCE_CONFIG = "/var/lib/kubelet/instance-config.yaml"

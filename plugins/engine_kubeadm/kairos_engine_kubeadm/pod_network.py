@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
@@ -18,6 +17,7 @@ from kairos_core import EngineError, NodePlan, PodNetworks, netlink
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import API_ADDRESS
 from kairos_engine_kubeadm.programs import require
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 from kairos_sdk.kubernetes.client import Credentials, KubernetesClient, Watch
@@ -161,7 +161,7 @@ class PodNetwork:
 
     async def _delete_bridge(self) -> None:
         await run_program(require("ip"), "link", "del", BRIDGE, accept=(0, 1, 2))
-        shutil.rmtree(self._disk.path(_ALLOCATIONS), ignore_errors=True)
+        delete_tree(self._disk.path(_ALLOCATIONS), ignore_errors=True)
 
     def _set_routes(self, others: Mapping[str, PodSubnet]) -> None:
         routes = {

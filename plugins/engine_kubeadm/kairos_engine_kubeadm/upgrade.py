@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-import shutil
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -22,6 +21,7 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.engine.manifests import format_manifest
+from kairos_sdk.host.trees import delete_tree, remove_if_empty
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
@@ -165,7 +165,9 @@ class KubeadmUpgrader(BinaryUpgrader):
 
     def remove(self) -> None:
         if self.ordered:  # kubeadm leaves a copy of etcd's data there
-            shutil.rmtree(self.disk.path("/etc/kubernetes/tmp"), ignore_errors=True)
+            for copy in list(self.disk.path(paths.UPGRADE_COPIES).glob("kubeadm-*")):
+                delete_tree(copy, ignore_errors=True)
+            remove_if_empty(self.disk.path(paths.UPGRADE_COPIES))
         super().remove()
 
     async def _wait_for(

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from pathlib import Path
 from kairos_core import EngineError, Snapshot
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import make_directory, write_file
+from kairos_sdk.host.trees import delete_tree
 
 _ROOT = "fleet/restore"
 _DESCRIPTION = "snapshot.json"
@@ -44,7 +44,7 @@ class Staging:
                 snapshot = Snapshot.from_json(json.loads((directory / _DESCRIPTION).read_bytes()))
                 self.staged[directory.name] = directory / "data", snapshot
             except (FileNotFoundError, NotADirectoryError, ValueError, EngineError):
-                shutil.rmtree(directory, ignore_errors=True)
+                delete_tree(directory, ignore_errors=True)
 
     def directory(self, origin: str) -> Path:
         """Return the path at which to unpack a snapshot; it does not exist yet. Raises OSError."""
@@ -61,7 +61,7 @@ class Staging:
         self.staged.pop(origin, None)
         with suppress(OSError):
             (self._root / origin / _DESCRIPTION).unlink()
-        await asyncio.to_thread(shutil.rmtree, self._root / origin, ignore_errors=True)
+        await asyncio.to_thread(delete_tree, self._root / origin, ignore_errors=True)
 
     async def keep_only(self, origins: Collection[str]) -> None:
         """Delete all decrypted snapshots except the given ones, because snapshots contain the cluster's keys."""

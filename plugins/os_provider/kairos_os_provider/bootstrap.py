@@ -6,7 +6,6 @@ Source of the steps: kairos-io/provider-kairos, internal/provider/bootstrap.go.
 from __future__ import annotations
 
 import asyncio
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -20,6 +19,7 @@ from kairos_core import ConfigError, load_yaml
 from kairos_core.host.files import write_whole
 from kairos_os_provider import image, paths
 from kairos_os_provider.stages import run_logged, run_stage
+from kairos_sdk.host.trees import delete_tree
 
 HOOK = Path("/usr/bin/kairos-agent.bootstrap.hook")
 
@@ -47,7 +47,7 @@ def bootstrap(config: str) -> str:
         warnings.append(asyncio.run(run_logged(str(HOOK))))
     report = run_kairos("install", f"--config={directory}")
     for older in set(paths.STATE.glob("config-*")) - {directory}:
-        shutil.rmtree(older)
+        delete_tree(older)
     return "\n".join([*(f"Warning: {warning}" for warning in warnings if warning), report])
 
 
@@ -108,7 +108,7 @@ def _save(files: Mapping[str, str]) -> Path:
             write_whole(directory / name, text.encode())
         run_kairos("validate", str(directory))
     except (ConfigError, OSError) as error:
-        shutil.rmtree(directory)
+        delete_tree(directory)
         if isinstance(error, OSError):
             raise
         problems = str(error).replace(str(directory / "cloud-config.yaml"), "the merged cloud-config")

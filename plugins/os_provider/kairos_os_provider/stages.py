@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 import os
-import shutil
 from collections.abc import Sequence
 from contextlib import suppress
 from subprocess import DEVNULL
@@ -15,6 +14,7 @@ from subprocess import DEVNULL
 from kairos_core import EngineState, Finding, Job, JobHost, NodePlan, Severity
 from kairos_os_provider import paths
 from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.trees import delete_tree
 
 logger = logging.getLogger(__name__)
 
@@ -85,7 +85,7 @@ class RoleStages(Job):
     def remove(self) -> Sequence[str]:
         if not paths.STATE.is_dir():
             return ()
-        shutil.rmtree(paths.STATE)
+        delete_tree(paths.STATE)
         return (f"removed {paths.STATE}",)
 
     async def _run_once(self, moment: str, role: str) -> None:

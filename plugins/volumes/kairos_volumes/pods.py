@@ -11,21 +11,13 @@ import stat
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePath, PurePosixPath
-from typing import NamedTuple
+
+from kairos_sdk.host.mounts import Mount, mounts_of
 
 CGROUPS = Path("/sys/fs/cgroup")
 
 _POD = re.compile(r"(kubepods.*-)?pod[-_0-9a-f]{32,36}(\.slice)?")
 _OF_KUBELET = ("/volumes/kubernetes.io~", "/volume-subpaths/")  # a pod that mounts the host's / sees these too
-
-
-class Mount(NamedTuple):
-    """A directory (`root`) of a file system (`device`), which appears at `point`."""
-
-    device: str
-    root: PurePosixPath
-    point: PurePosixPath
-    is_writable: bool
 
 
 def writers(*directories: Path) -> set[Path]:
@@ -77,16 +69,6 @@ def mount_of(real: PurePath) -> Mount:
     """Return the mount that has a path without links. Raises OSError."""
     above = [each for each in mounts_of("self") if real.is_relative_to(each.point)]
     return max(reversed(above), key=lambda each: len(each.point.parts))
-
-
-def mounts_of(pid: str) -> list[Mount]:
-    """Return the mounts that a process sees. Raises OSError."""
-
-    def path(text: bytes) -> PurePosixPath:
-        return PurePosixPath(os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda m: bytes([int(m[1], 8)]), text)))
-
-    rows = (line.split(b" ") for line in Path(f"/proc/{pid}/mountinfo").read_bytes().split(b"\n") if line)
-    return [Mount(row[2].decode(), path(row[3]), path(row[4]), row[5].startswith(b"rw")) for row in rows]
 
 
 def _pods() -> Iterator[Path]:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import os
-import shutil
 from collections.abc import Callable
 from pathlib import Path
 
 from kairos_core.system.files import lock
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.system.directories import cache_directory
 
 KEPT = 6
@@ -35,11 +35,11 @@ def cached(kind: str, key: str, build: Callable[[Path], None]) -> Path:
     with (directory / ".lock").open("a") as file:
         lock(file.fileno(), wait=True)
         if not result.exists():
-            shutil.rmtree(partial, ignore_errors=True)
+            delete_tree(partial, ignore_errors=True)
             partial.mkdir()
             build(partial)
             partial.rename(result)
         os.utime(result)
         for unused in sorted(directory.glob("[!.]*"), key=os.path.getmtime)[:-KEPT]:
-            shutil.rmtree(unused, ignore_errors=True)
+            delete_tree(unused, ignore_errors=True)
     return result

@@ -31,6 +31,7 @@ import pyrage
 
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import commit, file_digest, make_directory, private, sync
+from kairos_sdk.host.trees import delete_tree
 
 MANIFEST = "backup.json"
 """The first file of a backup, which describes it."""
@@ -110,13 +111,13 @@ def read(path: Path, keys: Sequence[str], directory: Path | None = None, *, room
     draft = directory.with_name(f".{directory.name}.draft")
     try:
         with disk_errors(f"unpack the backup into {directory}"):
-            shutil.rmtree(draft, ignore_errors=True)
+            delete_tree(draft, ignore_errors=True)
             make_directory(draft)
             manifest = _read(path, keys, lambda tar: _extract(tar, draft, room))
             commit(draft, directory)
         return manifest
     finally:
-        shutil.rmtree(draft, ignore_errors=True)
+        delete_tree(draft, ignore_errors=True)
 
 
 def read_file(path: Path, keys: Sequence[str], name: str, limit: int) -> bytes | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import shutil
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from kairos_fleet.backup.record import Record
 from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.storage import Blobs
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.entries import publish_entry
 
 logger = logging.getLogger(__name__)
@@ -31,7 +31,7 @@ class Holdings:
         self.blobs = blobs
         self.scope = directory.name
         self.work_directory = directory / "work"
-        shutil.rmtree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot
+        delete_tree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot
         self.catalogue = Catalogue(directory / "records", blobs.store, Identity(self.network_seed).peer_id)
         self.masters = KnownMasters(directory / "masters.json")
         self.announcements = Announcements(host, self.masters, self.scope)

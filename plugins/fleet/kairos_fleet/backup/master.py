@@ -6,7 +6,6 @@ import asyncio
 import logging
 import math
 import os
-import shutil
 import time
 from contextlib import suppress
 
@@ -19,6 +18,7 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.settings import BackupSettings
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.text import format_size
 
 logger = logging.getLogger(__name__)
@@ -167,7 +167,7 @@ class MasterDuties:
             except TimeoutError:
                 raise FleetError(f"the backup did not finish within {LONGEST_BACKUP / 60:.0f} minutes") from None
             finally:
-                await asyncio.to_thread(shutil.rmtree, self._holdings.work_directory, ignore_errors=True)
+                await asyncio.to_thread(delete_tree, self._holdings.work_directory, ignore_errors=True)
             self._failures = 0
             self._retry_at = 0.0
             self._announce()
@@ -186,7 +186,7 @@ class MasterDuties:
         packed = work / "backup.age"
         recipient = holdings.recipient
         with disk_errors(f"use {work}"):
-            shutil.rmtree(work, ignore_errors=True)
+            delete_tree(work, ignore_errors=True)
             make_directory(files)
             if missing := holdings.catalogue.make_work_room(self._work_size()):
                 raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
@@ -194,7 +194,7 @@ class MasterDuties:
         targets = await holdings.definition.add_to(files)
         blob, key = await packing.pack(files, snapshot, now, recipient, packed, targets=targets)
         self._snapshot_size = sum(each.stat().st_size for each in files.iterdir())
-        await asyncio.to_thread(shutil.rmtree, files, ignore_errors=True)
+        await asyncio.to_thread(delete_tree, files, ignore_errors=True)
         record = Record(
             blob=blob,
             scope=holdings.scope,

@@ -12,7 +12,6 @@ import json
 import os
 import queue
 import re
-import shutil
 import subprocess
 import sys
 import threading
@@ -22,6 +21,7 @@ from typing import Any, NoReturn
 from kairos_fleet.backup_test import namespaces
 from kairos_fleet.backup_test.reading import read_everything, wait_for_server
 from kairos_fleet.errors import FleetError
+from kairos_sdk.host.trees import delete_tree
 
 _TAIL = 1 << 16
 _ERROR = re.compile(r"^(?:E\d{4} |F\d{4} |[Ee]rror|panic|.*(?:level=fatal|\"fatal\"| C \| )).*", re.MULTILINE)
@@ -114,7 +114,7 @@ def main() -> None:
         finally:
             os._exit(1)
     os.waitpid(child, 0)
-    shutil.rmtree(scratch, ignore_errors=True)
+    delete_tree(scratch, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
 import tarfile
 import time
 from pathlib import Path
@@ -15,6 +14,7 @@ from pathlib import Path
 from kairos_core import PeerId, Snapshot
 from kairos_fleet.backup import packing
 from kairos_fleet.files import commit, make_directory
+from kairos_sdk.host.trees import delete_tree, delete_trees
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ async def encrypt_directory(path: str, operator: PeerId, machine: str) -> None:
             await packing.pack(work / "files", label, int(time.time()), operator, work / ENCRYPTED)
             await asyncio.to_thread(commit, work / ENCRYPTED, archive)
     finally:
-        await asyncio.to_thread(shutil.rmtree, work, ignore_errors=True)
+        await asyncio.to_thread(delete_tree, work, ignore_errors=True)
     await asyncio.to_thread(_delete_readable, directory)
     logger.info("the old control plane data in %s is encrypted for the operator key", directory)
 
@@ -50,7 +50,7 @@ def _readable_entries(directory: Path) -> list[Path]:
 
 
 def _collect(directory: Path, files: Path) -> None:
-    shutil.rmtree(files.parent, ignore_errors=True)
+    delete_tree(files.parent, ignore_errors=True)
     entries = _readable_entries(directory)
     make_directory(files)
     with tarfile.open(files / "data.tar", "w") as tar:
@@ -59,8 +59,4 @@ def _collect(directory: Path, files: Path) -> None:
 
 
 def _delete_readable(directory: Path) -> None:
-    for each in _readable_entries(directory):
-        if each.is_dir() and not each.is_symlink():
-            shutil.rmtree(each)
-        else:
-            each.unlink()
+    delete_trees(_readable_entries(directory))

@@ -13,7 +13,6 @@ import hmac
 import logging
 import re
 import secrets
-import shutil
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -28,6 +27,7 @@ from kairos_fleet.files import make_directory
 from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.blobs.transfer import Blobs, LocalError
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, delete_old_indexes, read_index, write_index
 from kairos_sdk.offsite.store import Store, StoredFile
 from kairos_sdk.offsite_settings import OffsiteSettings
@@ -164,7 +164,7 @@ class SetupFiles:
         packed = self._work / "file.age"
         try:
             with disk_errors(f"use {self._work}"):
-                await asyncio.to_thread(shutil.rmtree, self._work, ignore_errors=True)
+                await asyncio.to_thread(delete_tree, self._work, ignore_errors=True)
                 make_directory(plain.directory)
                 if not await self._fetch(file, plain):
                     return None
@@ -172,7 +172,7 @@ class SetupFiles:
             blob = await pack_files(plain.directory, record.time, record.recipient, packed)
             return await self._store.put(name, packed, sha256=blob.digest)
         finally:
-            await asyncio.to_thread(shutil.rmtree, self._work, ignore_errors=True)
+            await asyncio.to_thread(delete_tree, self._work, ignore_errors=True)
 
     async def _fetch(self, file: PluginFile, target: BlobStore) -> bool:
         host = self._host

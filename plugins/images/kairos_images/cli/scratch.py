@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 import tempfile
 import time
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kairos_core import ControlError
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.system.directories import cache_directory
 
 ABANDONED = 86400.0
@@ -54,4 +54,4 @@ def _delete_abandoned(parent: Path) -> None:
     for directory in parent.iterdir():
         with suppress(OSError):
             if time.time() - directory.stat().st_mtime > ABANDONED:
-                shutil.rmtree(directory)
+                delete_tree(directory)

@@ -10,7 +10,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from kairos_sdk.errors import OperationError
-from kairos_volumes.pods import mount_of, mounts_of
+from kairos_sdk.host.mounts import mounts_of
+from kairos_volumes.pods import mount_of
 from kairos_volumes.volume import Volume
 
 _AT_FDCWD = -100

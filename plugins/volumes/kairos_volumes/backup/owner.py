@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
 import time
 from collections import defaultdict
 from collections.abc import Sequence
@@ -16,6 +15,7 @@ from typing import NamedTuple
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.errors import OperationError
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
 from kairos_volumes import orders
 from kairos_volumes.backup.copies import other_machines
@@ -143,7 +143,7 @@ class Owner:
             here = {each.uid for each in volumes if each.owner in ("", str(self._parts.me))}
             for work in former:
                 if work.name not in here and not self._runs.is_busy(work.name):
-                    await asyncio.to_thread(shutil.rmtree, work, ignore_errors=True)
+                    await asyncio.to_thread(delete_tree, work, ignore_errors=True)
 
     async def _look_after(self, assignment: _Assignment) -> None:
         uids = assignment.uids

@@ -7,7 +7,6 @@ import hashlib
 import logging
 import re
 import secrets
-import shutil
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -17,6 +16,7 @@ from typing import Any
 from kairos_core import KairosError, Member, PeerId, seal_for
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.host.trees import delete_tree
 from kairos_volumes.backup.breaks import Contents, break_between
 from kairos_volumes.backup.copies import COPIES, Copies, other_machines, rank_holders
 from kairos_volumes.backup.disks import directory_id, left_out_mounts, require_disk
@@ -246,7 +246,7 @@ class _Backup:
 
     async def _create(self) -> int:
         self._repository.files = {}
-        await asyncio.to_thread(shutil.rmtree, self._history.work / "cache", ignore_errors=True)
+        await asyncio.to_thread(delete_tree, self._history.work / "cache", ignore_errors=True)
         await self._repository.restic(self._directory, "init")
         return 0
 

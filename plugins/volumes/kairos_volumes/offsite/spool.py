@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -12,6 +11,7 @@ from kairos_core import KairosError, PeerId
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import disk_errors
+from kairos_sdk.host.trees import delete_tree
 from kairos_volumes.shared_parts import SharedParts
 
 _DIRECTORY = "offsite-spool"
@@ -71,7 +71,7 @@ class Spool:
 async def open_spool(parts: SharedParts) -> AsyncIterator[Spool]:
     """Provide a spool, and delete its directory afterwards."""
     directory = parts.directory / _DIRECTORY
-    await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)  # a power cut may have left files
+    await asyncio.to_thread(delete_tree, directory, ignore_errors=True)  # a power cut may have left files
     blobs = parts.open_store(directory)
     blobs.client = parts.client
     blobs.store.is_durable = False
@@ -80,4 +80,4 @@ async def open_spool(parts: SharedParts) -> AsyncIterator[Spool]:
             yield Spool(parts, blobs)
     finally:
         parts.stores.remove(blobs)
-        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+        await asyncio.to_thread(delete_tree, directory, ignore_errors=True)

@@ -16,9 +16,9 @@ from kairos_core import Finding, PeerId, Severity, sync_to_disk
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory
+from kairos_sdk.host.mounts import mounts_of
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
-from kairos_volumes.pods import mounts_of
 from kairos_volumes.settings import LOCAL_PATH
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.steps import Steps

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
-import shutil
 import sys
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
@@ -19,6 +18,7 @@ from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory, private
 from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.trees import delete_tree
 from kairos_volumes.record import Record, parse_files
 from kairos_volumes.restic import sandbox
 from kairos_volumes.restic.output import Touched, summary_of, touched_paths
@@ -150,7 +150,7 @@ async def open_repository(parts: SharedParts, work: Path) -> AsyncIterator[Repos
 
     def clean_up() -> None:
         for name in _SCRATCH:
-            shutil.rmtree(work / name, ignore_errors=True)
+            delete_tree(work / name, ignore_errors=True)
 
     program = await restic_program(parts)
     spool = parts.open_store(work / "spool")

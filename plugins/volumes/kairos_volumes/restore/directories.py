@@ -10,8 +10,8 @@ from pathlib import Path
 
 from kairos_core import sync_to_disk
 from kairos_sdk.host.files import make_directory
+from kairos_sdk.host.mounts import mounts_of
 from kairos_sdk.host.trees import delete_tree
-from kairos_volumes.pods import mounts_of
 
 _STAGING = ".kairos-restore-"
 _REPLACED = ".kairos-replaced-"

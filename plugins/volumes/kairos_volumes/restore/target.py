@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator
@@ -28,6 +27,7 @@ from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import write_file
 from kairos_sdk.host.processes import uninterrupted
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import format_size
 from kairos_volumes import orders
@@ -239,7 +239,7 @@ class Target:
             if state != DONE:
                 await uninterrupted(asyncio.to_thread(place.swap))
                 await self._save(order.id, state=DONE, path=order.path)
-        await asyncio.to_thread(shutil.rmtree, self._directory / order.id, ignore_errors=True)
+        await asyncio.to_thread(delete_tree, self._directory / order.id, ignore_errors=True)
         return {"state": "done", "replaced": str(place.replaced) if place.replaced.exists() else ""}
 
     async def _abort(self, order: str) -> None:
@@ -247,7 +247,7 @@ class Target:
             await self._steps.cancel(order)
         if (saved := self._saved(order)).get("state") in (STAGING, STAGED):
             await asyncio.to_thread(lambda: Replacement(saved["path"], order).discard())
-            await asyncio.to_thread(shutil.rmtree, self._directory / order, ignore_errors=True)
+            await asyncio.to_thread(delete_tree, self._directory / order, ignore_errors=True)
             await self._save(order, state=FAILED)
 
     def _saved(self, order: str) -> Any:
