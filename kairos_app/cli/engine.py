@@ -11,10 +11,10 @@ from typing import Any
 import click
 
 from kairos_app.cli.group import CommandGroup
+from kairos_app.cli.local_commands import check_selected_cluster
 from kairos_app.cli.options import config_option, json_option
 from kairos_app.cli.output import print_result, printable
-from kairos_app.install.init_system import installed_init, running_init
-from kairos_app.install.installer import Installation
+from kairos_app.install.installer import installed_configs
 from kairos_app.install.network_files import with_applied
 from kairos_core.agent.assembly import make_engine
 from kairos_core.config import Config, parse_config
@@ -89,7 +89,7 @@ def start(paths: tuple[Path, ...]) -> None:
 @_engine_option
 def stop(paths: tuple[Path, ...]) -> None:
     """Stop Kubernetes on this machine. Its containers may keep running."""
-    with _local_service(paths) as (run, _, service):
+    with _local_service(paths, is_disruptive=True) as (run, _, service):
         run(service.stop())
     click.echo(f"stopped {service.name}. {UNTIL}")
 
@@ -98,7 +98,7 @@ def stop(paths: tuple[Path, ...]) -> None:
 @_engine_option
 def restart(paths: tuple[Path, ...]) -> None:
     """Restart Kubernetes on this machine."""
-    with _local_service(paths) as (run, _, service):
+    with _local_service(paths, is_disruptive=True) as (run, _, service):
         run(service.stop())
         run(service.start())
     click.echo(f"restarted {service.name}")
@@ -125,9 +125,12 @@ def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginReg
 
 
 @contextmanager
-def _local_service(paths: Sequence[Path]) -> Iterator[tuple[Callable[..., Any], Engine, EngineService]]:
+def _local_service(
+    paths: Sequence[Path], *, is_disruptive: bool = False
+) -> Iterator[tuple[Callable[..., Any], Engine, EngineService]]:
     """Yield a function that runs a coroutine, this machine's Kubernetes engine, and its service. Raises KairosError."""
-    found = configured_engine(paths or _installed_configs())
+    check_selected_cluster(paths, is_disruptive=is_disruptive)
+    found = configured_engine(paths or installed_configs())
     if found is None:
         raise ControlError(NO_ENGINE)
     with asyncio.Runner() as runner:
@@ -135,10 +138,3 @@ def _local_service(paths: Sequence[Path]) -> Iterator[tuple[Callable[..., Any], 
         if service is None:
             raise ControlError(NO_SERVICE)
         yield runner.run, found, service
-
-
-def _installed_configs() -> Sequence[str]:
-    """Return the configuration files of the installed agent service; empty if it is not installed."""
-    init = running_init() or installed_init()
-    agent = Installation(init, is_live=False).installed() if init else None
-    return agent.configs if agent else ()

@@ -20,6 +20,9 @@ __all__ = ["api_option", "cluster_option", "complete_nodes", "json_option", "wat
 PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 """The default directories of configuration files (`host.files.DEFAULT_DIRECTORIES`), for help texts."""
 
+HAS_CLUSTER_OPTION = "kairos.has_cluster_option"
+"""The key in click's `Context.meta` that tells --cluster from $KAIROS_CLUSTER."""
+
 _F = TypeVar("_F", bound=Callable[..., Any])
 
 watch_option = click.option("--watch", "-w", is_flag=True, help="Keep showing changes until Ctrl-C.")
@@ -45,6 +48,7 @@ def _select_cluster(context: click.Context, _: click.Parameter, name: str | None
         each: os.environ.pop(each) for each in (clusters.VARIABLE, *agent_address.VARIABLES) if each in os.environ
     }
     os.environ[clusters.VARIABLE] = name
+    context.meta[HAS_CLUSTER_OPTION] = True
 
     @context.call_on_close
     def restore() -> None:

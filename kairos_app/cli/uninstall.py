@@ -14,6 +14,7 @@ import click
 from kairos_app.api.agent_address import DEFAULT_ENDPOINTS
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.engine import configuration, configured_engine
+from kairos_app.cli.local_commands import check_selected_cluster
 from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.progress import confirm, yes_option
 from kairos_app.cli.removal_checks import find_removal, master_refusal, warn_of_erasure
@@ -64,6 +65,7 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
     Kubernetes keeps running, and the identity and ledger are kept, so a reinstalled agent is the same node. --purge
     deletes them too. Running the command again changes nothing.
     """
+    check_selected_cluster(is_disruptive=root == HERE and not relay)
     if purge and root != HERE:
         raise click.UsageError("--purge cannot be used with --root: an image has no state and no Kubernetes yet.")
     if purge and relay:

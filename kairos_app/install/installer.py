@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from kairos_app.install.definition import (
     read_record,
     records_program,
 )
-from kairos_app.install.init_system import Init
+from kairos_app.install.init_system import Init, installed_init, running_init
 from kairos_app.install.installed_files import ServiceFiles
 from kairos_core.errors import ServiceError
 
@@ -119,3 +120,10 @@ class Installation:
 def _needs_restart(part: Part) -> bool:
     """Return True if changing this file requires a service restart. Symbolic links only affect the start at boot."""
     return isinstance(part, ServiceFile) and part.restarts and not part.yours
+
+
+def installed_configs() -> Sequence[str]:
+    """Return the configuration files of the installed agent service; empty if it is not installed."""
+    init = running_init() or installed_init()
+    agent = Installation(init, is_live=False).installed() if init else None
+    return agent.configs if agent else ()
