@@ -291,6 +291,16 @@ def test_target_lookup_finds_a_live_machine_even_if_a_dead_one_has_its_name(name
     assert find_machine(name, [replace(NAMESAKE, alive=False), NODE]) == NODE.peer
 
 
+def test_target_lookup_leaves_the_own_cluster_only_for_a_name_that_it_lacks():
+    south = replace(NAMESAKE, cluster="south")
+    north = replace(NODE, cluster="north")
+    assert find_machine("node", [south], cluster="north") == south.peer
+    assert find_machine("node", [south, north], cluster="north") == north.peer
+    assert find_machine(south.peer.short, [south, north], cluster="north") == south.peer
+    with pytest.raises(TransportError, match="does not answer"):
+        find_machine("node", [south, replace(north, alive=False)], cluster="north")
+
+
 def test_target_lookup_prefers_addresses_and_peer_ids_over_machine_names():
     for name in (VPN, str(NODE.peer)):
         assert find_machine(name, [replace(NAMESAKE, name=name), NODE]) == NODE.peer

@@ -179,6 +179,19 @@ def test_a_bridge_lists_offline_machines_but_not_machines_that_left_the_network(
     assert [each.name for each in bridge.known.members(())] == ["a", "away"]
 
 
+@pytest.mark.parametrize(("count", "network_id"), [(1, "prod"), (70, "x" * 253)], ids=["one", "too many for an entry"])
+def test_a_bridge_learns_the_cluster_of_machines_whose_entries_have_expired(count: int, network_id: str) -> None:
+    a, bridge = map(Machine, ("a", "bridge"))
+    for number in range(count):
+        a.read(Machine(f"away-{number}"), PEERS, {"name": "away", "network_id": network_id})
+    a.known.update()
+    a.ledger.expire(NOON + 2 * LEASE)
+    restarted = KnownMembers(a.rotation, a.ledger, a.peer, unpack(pack(a.known.memory)))
+    bridge.meet(a)
+    bridge.read(a, AWAY, restarted.update())
+    assert {each.network_id for each in bridge.known.members(()) if each.name == "away"} == {network_id}
+
+
 def test_a_machine_that_publishes_no_proof_of_the_secret_cannot_follow_a_rotation() -> None:
     a, b, old = map(Machine, ("a", "b", "old"))
     a.meet(b)

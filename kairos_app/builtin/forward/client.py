@@ -37,6 +37,7 @@ from kairos_core import (
     keep_old_names,
     unknown_name_message,
 )
+from kairos_core.cluster.machine_lookup import MachineNames, match_machines
 from kairos_sdk.text import clean
 
 logger = logging.getLogger(__name__)
@@ -114,14 +115,25 @@ class UnknownNameError(TransportError):
     """The network has machines, but none of them has the requested name."""
 
 
-def find_machine(name: str, members: Sequence[Member], exposed: Collection[PeerId] = ()) -> PeerId:
+def find_machine(
+    name: str, members: Sequence[Member], exposed: Collection[PeerId] = (), *, cluster: str = ""
+) -> PeerId:
     """Return the live machine with this name, VPN address or peer id. Raises TransportError with a suggested fix.
 
-    The `exposed` members need no VPN address.
+    The `exposed` members need no VPN address. A name means a machine of another cluster only if `cluster` has none.
     """
-    plain = name.lower().removesuffix(".kairos")
-    named = [each for each in members if name in (str(each.peer), each.address)]
-    named = named or [each for each in members if each.name.lower() == plain]
+    leased = {each.address for each in members if each.is_in_vpn}
+
+    def describe(member: Member) -> MachineNames:
+        is_address_taken = not member.is_in_vpn and member.address in leased
+        return MachineNames(
+            peer=str(member.peer),
+            name=member.name,
+            address=None if is_address_taken else member.address,
+            other_cluster="" if member.cluster == cluster else member.cluster,
+        )
+
+    named = match_machines(name, members, describe)
     usable = [each for each in named if each.alive and (each.is_in_vpn or each.peer in exposed)]
     if len(usable) == 1:
         return usable[0].peer
@@ -234,7 +246,7 @@ class ForwardClient:
         members = self._host.members()
         exposed = self._host.published(EXPOSED)
         if self._peer is None:
-            return find_machine(name, members, exposed)
+            return find_machine(name, members, exposed, cluster=self._host.me.cluster)
         if not any(each.peer == self._peer and each.alive for each in members):
             raise TransportError(
                 f"the machine {self._peer.short} does not answer. If it was reinstalled, restart `kairos forward`"

@@ -187,6 +187,8 @@ async def _rollouts(call: Call) -> Response:
         {
             "cluster": fleet.host.me.cluster,
             "machines": machines,
+            # Released commands fail on a machine with an unknown key.
+            "addresses": {str(each.peer): each.address for each in fleet.host.members() if each.peer in view.names},
             "rollouts": rollouts,
             "waiting": waiting,
             "definition": fleet.definitions.current().to_json(),

@@ -17,6 +17,7 @@ from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import WholeSeconds
 from kairos_core import ControlError, GuestAccess, unknown_name_message
+from kairos_core.cluster.machine_lookup import MachineNames, match_machines
 from kairos_core.system.files import open_private
 from kairos_net_vpn.approval import approve_routes, approving
 from kairos_net_vpn.members import wgquick
@@ -209,7 +210,8 @@ def _with_address(rule: str, api: str | None) -> str:
     with suppress(ValueError):
         GuestAccess.parse([rule])
         return rule
-    found = [each["address"] for each in ApiClient(api).get("machines") if each["name"] == name and each["address"]]
+    named = match_machines(name, ApiClient(api).get("machines"), MachineNames.from_json)
+    found = [each["address"] for each in named if each["address"]]
     if len(found) > 1:
         raise ControlError(f"{len(found)} nodes are named {name!a}. Use the address from: kairos vpn peers")
     return f"{found[0]}{colon}{ports}" if found else rule
@@ -217,11 +219,16 @@ def _with_address(rule: str, api: str | None) -> str:
 
 def _public_endpoints(texts: tuple[str, ...], api: str | None) -> dict[str, str]:
     endpoints = parse_public_endpoints(texts)
-    names = [each["name"] for each in ApiClient(api).get("machines")] if endpoints else []
-    for name in endpoints:
-        if name not in names:
-            raise ControlError(unknown_name_message(name, names))
-    return endpoints
+    machines = ApiClient(api).get("machines") if endpoints else []
+    by_name: dict[str, str] = {}
+    for text, endpoint in endpoints.items():
+        names = {each["name"] for each in match_machines(text, machines, MachineNames.from_json)}
+        if not names:
+            raise ControlError(unknown_name_message(text, (each["name"] for each in machines)))
+        if not names.isdisjoint(by_name):
+            raise click.UsageError(f"--public-endpoint repeats the node {text!a}. Each node needs its own port.")
+        by_name |= dict.fromkeys(names, endpoint)
+    return by_name
 
 
 def _via(node: str | None) -> dict[str, str]:

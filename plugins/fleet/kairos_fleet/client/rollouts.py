@@ -18,7 +18,8 @@ from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.output import print_json
 from kairos_app.cli.progress import Progress, Reminder, confirm, yes_option
 from kairos_app.cli.signing import Signer
-from kairos_core import ControlError, KairosError, PeerId, unknown_name_message
+from kairos_core import ControlError, KairosError, PeerId
+from kairos_core.cluster.machine_lookup import MachineNames, find_machine
 from kairos_fleet import older_agents
 from kairos_fleet.client.rollout_waiting import waiting_options
 from kairos_fleet.errors import FleetError
@@ -122,17 +123,17 @@ class RolloutClient:
         return [Machine(**row | {"peer": PeerId.parse(row["peer"]), "accepts": tuple(row["accepts"])}) for row in rows]
 
     def find(self, name: str) -> Machine:
-        """Return the machine with this name or short peer ID."""
-        machines = self.machines()
-        found = [each for each in machines if name in (each.name, each.peer.short, str(each.peer))]
-        found = [each for each in found if each.is_alive] or found
-        if len(found) > 1:
-            raise FleetError(
-                f"several machines are called {name}. Use one of: {', '.join(m.peer.short for m in found)}"
-            )
-        if not found:
-            raise FleetError(unknown_name_message(name, (each.name for each in machines)))
-        return found[0]
+        """Return the machine with this name, id or address. An online one is preferred. Raises FleetError."""
+        addresses = self._document.get("addresses", {})  # older agents do not report them
+
+        def describe(machine: Machine) -> MachineNames:
+            peer = str(machine.peer)
+            return MachineNames(peer=peer, name=machine.name, address=addresses.get(peer), preference=machine.is_alive)
+
+        try:
+            return find_machine(name, self.machines(), describe)
+        except ControlError as error:
+            raise FleetError(str(error)) from None
 
     def summaries(self) -> list[Summary]:
         """Return the last rollout of each kind, oldest first."""

@@ -7,7 +7,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from kairos_core import ControlError, PeerId, Role, safe_name, unknown_name_message
+from kairos_core import ControlError, PeerId, Role, safe_name
+from kairos_core.cluster.machine_lookup import MachineNames, find_machine
 from kairos_fleet.restore_requests import Progress
 
 
@@ -28,6 +29,11 @@ class Machine:
     engine_name: str = ""
     has_pods: bool = False
     progress: Progress = field(default_factory=Progress)
+    address: str | None = None
+
+    def names(self) -> MachineNames:
+        """Describe the machine for `find_machine`."""
+        return MachineNames(peer=self.peer, name=self.name, address=self.address, preference=self.alive)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,14 +65,8 @@ class Cluster:
         return [machine for machine in usable if self.is_paused or machine.role != "master"]
 
     def find(self, name: str) -> Machine:
-        """Return the machine with this name or peer id. An online one is preferred. Raises ControlError."""
-        found = [machine for machine in self.machines if name in (machine.name, machine.peer)]
-        found = [machine for machine in found if machine.alive] or found
-        if not found:
-            raise ControlError(unknown_name_message(name, (machine.name for machine in self.machines)))
-        if len(found) > 1:
-            raise ControlError(f"{len(found)} machines are named {name!r}. Use a peer id from: kairos role list")
-        return found[0]
+        """Return the machine with this name, id or address. An online one is preferred. Raises ControlError."""
+        return find_machine(name, self.machines, Machine.names)
 
 
 def ranked_workers(cluster: Cluster, spares: Collection[str]) -> list[Machine]:

@@ -69,7 +69,9 @@ class Session:
         self.backups = BackupClient(client)
         self.say = say
         self.signer = Signer.find(client, purpose)
-        self._details = {each["peer"]: each.get("details", {}) for each in client.get("status")["machines"]}
+        machines = client.get("status")["machines"]
+        self._details = {each["peer"]: each.get("details", {}) for each in machines}
+        self._addresses = {each["peer"]: each.get("address") for each in machines}
         self.cluster = self._read()
         self._generation = self.cluster.generation  # that this command has seen at its start, or has begun
         self.staged_version = ""
@@ -300,7 +302,7 @@ class Session:
         details = self._details.get(row["peer"], {})
         # A machine reports its version of Kubernetes once it has been ready.
         has_pods = row.get("engine") == "ready" or "kubernetes" in details
-        fields = row | {"progress": Progress.from_json(row["progress"])}
+        fields = row | {"progress": Progress.from_json(row["progress"]), "address": self._addresses.get(row["peer"])}
         return Machine(**fields, has_pods=has_pods, engine_name=details.get("engine", ""))
 
 

@@ -139,7 +139,8 @@ class AdminRequests:
     async def _execute(self, request: Mapping[str, Any]) -> dict[str, Any]:
         match dict(request):
             case {"via": str(via), **asked}:
-                return await self._delegate(self.delegation.find_node(via), asked)
+                node = self.delegation.find_node(via, self._host.leases(self._node.pool))
+                return await self._delegate(node, asked)
             case {"peer_add": {"name": str(name)} as fields, **others} if not others:
                 if self._node.interface:
                     return await self._add(name, fields)

@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
+from ipaddress import IPv4Address
 from itertools import islice
 from typing import Any
 
-from kairos_core import NetworkError, NetworkHost, PeerId, safe_name, unknown_name_message
+from kairos_core import NetworkError, NetworkHost, PeerId, safe_name
+from kairos_net_vpn.members.node_lookup import find_node
 
 REQUESTS_TOPIC = "vpn-requests"
 ANSWERS_TOPIC = "vpn-answers"
@@ -43,23 +45,17 @@ class Delegation:
         self._me = host.identity.peer_id
         self._lock = asyncio.Lock()
 
-    def find_node(self, text: str) -> PeerId:
-        """Return the live node with this name, peer id or short peer id. Raises NetworkError."""
+    def find_node(self, text: str, leases: Mapping[IPv4Address, PeerId] | None = None) -> PeerId:
+        """Return the live node with this name, id or address. Raises NetworkError."""
         if not self.is_bridge(self._me):
             raise NetworkError(
                 "--via works only through `kairos bridge`. Run the command on the target node itself, without --via"
             )
-        entries = self._host.published("peers")
-        alive = (link.peer for link in self._host.links() if link.alive)
-        found = [peer for peer in alive if text in (str(peer), peer.short, entries.get(peer, {}).get("name"))]
-        if not found:
-            names = {peer: str(entry.get("name", "")) for peer, entry in entries.items()}
-            if any(text in (str(peer), peer.short, name) for peer, name in names.items()):
-                raise NetworkError(f"the machine {text!r} does not answer. See: kairos status")
-            raise NetworkError(unknown_name_message(text, names.values()))
-        if len(found) > 1:
-            raise NetworkError(f"{len(found)} nodes are named {text!r}. Use a peer id instead; see: kairos status")
-        return found[0]
+        alive = {link.peer for link in self._host.links() if link.alive}
+        peer = find_node(self._host, text, leases or {}, preferred=alive)
+        if peer not in alive:
+            raise NetworkError(f"the machine {text!r} does not answer. See: kairos status")
+        return peer
 
     async def ask(self, node: PeerId, request: Request, is_done: Callable[[], bool]) -> None:
         """Ask a node to add or remove a WireGuard guest, and wait for the node's reply.

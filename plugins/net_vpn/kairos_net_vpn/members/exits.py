@@ -21,12 +21,12 @@ from kairos_core import (
     Severity,
     VpnSettings,
     netlink,
-    unknown_name_message,
 )
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_net_vpn.host import exit_rules, masquerade
 from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
+from kairos_net_vpn.members.node_lookup import find_node
 from kairos_sdk.host.files import replacing
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
@@ -105,7 +105,7 @@ class Exits:
 
     def choose(self, name: object) -> None:
         """Select the exit node by name, VPN address or peer id; pass None to use no exit node. Raises NetworkError."""
-        peer = None if name is None else self._find(str(name))
+        peer = None if name is None else find_node(self._host, str(name), self._host.leases(self._node.pool))
         if peer is not None and (fault := self._fault(peer)):
             raise NetworkError(f"{self._name(peer)!a} {fault}. To list the exit nodes, run: kairos vpn exit")
         try:
@@ -226,21 +226,6 @@ class Exits:
             return
         with replacing(self._file) as draft:
             draft.symlink_to(str(peer))
-
-    def _find(self, name: str) -> PeerId:
-        """Find a node by peer id, VPN address or name. Names are tried last, so that a name cannot imitate an id."""
-        names = names_of(self._host)
-        leases = self._host.leases(self._node.pool)
-        found = (
-            [peer for peer in names if str(peer) == name]
-            or [peer for address, peer in leases.items() if str(address) == name]
-            or [peer for peer in names if names[peer] == name]
-        )
-        if not found:
-            raise NetworkError(unknown_name_message(name, names.values()))
-        if len(found) > 1:
-            raise NetworkError(f"{len(found)} nodes are named {name[:80]!a}. Use the address from: kairos vpn peers")
-        return found[0]
 
     def _fault(self, peer: PeerId) -> str:
         """Return why a node cannot be used as the exit node now; an empty string if it can."""

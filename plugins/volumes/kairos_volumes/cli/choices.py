@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Collection, Mapping, Sequence
 
 from kairos_core import ControlError, unknown_name_message
+from kairos_core.cluster.machine_lookup import MachineNames, match_machines
 from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.places import Place
 from kairos_volumes.record import has_shrunk
@@ -194,12 +195,30 @@ def _require_best_kind(volume: Document, trusted: Sequence[Backup]) -> None:
         raise Doubt(claim, reason, {"Consistent": good[0], "The newest": newest})
 
 
-def choose_node(
+def _named_node(name: str, nodes: Sequence[Document], machines: Sequence[Document]) -> Document:
+    """Return the one of the online `nodes` that a user has named. `machines` are all in the cluster's status."""
+    online = {each["peer"]: each for each in nodes}
+    rows = {each["peer"]: each for each in machines}
+    rows |= {peer: {**rows.get(peer, {}), **node} for peer, node in online.items()}
+    named = match_machines(name, rows, lambda peer: MachineNames.from_json(rows[peer]))
+    found = [online[peer] for peer in named if peer in online]
+    if not found:
+        raise ControlError(f"among the online nodes, {unknown_name_message(name, [each['name'] for each in nodes])}")
+    if len(found) > 1:
+        raise ControlError(f"several machines are named {name!a}. Use a peer ID from: kairos status")
+    if conflict := found[0].get("conflict"):
+        raise ControlError(f"{found[0]['name']} cannot take the volume: {conflict}. Choose another node")
+    return found[0]
+
+
+def choose_node(  # noqa: PLR0913 - released with five parameters
     volume: Document,
     nodes: Sequence[Document],
     name: str | None,
     holders: Collection[str],
     others: Sequence[Document] = (),
+    *,
+    machines: Sequence[Document] = (),
 ) -> Document:
     """Return the named node.
 
@@ -207,16 +226,7 @@ def choose_node(
     several, prefer a holder.
     """
     if name is not None:
-        named = [each for each in nodes if name in (each["name"], each["node"], each["peer"], each["peer"][-8:])]
-        if not named:
-            raise ControlError(
-                f"among the online nodes, {unknown_name_message(name, [each['name'] for each in nodes])}"
-            )
-        if len(named) > 1:
-            raise ControlError(f"several machines are named {name!a}. Use a peer ID from: kairos status")
-        if conflict := named[0].get("conflict"):
-            raise ControlError(f"{named[0]['name']} cannot take the volume: {conflict}. Choose another node")
-        return named[0]
+        return _named_node(name, nodes, machines)
     conflicts = [f"{each['name']}: {each['conflict']}" for each in nodes if each.get("conflict")]
     nodes = [each for each in nodes if not each.get("conflict")]
     usable = (

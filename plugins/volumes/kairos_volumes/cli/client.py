@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
@@ -37,6 +37,8 @@ class Application:
     workloads: Sequence[Document] = ()
     has_current_master: bool = True
     """False for a master of version 0.3.0, which knows neither groups nor workloads."""
+    machines: Sequence[Document] = field(default=(), kw_only=True)
+    """The machines in the status, also the offline ones."""
 
     @property
     def volumes(self) -> list[Document]:
@@ -136,6 +138,7 @@ class VolumeClient:
             others=listing.get("group", ()),
             workloads=listing.get("workloads", ()),
             has_current_master="group" in listing,
+            machines=self.status["machines"],
         )
 
     def pods(self, claim: str) -> Document:

@@ -99,7 +99,9 @@ def complete_plan(
 ) -> Plan:
     """Complete the `chosen` backups with the application's other claims. Raises ControlError."""
     holders = {peer for each in chosen.values() for peer in each.holders}
-    target = choose_node(application.volume, application.nodes, node, holders, application.others)
+    target = choose_node(
+        application.volume, application.nodes, node, holders, application.others, machines=application.machines
+    )
     chosen = dict(chosen)
     items = []
     for volume in application.volumes:

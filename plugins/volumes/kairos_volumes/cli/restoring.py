@@ -266,7 +266,7 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
     client = VolumeClient(api)
     application = client.application(claim)
     client.orders("move a volume")  # a missing key is the first error
-    target = choose_node(application.volume, application.nodes, node, ())
+    target = choose_node(application.volume, application.nodes, node, (), machines=application.machines)
     if not (volumes := [each for each in application.volumes if not is_on(each, target)]):
         raise ControlError(f"{claim} is already on {target['name']}")
     stays_pending = application.expects_pods and not (target["suits_pods"] or force)
