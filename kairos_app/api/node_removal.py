@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import field, replace
 from typing import Any
 
 from starlette.responses import Response
@@ -42,8 +42,8 @@ class RemovalShape:
     message: str
     guests: list[str]
     set_aside: list[str]
-    master_refusals: dict[str, str]
-    is_leaving: bool
+    master_refusals: dict[str, str] = field(default_factory=dict, kw_only=True)
+    is_leaving: bool = field(default=False, kw_only=True)
 
 
 @shape(title="Replacement")

@@ -55,7 +55,7 @@ def test_the_plan_names_the_volumes_and_advises_a_move_only_if_the_machine_is_on
 
 
 def test_the_plan_promises_no_restore_without_the_plugin(removal, monkeypatch):
-    monkeypatch.setattr(node, "plugin_command_names", dict)
+    monkeypatch.setattr("kairos_app.cli.removal_checks.plugin_command_names", dict)
     assert remove("--dry-run").splitlines()[-1].endswith("pv-1 (shop/db)")
 
 
