@@ -65,8 +65,13 @@ def ingress_probe(address: str, host: str) -> str:
 
 
 def script_of(probes: Mapping[K, str]) -> str:
-    """Return a script for `sh -c` that runs the probes."""
-    return "".join(f"{probe} && echo {number} &\n" for number, probe in enumerate(probes.values())) + "wait"
+    """Return a script for BusyBox' `sh -c` that runs the probes.
+
+    It does not wait for a probe that outlives its `timeout`, because AppArmor may deny the signal (containerd#12886).
+    Such a probe must hold none of the script's output streams, or the container runtime would wait for it.
+    """
+    jobs = "".join(f"{probe} && echo {number} &\n" for number, probe in enumerate(probes.values()))
+    return f"(exec 2>/dev/null\n{jobs}) | while read -t {REQUEST_TIMEOUT + 1} number; do echo $number; done"
 
 
 def read_results(probes: Mapping[K, str], output: str) -> dict[K, bool]:

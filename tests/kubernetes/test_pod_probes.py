@@ -1,6 +1,8 @@
 """The probes, as BusyBox runs them against a server on loopback."""
 
 import asyncio
+import socket
+import subprocess
 
 from kairos_sdk.kubernetes.probes import ingress_probe, page_probe, read_results, script_of
 
@@ -34,3 +36,11 @@ async def test_a_probe_passes_only_on_the_expected_answer():
         output, _ = await shell.communicate()
     results = read_results(probes, output.decode())
     assert [name for name in probes if not results[name]] == ["another node", "another application"]
+
+
+def test_the_script_ends_and_closes_its_output_although_a_probe_does_not_end():
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        probes = {"hung": f"busybox wget -Y off -qO- http://127.0.0.1:{silent.getsockname()[1]}", "slow": "sleep 1"}
+        command = ("busybox", "sh", "-c", script_of(probes))
+        done = subprocess.run(command, capture_output=True, text=True, timeout=20, check=True)
+    assert read_results(probes, done.stdout) == {"hung": False, "slow": True}
