@@ -130,6 +130,12 @@ def daemonset(settings: KubeVipSettings, interface: str | None, port: str = _USU
             "nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": on_masters}}
         },
     }
+    # Through the Service `kubernetes`, the leader would renew its lease at any master, and so keep the address after
+    # its own API server has failed. kube-vip ignores `kubernetes_addr` in a DaemonSet (pkg/manager/manager.go).
+    spec["containers"][0]["env"] += [
+        {"name": "KUBERNETES_SERVICE_HOST", "value": "127.0.0.1"},
+        {"name": "KUBERNETES_SERVICE_PORT", "value": port},
+    ]
     return {
         "apiVersion": "apps/v1",
         "kind": "DaemonSet",

@@ -44,10 +44,12 @@ def test_a_string_that_kubernetes_would_read_as_a_number_is_quoted() -> None:
     assert "value: '12e34'\n" in manifests_of(PLAIN, "12e34")[-1].content
 
 
-def test_a_configured_port_overrides_the_api_server_port() -> None:
+def test_a_configured_port_overrides_the_api_server_port_except_for_the_lease() -> None:
     manifest = manifests_of(KubeVipSettings(eip="192.168.1.110", config={"port": 8443}), "eth0")[-1]
-    assert "'8443'" in manifest.content
-    assert manifest.content_for(7443) == manifest.content
+    [container] = yaml.safe_load(manifest.content_for(7443))["spec"]["template"]["spec"]["containers"]
+    found = {each["name"]: each.get("value") for each in container["env"]}
+    assert found["port"] == "8443"
+    assert (found["KUBERNETES_SERVICE_HOST"], found["KUBERNETES_SERVICE_PORT"]) == ("127.0.0.1", "7443")
 
 
 BGP = {"enableBGP": True, "bgpConfig": {"as": 65001}, "bgpPeerConfig": {"address": "192.168.1.1", "as": 65000}}
