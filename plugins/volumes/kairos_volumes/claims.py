@@ -49,6 +49,12 @@ def path_of(volume: Object) -> str:
     return "" if spec.get("volumeMode") == "Block" else str(source.get("path", ""))
 
 
+def is_shared(volume: Object) -> bool:
+    """Return True if a local or hostPath volume declares that several nodes have its directory."""
+    is_for_many = not {"ReadWriteMany", "ReadOnlyMany"}.isdisjoint(volume["spec"].get("accessModes", ()))
+    return is_for_many and bool(path_of(volume)) and len(nodes_of(volume)) != 1
+
+
 def users_of(claim: str, pods: Sequence[Object]) -> list[Object]:
     """Return those of a claim's pods that have a node."""
     return [pod for pod in pods_of(claim, pods) if pod["spec"].get("nodeName")]
@@ -71,19 +77,20 @@ def describe(volume: Object, claim: Object, used_on: Collection[str], known: Nod
     """Describe a bound volume. `used_on` are the nodes of its pods, which matter only if it has no node affinity.
 
     The first machine that is recorded as the volume's node owns the data. A later machine with that name has an empty
-    directory, so it must not take over before a restore.
+    directory, so it must not take over before a restore. Only the owner of a shared volume follows its pods.
     """
     nodes = nodes_of(volume) or set(used_on)
     unsupported = _unsupported(volume, nodes)
     machines = annotations_of(volume).get(MACHINES, "")
     node = next(iter(nodes)) if len(nodes) == 1 else ""
-    if not machines and not unsupported and (first := known.machine_of(node)):
-        machines = str(first.peer)
+    follows_pods = is_shared(volume)
+    if (follows_pods or not machines) and not unsupported and (user := known.machine_of(node)):
+        machines = with_owner(volume, str(user.peer))
     owner = known.member(machines.partition(",")[0])
     if owner and not nodes:
         node = next(iter(known.nodes_of(owner.peer)), "")
     is_gone = bool(machines) or (bool(node) and known.is_gone(node))
-    is_stranded = _is_displaced(owner, node, known) if owner else is_gone
+    is_stranded = (not follows_pods and _is_displaced(owner, node, known)) if owner else is_gone
     return Volume(
         claim=claim_of(volume),
         uid=claim["metadata"]["uid"],
@@ -95,6 +102,7 @@ def describe(volume: Object, claim: Object, used_on: Collection[str], known: Nod
         unsupported=unsupported,
         restore=annotations_of(volume).get(RESTORE, ""),
         is_stranded=is_stranded and not unsupported,
+        is_shared=follows_pods,
     )
 
 

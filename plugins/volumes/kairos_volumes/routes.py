@@ -41,6 +41,8 @@ async def _volumes(call: Call) -> Response:
         raise ControlError("no master has listed the volumes in time. See: kairos status") from None
     members = {"", *(str(each.peer) for each in parts.host.members())}
     for volume in listing["volumes"]:  # the master may not know yet that a machine is gone
+        if volume.get("is_shared") and volume["unsupported"]:  # several nodes use it
+            continue
         volume["is_stranded"] |= volume["machines"].partition(",")[0] not in members
     return json_response(listing)
 

@@ -36,6 +36,8 @@ class Volume:
     is_switching: bool = False
     is_lost: bool = False
     """True if the claim's PersistentVolume is gone."""
+    is_shared: bool = False
+    """True if several nodes may mount the directory, as on a NAS. Its owner is the machine of its latest pod."""
     group: str = ""
     """The same for all claims that must be on one node, because pods use them together. Empty for a single claim."""
     freeze_group: str = ""

@@ -35,3 +35,12 @@ def test_a_volume_is_restored_only_if_it_is_stranded_after_its_order_is_repeated
     result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
     assert (result.exit_code, len(offered)) == (0, offers)
     assert words in result.output
+
+
+@pytest.mark.parametrize("fields", [{"is_stranded": True}, {"machines": "new,lost"}])
+def test_a_shared_volume_is_named_but_not_restored(monkeypatch, fields):
+    shared = volume(is_ahead=False, is_stranded=False) | {"is_shared": True} | fields
+    monkeypatch.setattr(after_loss, "VolumeClient", lambda api: SimpleNamespace(listing=lambda: {"volumes": [shared]}))
+    result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
+    assert result.exit_code == 0
+    assert "which nodes share. If its data is lost: kairos volume restore shop/db" in result.output

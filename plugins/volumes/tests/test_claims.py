@@ -162,3 +162,11 @@ def test_a_summary_of_many_problems_fits_the_ledger_and_starts_with_the_worst():
     assert summary["problems"][0][:2] == ["default/db", True]
     assert len(summary["problems"]) + summary["more"] == 501
     assert len(json.dumps(summary)) < MAX_ENTRY + 200
+
+
+@pytest.mark.parametrize("mode", ["ReadWriteMany", "ReadOnlyMany"])
+@pytest.mark.parametrize("members", [[ONE, TWO], [TWO]])
+def test_the_owner_of_a_shared_volume_follows_its_pod(mode, members):
+    found = described(volume(ONE.peer, nodeAffinity=None, accessModes=[mode]), members, used_on=["node-2"])
+    assert found == replace(VOLUME, node="node-2", machines=f"{TWO.peer},{ONE.peer}", is_shared=True)
+    assert described(volume(ONE.peer, accessModes=[mode])) == VOLUME

@@ -431,3 +431,15 @@ async def test_a_holder_gets_only_the_volumes_that_it_asks_for(world):
     assert (await owners.volumes(["default/one", "default/two"])).keys() == {"default/one", "default/two"}
     assert len(await owners.volumes()) == 3
     assert (await world.ask(claims=[7, {}, None]))["volumes"] == []
+
+
+async def test_a_shared_volume_records_its_new_owner_and_stays_out_of_the_group_of_local_volumes(world):
+    world.add_volumes("cache", "config")
+    world.add_volumes("photos", owner=world.host.me, nodeAffinity={}, accessModes=["ReadWriteMany"])
+    await world.api.create(pod("gallery", template("gallery", "cache", "config", "photos", nodeName=TWO.node)))
+    world.parts.start("master")
+    await world.until_field("group", {"cache": "default/cache", "config": "default/cache", "photos": ""})
+    async with asyncio.timeout(60):
+        recorded = ""
+        while recorded != f"{TWO.peer},{world.host.me.peer}":
+            recorded = (await world.api.get(VOLUME, "", "photos"))["metadata"]["annotations"][MACHINES]

@@ -93,6 +93,9 @@ def _restore_all(
         if (listed.get("group") or claim) in handled:
             continue
         source = _source_for(client, listed, recovery, copy)
+        if listed.get("is_shared"):
+            _name_shared_volume(listed, source)
+            continue
         replaces = _is_outdated(listed, recovery)
         try:
             volume = _after_repeated_order(client, listed) if listed["is_stranded"] or replaces else listed
@@ -112,6 +115,15 @@ def _restore_all(
         raise ControlError(f"not restored: {', '.join(failed)}. To try again: {_command(failed[0], source)}")
     if unready:
         raise ControlError(f"the volumes are restored, but the pods of {', '.join(unready)} are not ready")
+
+
+def _name_shared_volume(volume: Document, source: Source) -> None:
+    """Say how to restore a shared volume that a lost machine may have had. Its data usually outlives that machine."""
+    claim = volume["claim"]
+    has_moved = "," in volume["machines"]
+    is_affected = has_moved or volume["is_stranded"] or not volume["is_online"]
+    if is_affected and volume["machines"] and volume["mode"] != "no":
+        say(f"Not restored: the volume {claim}, which nodes share. If its data is lost: {_command(claim, source)}")
 
 
 def _command(claim: str, source: Source) -> str:

@@ -160,7 +160,9 @@ class Inventory:
 
         def linked(claim: str) -> Iterator[str]:
             templates = [template for use in uses_of(claim) for template in use.templates]
-            return filter(may_join, set[str]().union(*(each.claims for each in templates)))
+            others = filter(may_join, set[str]().union(*(each.claims for each in templates)))
+            # A shared volume must not be restored or moved along with the volumes of one node.
+            return (each for each in others if self._alone[each].is_shared == self._alone[claim].is_shared)
 
         while claims:
             claim = claims.pop()

@@ -31,7 +31,7 @@ LOST = "lost"
 MAX_TEXT = 300
 """Characters that are kept of a text in a claim, which any user can write. No valid value is longer."""
 
-_UNUSED = ("accessModes", "capacity", "mountOptions", "storageClassName")
+_UNUSED = ("capacity", "mountOptions", "storageClassName")
 
 
 def outline_of_volume(volume: Object) -> Object:

@@ -19,7 +19,7 @@ from kairos_sdk.kubernetes.machines import NodeMachines, NodeTables, follow_node
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.text import clean
 from kairos_volumes import finding_kinds
-from kairos_volumes.claims import MACHINES, Object, annotations_of
+from kairos_volumes.claims import MACHINES, Object, annotations_of, is_shared
 from kairos_volumes.cluster.discovery import LOST_AFTER, Inventory, Sources
 from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
 from kairos_volumes.cluster.entries import MAX_FINDINGS
@@ -99,7 +99,7 @@ class Tracker:
         ]
 
     async def keep_recording(self) -> None:
-        """Write the annotation `MACHINES` on each new PersistentVolume, until cancelled."""
+        """Write the annotation `MACHINES` on each PersistentVolume with a new owner, until cancelled."""
         while await self._has_unrecorded.wait():
             self._has_unrecorded.clear()
             with suppress(EngineError):  # an API server that is down is no problem of a volume
@@ -127,7 +127,9 @@ class Tracker:
         item = await api.get("PersistentVolume", "", volume.name)
         is_same = item and seen and item["metadata"]["uid"] == seen["metadata"]["uid"]
         is_unchanged = self.inventory.volumes.get(claim) == volume and claim in self.inventory.unrecorded
-        if item and is_same and is_unchanged and not annotations_of(item).get(MACHINES):
+        if not (item and is_same and is_unchanged):
+            return
+        if is_shared(item) or not annotations_of(item).get(MACHINES):
             await api.amend(item, {"metadata": {"annotations": {MACHINES: volume.machines}}})
 
 
