@@ -20,10 +20,11 @@ Document = dict[str, Any]
 CABLE = "cable"
 """The `check` name of the summary when this machine is disconnected."""
 
-ACTIVITIES = ("rollout", "restart", "reboot")
+ACTIVITIES = ("rollout", "restart", "reboot", "kubernetes")
 """The labels of `Job.facts` that the short status shows, unless an activity of that kind says the same.
 
-A reboot that is due is no activity. Older agents and plugins report their work in progress with the other two.
+Older agents and plugins report their work in progress with the first two. A reboot that is due is no activity, nor is
+a version of Kubernetes that another tool has installed.
 """
 
 DOWN = "down"

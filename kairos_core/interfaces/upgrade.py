@@ -45,6 +45,10 @@ class Upgrader(ABC):
     async def installed(self) -> str | None:
         """Return the name of the installed release, or None. If its binaries differ in version, return the oldest."""
 
+    def expected_version(self) -> str:
+        """Return the release that an upgrade or a setting has last chosen, or "". Other tools may have replaced it."""
+        return ""
+
     def minor_upgrade_problem(self, installed: str) -> str:
         """Return why this machine must not move to the next minor version yet, and what to do; otherwise ""."""
         return ""

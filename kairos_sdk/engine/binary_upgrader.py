@@ -89,6 +89,9 @@ class BinaryUpgrader(Upgrader):
         """The version that the last upgrade or rollback installed, or "". It overrides the configured version."""
         return self._record().version
 
+    def expected_version(self) -> str:
+        return self.ordered
+
     def release_name(self, version: str) -> str:
         if name := release_name(version, self.first_build):
             return name
@@ -205,6 +208,10 @@ class BinaryUpgrader(Upgrader):
             return ""
         if path and not copy.exists():
             await finish_in_thread(_copy_whole, Path(path), copy, 0o755)
+        # A tool that overwrites the installed binary in place also changes the stored version, which is a hard link.
+        for stored in self._binaries.glob(f"*/{name}"):
+            if path and stored != copy and stored.samefile(path):
+                stored.unlink()
         return version
 
     def _sources(self, version: str) -> dict[str, Path]:

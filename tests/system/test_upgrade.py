@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import json
 import sys
 from pathlib import Path
 
@@ -155,3 +156,25 @@ async def test_one_command_undoes_a_minor_upgrade_also_for_machines_that_join_la
         late = await add_node(lab, "node-3", config)
         await until_running([*agents, late], OLD)
         assert set(starts(late)) == {OLD}
+
+
+@pytest.mark.thorough
+@pytest.mark.remedy("kairos upgrade")
+async def test_a_version_from_another_tool_survives_a_reboot_but_not_a_restore(forks, tmp_path):
+    publish(tmp_path, MINOR)
+    async with Lab(forks=forks, containers=True) as lab:
+        agents, laptop, _ = await start_cluster(lab, tmp_path)
+        backup = json.loads(await kairos(laptop, "backup", "create", "--json"))["id"]
+        for agent in agents:
+            await agent.machine.run("cp", str(tmp_path / MINOR / "k3s"), "/usr/local/bin/k3s")
+            await agent.machine.power_off()
+            await agent.machine.power_on()
+            await agent.start()
+        await until_running(agents, MINOR)
+        await advice(laptop.machine, "versions", f"kairos upgrade kubernetes {MINOR}")
+        assert f"Kubernetes: the newer {MINOR} is kept on node-" in await kairos(laptop, "status")
+        await upgrade(laptop, MINOR)
+        await cleared(laptop.machine, "versions")
+
+        await kairos(laptop, "restore", backup, "--from", MIRROR, "--yes")
+        await until_running(agents, OLD)

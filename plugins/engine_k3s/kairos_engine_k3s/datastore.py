@@ -113,10 +113,8 @@ class K3sDatastore(Datastore):
         _check_is_ours(launch)
         program = find_program(self._disk.root)
         install = self._parts.settings.install
-        ordered = self._parts.installer.upgrader.ordered
         installed = await program_version(program) if program else None
-        # After an upgrade, the installed binary stays. Before one, the configured version replaces it.
-        check_restorable(snapshot, "k3s", (installed or ordered) if ordered else (install.version or installed))
+        check_restorable(snapshot, "k3s", self._parts.installer.version_to_run(installed))
         if program is None and install.source is None and not install.is_download:
             raise EngineError(MISSING)
         check_restore_space(self._disk.path(launch.data_directory), _COPIES * size)

@@ -53,6 +53,7 @@ from kairos_engine_k3s.launch import (
     HOME,
     ISOLATED_LOG,
     MEMORY,
+    VERSION_SETTING,
     Launch,
     block_of,
     launch_of,
@@ -437,7 +438,7 @@ class K3sEngine(Engine):
         self._installer.upgrader.remove()
         remove_partial_downloads(self._disk.path(PROGRAM).parent)
         unlink_kubectl(self._disk)
-        for name in (state.program, state.images, HAS_DATA, ISOLATED_LOG):
+        for name in (state.program, state.images, HAS_DATA, VERSION_SETTING, ISOLATED_LOG):
             if name:
                 self._disk.remove(name)
         self._disk.forget()

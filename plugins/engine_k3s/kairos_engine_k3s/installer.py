@@ -22,7 +22,7 @@ from kairos_engine_k3s.binary import (
     put_program,
     remove_partial_downloads,
 )
-from kairos_engine_k3s.launch import HOME
+from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, VERSION_SETTING
 from kairos_engine_k3s.release import (
     CHANNELS,
     RELEASES,
@@ -38,6 +38,7 @@ from kairos_engine_k3s.settings import Install
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.host.blocking import in_thread
 from kairos_sdk.host.partial_download import InvalidReleaseError
+from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
 if TYPE_CHECKING:
@@ -53,7 +54,8 @@ class Installer:
     """Installs k3s, and its images for air-gapped machines.
 
     Without `install.version` an installed k3s is kept, whatever its version: channels change, and restarting the agent
-    must not upgrade a node. After `kairos upgrade kubernetes`, the settings no longer choose the version.
+    must not upgrade a node. A k3s that another tool has upgraded is kept until `install.version` changes, because an
+    older one may not open its data. After `kairos upgrade kubernetes`, the settings no longer choose the version.
     """
 
     def __init__(self, install: Install, disk: Disk) -> None:
@@ -71,8 +73,23 @@ class Installer:
 
         return K3sUpgrader(self._disk, HOME)
 
+    def version_to_run(self, installed: str | None) -> str | None:
+        """Return the version that `provide_program` will provide, if that is known. Raises EngineError."""
+        if ordered := self.upgrader.ordered:
+            return installed or ordered
+        if installed and self._is_unasked_downgrade(installed):
+            return installed
+        return self._install.version or installed
+
     async def provide_program(self) -> str:
         """Install or replace k3s if needed, and return its path. Raises EngineError."""
+        program = await self._find_or_install()
+        if self._disk.read(VERSION_SETTING) != self._install.version:
+            with suppress(EngineError):  # a full disk must not stop k3s
+                await asyncio.to_thread(self._disk.write, File(VERSION_SETTING, self._install.version))
+        return program
+
+    async def _find_or_install(self) -> str:
         from kairos_engine_k3s.airgap import program_in  # noqa: PLC0415 - a node may never run Kubernetes
 
         install = self._install
@@ -116,10 +133,23 @@ class Installer:
             with self._with_backoff(await asyncio.to_thread(_signature, archive)):
                 await in_thread(lambda stopped: copy_images(archive, data_directory, disk, assets, stopped))
 
+    def _is_unasked_downgrade(self, installed: str) -> bool:
+        """Return True if k3s is newer than `install.version`, and the operator has not changed that setting since."""
+        present = version_numbers(installed, with_build=True)
+        pinned = version_numbers(self._install.version, with_build=True)
+        if present is None or pinned is None or present <= pinned:
+            return False
+        applied = self._disk.read(VERSION_SETTING)
+        if applied is not None:
+            return applied == self._install.version
+        # Without a record, an older agent or another tool may have run this k3s. The masters may run it too.
+        has_run = bool(self._disk.state().service) or self._disk.path(f"{DATA_DIRECTORY}/server/db").exists()
+        return has_run or installed == self.upgrader.cluster_version
+
     async def _is_wanted(self, found: str) -> bool:
-        """Return True if k3s has the configured version. Raises EngineError if it differs and may not be replaced."""
+        """Return True if the installed k3s stays. Raises EngineError if it should be replaced, but may not be."""
         reported = await program_version(found)
-        if reported == self._install.version:
+        if reported == self.version_to_run(reported):
             return True
         if found != str(self._disk.path(PROGRAM)):
             raise EngineError(

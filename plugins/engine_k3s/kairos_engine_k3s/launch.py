@@ -67,6 +67,9 @@ MEMORY = f"{HOME.state}/tokens.json"
 ARGUMENTS = f"{HOME.state}/server-arguments.json"
 """The file that stores a server's arguments, for snapshots in a process that has applied no plan."""
 
+VERSION_SETTING = f"{HOME.state}/version-setting"
+"""The value of `k3s.install.version` that was last applied. It shows whether the operator has changed the setting."""
+
 ISOLATED_LOG = f"{HOME.state}/datastore.log"
 """The log of the last k3s that ran outside the service, for a final snapshot, a restore or a conversion."""
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from kairos_core import ReleaseFile
 from kairos_engine_k3s.binary import find_program, program_version
+from kairos_engine_k3s.launch import VERSION_SETTING
 from kairos_engine_k3s.release import FIRST_BUILD, RELEASES, assets_of, parse_version
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
@@ -35,6 +36,9 @@ class K3sUpgrader(BinaryUpgrader):
             ReleaseFile(name="k3s", path=f"{version}/{assets.program}", checksums=sums),
             ReleaseFile(name="images.tar.zst", path=f"{version}/{assets.images[0]}", checksums=sums, is_images=True),
         )
+
+    def expected_version(self) -> str:
+        return self.ordered or self.disk.read(VERSION_SETTING) or ""
 
     def minor_upgrade_problem(self, installed: str) -> str:
         numbers = version_numbers(installed, with_build=True) or ()

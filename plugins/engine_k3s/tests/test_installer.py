@@ -272,3 +272,53 @@ async def test_a_function_run_in_a_thread_returns_its_result_or_exception() -> N
     with pytest.raises(ZeroDivisionError):
         await in_thread(lambda stopped: 1 // 0)
     assert await in_thread(lambda stopped: stopped.is_set()) is False
+
+
+@pytest.mark.parametrize("place", [PROGRAM, "/usr/bin/k3s"])
+@pytest.mark.parametrize("newer", [NEW, "v1.30.10+k3s1", "v1.30.8+k3s2"])
+async def test_a_start_keeps_a_k3s_that_another_tool_has_upgraded(
+    newer: str, place: str, disk: Disk, releases: Releases
+) -> None:
+    there(disk, OLD, place)
+    await made(disk, releases, version=OLD).provide_program()
+    there(disk, newer, place)
+    restarted = made(disk, releases, version=OLD)
+    assert Path(await restarted.provide_program()).read_bytes() == script(newer)
+    assert (restarted.version_to_run(newer), restarted.upgrader.expected_version()) == (newer, OLD)
+
+
+@pytest.mark.parametrize("values", [{"version": OLD}, {}])
+async def test_a_source_directory_does_not_replace_a_newer_k3s(values: dict[str, str], disk: Disk) -> None:
+    source = str(there(disk, OLD, "/opt/release/k3s").parent)
+    await made(disk, source=source, **values).provide_program()
+    there(disk, NEW)
+    assert Path(await made(disk, source=source, **values).provide_program()).read_bytes() == script(NEW)
+
+
+@pytest.mark.parametrize(("service", "of_masters", "expected"), [("k3s", "", NEW), ("", NEW, NEW), ("", "", OLD)])
+async def test_without_a_record_of_the_setting_only_an_unused_k3s_goes_back(
+    service: str, of_masters: str, expected: str, disk: Disk, releases: Releases
+) -> None:
+    there(disk, NEW)
+    disk.remember(service=service)
+    installer = made(disk, releases, version=OLD)
+    installer.upgrader.cluster_version = of_masters
+    assert Path(await installer.provide_program()).read_bytes() == script(expected)
+
+
+@pytest.mark.parametrize("before", [{"version": NEW}, {}])
+async def test_a_changed_setting_takes_k3s_back_even_after_a_failed_download(
+    before: dict[str, str], disk: Disk, releases: Releases
+) -> None:
+    await made(disk, releases, **before).provide_program()
+    disk.remember(service="k3s")
+    releases.breaks = [1000, 500]
+    with pytest.raises(EngineError, match="resumes it"):
+        await made(disk, releases, version=OLD).provide_program()
+    assert Path(await made(disk, releases, version=OLD).provide_program()).read_bytes() == script(OLD)
+
+
+async def test_a_k3s_that_another_tool_has_downgraded_is_replaced(disk: Disk, releases: Releases) -> None:
+    await made(disk, releases, version=NEW).provide_program()
+    there(disk, OLD)
+    assert Path(await made(disk, releases, version=NEW).provide_program()).read_bytes() == script(NEW)

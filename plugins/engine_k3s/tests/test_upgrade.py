@@ -101,3 +101,13 @@ async def test_the_step_to_kubernetes_1_35_is_refused_on_cgroup_v1(upgrader, tmp
     (tmp_path / fix).write_text("kubelet-arg: [fail-cgroupv1=false]")
     assert upgrader.minor_upgrade_problem(NEW) == ""
     await upgrader.stage(version, files)
+
+
+async def test_a_binary_that_was_overwritten_in_place_does_not_pass_for_the_stored_version(upgrader, tmp_path):
+    await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
+    await upgrader.switch(NEW)
+    program(tmp_path / "usr/local/bin/k3s", "v1.34.9+k3s1")
+    with pytest.raises(EngineError, match="has no copy"):
+        await upgrader.switch(NEW)
+    await upgrader.switch(OLD)
+    assert await upgrader.installed() == OLD

@@ -110,7 +110,8 @@ class FleetJob(Job):
         if (fleet := self._fleet) is None:
             return notes
         local = {**fleet.renewal.facts(), **fleet.turns.facts(), **notes}
-        return {**fleet.inventory.facts(), **fleet.backup_facts(), **fleet.rollouts.facts(), **local}
+        versions = {**fleet.inventory.facts(), **fleet.definitions.facts()}
+        return {**versions, **fleet.backup_facts(), **fleet.rollouts.facts(), **local}
 
     def activities(self) -> Sequence[Activity]:
         if (fleet := self._fleet) is None:

@@ -13,6 +13,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.kubernetes.action import KubernetesUpgrade
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
+from kairos_fleet.rollout.state import Step
 
 from kairos_core import Identity, Member
 from kairos_sdk.blobs.store import Blob
@@ -156,3 +157,12 @@ async def test_a_new_machine_asks_for_the_files_every_three_seconds(tmp_path):
         began = time.monotonic()
         await action.install_before_start(Target.from_json(order.target))
     assert asked_at == pytest.approx([0, 3, 6, 9, 12, 15, 18, 21], abs=0.1)
+
+
+@pytest.mark.parametrize(("step", "version"), [(Step.DONE, "v1.33.9+k3s1"), (Step.PREPARED, OLD), (None, OLD)])
+async def test_a_start_in_another_role_goes_back_only_for_an_order_that_is_not_done(tmp_path, step, version):
+    order = replace(UNDO, batches=(key_of(ME),))
+    engine, action = await upgraded_machine(tmp_path, OLD, order)
+    action._fleet.rollouts.view = lambda: SimpleNamespace(orders={"kubernetes": order}, step=lambda *_: step)
+    await action.install_before_start(Target("k3s", OLD))
+    assert await engine.upgrader().installed() == version

@@ -13,9 +13,11 @@ from kairos_core import Finding, PeerId, Severity
 from kairos_core.model import Command, Remedy
 from kairos_fleet.definition.kubernetes_target import sort_key
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared, may_be_same
-from kairos_fleet.rollout.order import Mode
+from kairos_fleet.inventory.versions import Machine
+from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import Step
 from kairos_fleet.rollout.view import View
+from kairos_sdk.datastore.compatibility import version_numbers
 
 AGENT = "agent"
 DATA = "data"
@@ -84,11 +86,35 @@ def findings(found: Sequence[Difference], view: View) -> list[Finding]:
         names = sorted(view.name(PeerId.parse(each.peer)) for each in same)
         # The subject names no machine, so that it stays the same while machines join or leave the group.
         subject = f"{same[0].setting or same[0].kind} {zlib.crc32(problem.encode(errors='replace')):08x}"
-        listed = ", ".join(names[:SHOWN]) + (f" and {len(names) - SHOWN} more" if len(names) > SHOWN else "")
         verb = "differs" if len(names) == 1 else "differ"
-        message = f"{listed} {verb} from the cluster's definition: {problem}"
+        message = f"{_listed(names)} {verb} from the cluster's definition: {problem}"
         result.append(Finding("definition", severity, message, remedy, code="definition-differs", subject=subject))
     return result[:SHOWN]
+
+
+def kept_versions(machines: Collection[Machine], order: Order | None) -> list[Finding]:
+    """Return a note for each version of Kubernetes that is newer than a machine's settings and the last `order`."""
+
+    def numbers(version: str) -> tuple[int, ...]:
+        return version_numbers(version, with_build=True) or ()
+
+    ordered = str(order.target.get("version", "")) if order else ""
+    kept: dict[tuple[str, str], list[str]] = {}
+    for each in machines:
+        expected = max(each.expected_kubernetes, ordered, key=numbers)
+        is_known = each.expected_kubernetes and all(map(_RELEASE.fullmatch, (each.kubernetes, expected)))
+        if is_known and numbers(each.kubernetes) > numbers(expected):
+            kept.setdefault((each.kubernetes, expected), []).append(each.name)
+    result = []
+    for (version, expected), names in sorted(kept.items())[:SHOWN]:
+        message = f"the newer {version} is kept on {_listed(sorted(names))}, where another tool has replaced {expected}"
+        remedy = Remedy("to give it to all machines, also new ones: ", Command(f"kairos upgrade kubernetes {version}"))
+        result.append(Finding("versions", Severity.NOTE, message, remedy, code="newer-version-kept", subject=version))
+    return result
+
+
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names[:SHOWN]) + (f" and {len(names) - SHOWN} more" if len(names) > SHOWN else "")
 
 
 def _compare(definition: Definition, peer: str, report: Report, *, is_master: bool) -> Iterator[Difference]:

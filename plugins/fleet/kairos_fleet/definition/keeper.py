@@ -21,10 +21,10 @@ from typing import Any
 
 from kairos_core import ClusterInfo, EngineState, Finding, JobHost, PeerId, Role, Severity, Stream
 from kairos_fleet.definition import rules
-from kairos_fleet.definition.differences import DATA, Difference, Report, differences, findings
+from kairos_fleet.definition.differences import DATA, Difference, Report, differences, findings, kept_versions
 from kairos_fleet.definition.master_settings import Table, decode, encode, public
 from kairos_fleet.definition.observer import Observer
-from kairos_fleet.definition.record import INVALID, MAX_SHARED, Definition, read_shared
+from kairos_fleet.definition.record import INVALID, KUBERNETES, MAX_SHARED, Definition, read_shared
 from kairos_fleet.errors import FleetError
 from kairos_fleet.files import write_file
 from kairos_fleet.inventory.publisher import Inventory
@@ -96,9 +96,18 @@ class Definitions:
         return found
 
     def examine(self) -> Sequence[Finding]:
-        """Return a finding for each difference."""
+        """Return a finding for each difference, and for each version that another tool has installed."""
         found = self.differences()
-        return findings(found, self._rollouts.view()) if found else ()
+        kept = self._kept_versions()
+        return [*findings(found, self._rollouts.view()), *kept] if found else kept
+
+    def facts(self) -> Mapping[str, str]:
+        """Return the `kairos status` line for the versions that another tool has installed."""
+        kept = self._kept_versions()
+        return {"kubernetes": "; ".join(each.message for each in kept)} if kept else {}
+
+    def _kept_versions(self) -> list[Finding]:
+        return kept_versions(self._inventory.machines().values(), self._rollouts.orders().get(KUBERNETES))
 
     async def ask_masters(self) -> Table | None:
         """Fetch the shared settings from the other masters. Return None if none keeps any. Raises FleetError."""

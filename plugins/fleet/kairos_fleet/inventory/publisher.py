@@ -136,8 +136,11 @@ class Inventory:
     def _publish(self, version: str) -> None:
         host = self._host
         me = self._host.me
-        version = version or host.published(TOPIC).get(me.peer, {}).get("kubernetes", "")
         upgrader = host.engine.upgrader() if host.engine else None
+        expected = ""
+        with suppress(KairosError):
+            expected = upgrader.expected_version() if upgrader and version else ""
+        version = version or host.published(TOPIC).get(me.peer, {}).get("kubernetes", "")
         problem = ""
         with suppress(KairosError):
             problem = upgrader.minor_upgrade_problem(version) if upgrader else ""
@@ -146,6 +149,7 @@ class Inventory:
             "cluster": me.cluster,
             "agent": __version__,
             "kubernetes": version,
+            "expected_kubernetes": expected,
             "engine": upgrader.engine if upgrader else "",
             "minor_upgrade_problem": problem,
             "holds_backups": self._holds_backups,
@@ -179,6 +183,7 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
         holds,
         accepts,
         certificates=expiry,
+        expected_kubernetes=clean(entry.get("expected_kubernetes"), 40),
         needs_reboot=needs_reboot,
         details=details,
         **texts,

@@ -31,6 +31,7 @@ class Machine:
     """The versions and capabilities that a machine publishes for other machines.
 
     `kubernetes` is the Kubernetes version. It is empty if Kubernetes has never been ready on the machine.
+    `expected_kubernetes` is as in `Upgrader.expected_version`.
     """
 
     name: str
@@ -44,6 +45,7 @@ class Machine:
     build: str = field(default="", kw_only=True)
     engine: str = field(default="", kw_only=True)
     minor_upgrade_problem: str = field(default="", kw_only=True)
+    expected_kubernetes: str = field(default="", kw_only=True)
     needs_reboot: bool = field(default=False, kw_only=True)
     details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)
 

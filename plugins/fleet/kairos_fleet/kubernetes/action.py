@@ -28,6 +28,7 @@ from kairos_fleet.rollout.health import wait_until_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
+from kairos_fleet.rollout.state import Step
 from kairos_sdk.blobs.store import Blob
 
 logger = logging.getLogger(__name__)
@@ -127,7 +128,7 @@ class KubernetesUpgrade(Action):
             return
         advice = "kairos apply" if target.files else f"kairos upgrade kubernetes {target.version}"
         problem = f"it has Kubernetes {installed}, and the cluster runs {target.version}. To install that: {advice}"
-        if not installed or (order and not self._is_unasked_downgrade(installed, target)):
+        if not installed or (order and await self._may_replace(installed, target, order)):
             try:
                 if installed != target.version:
                     await self._wait_for_files(order, target)
@@ -136,6 +137,8 @@ class KubernetesUpgrade(Action):
                 return
             except KairosError as error:
                 problem = f"cannot install Kubernetes {target.version}: {error}"
+        elif installed == target.version:
+            return
         if minor_of(installed) is None and not target.files:
             return  # a build of the user's own
         if not is_within_skew(installed, target.version, is_master=self._is_master()):
@@ -164,6 +167,15 @@ class KubernetesUpgrade(Action):
         cluster = self._host.cluster
         current = self._fleet.rollouts.orders().get(KIND)
         return bool(cluster and current and current.id != order.id and current.belongs_to(cluster.origin))
+
+    async def _may_replace(self, installed: str, target: Target, order: Order) -> bool:
+        """Return True if a start may install `target`. An order that was carried out here takes nothing back again."""
+        if sort_key(installed) < sort_key(target.version):
+            return True
+        has_run = self._host.engine is not None and await self._host.engine.service() is not None
+        if has_run and self._fleet.rollouts.view().step(self._host.me.peer, order) is Step.DONE:
+            return False
+        return not self._is_unasked_downgrade(installed, target)
 
     def _is_unasked_downgrade(self, installed: str, target: Target) -> bool:
         """Return True if this machine has a newer version, and the operator's order for `target` does not name it."""
