@@ -122,6 +122,8 @@ class Client:
         checksums = self._checksums(request)
         # Some versions of minio declare a dict, and others need this class, which works with both.
         to_sign: Any = HTTPHeaderDict({"Host": url.netloc, "x-amz-date": f"{date:%Y%m%dT%H%M%SZ}", **checksums})
+        to_sign.update(request.headers)  # Ceph refuses an unsigned Content-Type
+        to_sign.discard("Range")  # proxies change it
         headers = sign_v4_s3(
             method=request.method,
             url=url,
@@ -131,7 +133,7 @@ class Client:
             content_sha256=checksums["x-amz-content-sha256"],
             date=date,
         )
-        headers.update(request.headers)  # not signed, because proxies change such headers
+        headers.update(request.headers)
         if request.method in ("PUT", "POST"):
             headers["Content-Length"] = str(len(request.body))
         is_download = request.method == "GET" and bool(request.key)

@@ -1,7 +1,7 @@
 """A small S3 server with one bucket, on a machine of a real or a virtual lab. It records every change.
 
-It checks signatures and their time as AWS does. It knows no ranges, no pages and no uploads in parts, so use it for
-small files. `seaweedfs` runs a real server.
+It checks signatures and their time as AWS does, and refuses unsigned headers as Ceph 19.2.6 does. It knows no ranges,
+no pages and no uploads in parts, so use it for small files. `seaweedfs` runs a real server.
 """
 
 from __future__ import annotations
@@ -130,6 +130,9 @@ class _Bucket:
     def _refusal(self, request: _Request) -> str:
         found = _AUTHORIZATION.fullmatch(request.headers.get("authorization", ""))
         if found is None:
+            return "AccessDenied"
+        unsigned = request.headers.keys() - found[3].split(";")
+        if any(name in ("host", "content-type") or name.startswith("x-amz-") for name in unsigned):
             return "AccessDenied"
         file = self._directory / "keys" / found[1]
         if not file.is_file():
