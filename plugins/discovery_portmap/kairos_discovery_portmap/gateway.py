@@ -38,11 +38,16 @@ def find_gateway() -> Gateway:
         reason = objection(address, (host for host in hosts if isinstance(host, IPv4Address)))
         if reason:
             return Gateway(address, objection=reason)
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
-            udp.connect((address, PORT))  # only selects the source address
-            return Gateway(address, udp.getsockname()[0])
+        return Gateway(address, source_address(address))
     except OSError as error:
         return Gateway(objection=f"cannot read the routing table: {error.strerror}")
+
+
+def source_address(gateway: str) -> str:
+    """Return this machine's address on the link to a gateway. Sends nothing. Raises OSError."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        udp.connect((gateway, PORT))
+        return str(udp.getsockname()[0])
 
 
 def is_private(host: str) -> bool:

@@ -12,6 +12,7 @@ from kairos_discovery_portmap.upnp.orders import Order, Result
 
 GATEWAY = "127.0.0.1"
 OTHER_HOST = "127.0.0.2"
+GROUP = "127.0.0.3"  # in place of the multicast group, so that no search leaves this machine
 OWN = "192.168.1.2"
 PORT = InternalPort(Protocol.UDP, 7373)
 ADD = Order(gateway=GATEWAY, own=OWN, add={PORT: 7373})
@@ -115,6 +116,7 @@ class Router(asyncio.DatagramProtocol):
 async def router(monkeypatch):
     udp, router = await asyncio.get_running_loop().create_datagram_endpoint(Router, local_addr=(GATEWAY, 0))
     monkeypatch.setattr(router_module, "SSDP_PORT", udp.get_extra_info("sockname")[1])
+    monkeypatch.setattr(router_module, "SSDP_GROUP", GROUP)
     own, other = [await asyncio.start_server(router.serve, host, 0) for host in (GATEWAY, OTHER_HOST)]
     router.location = "http://{}:{}/".format(*own.sockets[0].getsockname())
     router.elsewhere = "http://{}:{}".format(*other.sockets[0].getsockname())
@@ -201,3 +203,20 @@ async def test_only_the_gateway_may_answer_the_search_but_from_any_port(router, 
 async def test_a_bad_description_is_a_refusal(router, page, reason):
     router.pages["/"] = ("200 OK", page)
     assert reason in (await perform(ADD)).refusal
+
+
+async def test_a_router_that_hears_only_the_group_is_found_although_another_device_responds_first(router):
+    respond = router.datagram_received
+    router.datagram_received = lambda *_: None
+
+    class Group(Router):
+        def datagram_received(self, data, addr):
+            super().datagram_received(data, addr)
+            respond(data, addr)
+
+    address = (GROUP, router_module.SSDP_PORT)
+    udp, device = await asyncio.get_running_loop().create_datagram_endpoint(Group, local_addr=address)
+    device.location = router.elsewhere
+    with closing(udp):
+        assert await perform(ADD) == GRANTED
+    assert router.reached == {GATEWAY}

@@ -1,4 +1,4 @@
-"""Finds the router's UPnP service for port mappings, and keeps all requests at the router's own address.
+"""Finds the router's UPnP service for port mappings, and keeps all HTTP requests at the router's own address.
 
 Sources: UPnP Device Architecture 1.1, section 1.3 (search), and the service WANIPConnection:2.
 """
@@ -21,8 +21,9 @@ from async_upnp_client.client_factory import UpnpFactory
 from async_upnp_client.const import HttpRequest, HttpResponse
 from async_upnp_client.exceptions import UpnpActionError, UpnpError
 
-from kairos_discovery_portmap.gateway import is_private
+from kairos_discovery_portmap.gateway import is_private, source_address
 
+SSDP_GROUP = "239.255.255.250"
 SSDP_PORT = 1900
 
 SEARCH_WAITS = (1.5, 2.5, 6.0)
@@ -118,15 +119,14 @@ async def call(service: UpnpService, action: str, **arguments: Any) -> Mapping[s
 
 
 async def _search(gateway: str) -> str:
-    """Return the URL of the router's description, or "". Unlike a multicast search, this asks no other device."""
+    """Return the URL of the router's description, or "". The responses of other devices are ignored."""
     loop = asyncio.get_running_loop()
     # The socket is not connected, since a router may respond from another port.
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.setblocking(False)
         for wait in SEARCH_WAITS:
+            _send_searches(udp, gateway)
             with suppress(OSError):  # also the timeout
-                for device in _DEVICES:
-                    udp.sendto(ssdp.build_ssdp_search_packet(ssdp.SSDP_TARGET_V4, 1, device), (gateway, SSDP_PORT))
                 async with asyncio.timeout(wait):
                     while True:
                         data, source = await loop.sock_recvfrom(udp, 4096)
@@ -135,6 +135,21 @@ async def _search(gateway: str) -> str:
                             if headers.get("st") in _DEVICES:
                                 return str(headers.get("location", ""))
     return ""
+
+
+def _send_searches(udp: socket.socket, gateway: str) -> None:
+    """Ask both the gateway and the multicast group. A firewall may refuse either.
+
+    UPnP 1.0 has only the multicast search. The other one lets the response pass a stateful firewall on this machine.
+    """
+    for device in _DEVICES:
+        search = ssdp.build_ssdp_search_packet(ssdp.SSDP_TARGET_V4, 1, device)
+        with suppress(OSError):
+            udp.sendto(search, (gateway, SSDP_PORT))
+        with suppress(OSError):
+            # The route to the group may lead elsewhere, such as to an exit node.
+            udp.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(source_address(gateway)))
+            udp.sendto(search, (SSDP_GROUP, SSDP_PORT))
 
 
 def _empty_if_missing(response: HttpResponse) -> HttpResponse:
