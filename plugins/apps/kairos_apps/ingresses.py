@@ -15,6 +15,7 @@ from kairos_apps.hostnames import SUFFIX, NameIndex, is_covered, is_selected, wi
 from kairos_apps.states import Backend, Problem
 from kairos_core.model import Command
 from kairos_sdk.kubernetes.client import MANAGED_BY, Object
+from kairos_sdk.kubernetes.opt_outs import is_opt_out
 
 KIND = "networking.k8s.io/v1/Ingress"
 
@@ -171,8 +172,8 @@ def _with_https(hosts: Iterable[str], spec: Object, annotations: Mapping[str, st
 
 def reason_for_no_https(annotations: Mapping[str, str]) -> str:
     """Return why an object with these annotations wants no certificate, or ""."""
-    if annotations.get(OPT_OUT) == "false":
-        return f'has the annotation {OPT_OUT}: "false"'
+    if is_opt_out(annotations.get(OPT_OUT)):
+        return f'has the annotation {OPT_OUT}: "{annotations[OPT_OUT].strip()}"'
     if annotations.get(_ENTRY_POINTS, "").strip() == "web":
         return "is limited to Traefik's entry point for HTTP"
     return ""
@@ -181,7 +182,7 @@ def reason_for_no_https(annotations: Mapping[str, str]) -> str:
 def leaves_secrets_to_kairos(annotations: Mapping[str, str]) -> bool:
     """Return False if an object's annotations say that something else creates the Secrets that it names."""
     is_managed = any("cert-manager.io/" in name or name == "kubernetes.io/tls-acme" for name in annotations)
-    return not is_managed and annotations.get(OPT_OUT) != "false"
+    return not is_managed and not is_opt_out(annotations.get(OPT_OUT))
 
 
 def shortest_paths(backends: Iterable[Backend]) -> tuple[Backend, ...]:

@@ -21,6 +21,7 @@ from kairos_apps.backends import Service
 from kairos_apps.report import ANSWERING, Report, first_path
 from kairos_apps.states import HostState
 from kairos_core import Member
+from kairos_sdk.kubernetes.opt_outs import is_opt_out
 
 PORTS = {"http": 80, "https": 443}
 
@@ -84,7 +85,7 @@ class Outcome(NamedTuple):
 def probe_of(state: HostState, report: Report, controllers: Iterable[Service]) -> Probe | None:
     """Return the probe of a host, or None if it has opted out, or if Kubernetes knows that it cannot answer."""
     host = state.host.replace("*", AGENT)
-    if state.probe == "false" or report.state not in ANSWERING or not _HOST.fullmatch(host):
+    if is_opt_out(state.probe) or report.state not in ANSWERING or not _HOST.fullmatch(host):
         return None
     path = state.probe
     if not path.startswith("/"):

@@ -29,6 +29,7 @@ from kairos_failover.spreader import outline_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_sdk.kubernetes.machines import read_nodes
+from kairos_sdk.kubernetes.opt_outs import is_opt_out
 from kairos_sdk.kubernetes.pods import Pod, read_pod
 from kairos_sdk.kubernetes.scheduling import may_run
 from kairos_sdk.kubernetes.tables import key_of
@@ -51,8 +52,6 @@ MAX_RULES = 8192
 _CONTROLLERS = ("traefik", "ingress-nginx", "rke2-ingress-nginx", "nginx-ingress", "kubernetes-ingress", "kong")
 """The names that the charts of some ingress controllers give to their pods."""
 
-_NO = ("no", "false", "off")
-"""The values of kairos.io/backup that exclude a claim from backups."""
 
 _BACKUP_DOUBTS = (
     *("volume-backups-off", "volume-needs-key", "volume-backup-late", "volume-backup-damaged", "volume-no-copy"),
@@ -259,6 +258,6 @@ def _is_ephemeral(claim: Object) -> bool:
 
 def _backup_of(claim: Object, doubts: set[str]) -> Backup:
     """The subject "" among the `doubts` stands for volumes whose problems are not listed."""
-    if (claim["metadata"].get("annotations") or {}).get("kairos.io/backup", "").strip().lower() in _NO:
+    if is_opt_out((claim["metadata"].get("annotations") or {}).get("kairos.io/backup")):
         return Backup.EXCLUDED
     return Backup.KEPT if doubts.isdisjoint((key_of(claim), "")) else Backup.DOUBTFUL

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from kairos_sdk.kubernetes.local_volumes import nodes_of
+from kairos_sdk.kubernetes.opt_outs import is_opt_out
 from kairos_volumes.volume import Volume
 
 if TYPE_CHECKING:
@@ -27,7 +28,6 @@ MAX_MACHINES = 4
 """Owners of a volume that its annotation remembers."""
 
 _METADATA = ("name", "labels", "finalizers", "ownerReferences")
-_MODES = {**dict.fromkeys(("no", "false", "off"), "no"), "live": "live"}
 _NOT_SOURCES = ("accessModes", "capacity", "claimRef", "mountOptions", "nodeAffinity")
 
 
@@ -113,7 +113,10 @@ def is_ephemeral(claim: Object) -> bool:
 
 def mode_of(claim: Object) -> str:
     """Return a claim's `Volume.mode`."""
-    return "no" if is_ephemeral(claim) else _MODES.get(annotations_of(claim).get(BACKUP, "").strip().lower(), "")
+    value = annotations_of(claim).get(BACKUP, "")
+    if is_ephemeral(claim) or is_opt_out(value):
+        return "no"
+    return "live" if value.strip().lower() == "live" else ""
 
 
 def _is_displaced(owner: Member, node: str, known: NodeMachines) -> bool:
