@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable
 from contextlib import redirect_stdout
@@ -13,6 +14,7 @@ import click
 
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.offsite.destination import Destination, parse_destination
+from kairos_sdk.text import decode_text, read_line
 
 __all__ = ["ask_destination", "service_options"]
 
@@ -36,7 +38,8 @@ def ask_destination(text: str, *, endpoint: str = "", region: str = "", ca: str 
     No option takes the key, because every user of a machine can see the arguments of a process.
     """
     with disk_errors(f"read {ca}"):
-        certificate = Path(ca).read_text(errors="replace") if ca else ""
+        certificate = decode_text(Path(ca).read_bytes(), is_lenient=True) if ca else ""
+    certificate = re.sub(r"\r\n?", "\n", certificate)
     destination = parse_destination(text, endpoint=endpoint, region=region, ca=certificate)
     if not destination.is_bucket:
         return destination
@@ -49,7 +52,7 @@ def _ask(question: str, *, is_secret: bool) -> str:
     if sys.stdin.isatty():
         with redirect_stdout(sys.stderr):  # `input` writes the end of the prompt to standard output
             return str(click.prompt(question, hide_input=is_secret, err=True))
-    if line := sys.stdin.readline():
+    if line := read_line(sys.stdin.buffer):
         return line
     raise OperationError(
         "there is no terminal to ask for the access key. Set $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY"

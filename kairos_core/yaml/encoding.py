@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import re
+from typing import BinaryIO
 
 from kairos_core.errors import ConfigError
 
@@ -50,6 +51,14 @@ def decode_text(raw: bytes, *, is_lenient: bool = False) -> str:
             f"is not UTF-8 text: byte {position + 1} is invalid (line {line}, {raw[position]:#04x}; perhaps a Windows "
             "code page). Save it as UTF-8."
         ) from None
+
+
+def read_line(stream: BinaryIO) -> str:
+    """Return the next line of a redirected file, such as a key or a URL, or "" at its end. See `decode_text`."""
+    raw = stream.readline(MAX_TEXT)
+    encoding, _ = _encoding(raw)
+    _, _, rest_of_newline = "\n".encode(encoding).partition(b"\n")
+    return decode_text(raw + stream.read(len(rest_of_newline)), is_lenient=True)
 
 
 def _encoding(raw: bytes) -> tuple[str, int]:

@@ -17,6 +17,7 @@ from kairos_app.cli.bridge import joining_options
 from kairos_app.cli.output import printable
 from kairos_app.cli.rootless_member import RootlessMember
 from kairos_core import Address, JobHost, PeerService, PortRanges, Stream
+from kairos_sdk.text import decode_text
 
 RESOLVE_INTERVAL = 5.0
 """Seconds between two lookups of the host's name, whose address may change."""
@@ -69,8 +70,8 @@ def _target(_context: click.Context, _parameter: click.Parameter, text: str) -> 
 def _key(_context: click.Context, _parameter: click.Parameter, file: Path | None) -> bytes | None:
     if file is None:
         return None
-    with file.open(errors="replace") as opened:
-        text = opened.read(100).strip()
+    with file.open("rb") as opened:
+        text = decode_text(opened.read(400), is_lenient=True).strip()
     if not re.fullmatch("[0-9a-fA-F]{64}", text):
         raise click.BadParameter(f"{file} must contain 64 hexadecimal digits. Create it with: openssl rand -hex 32")
     return bytes.fromhex(text)

@@ -33,7 +33,7 @@ from kairos_notify.destinations import (
 from kairos_notify.naming import NAME, prefix_of
 from kairos_notify.urls import checked_url, recognized_url, url_warnings
 from kairos_notify.wording import format_duration
-from kairos_sdk.text import format_age
+from kairos_sdk.text import format_age, read_line
 
 Document = Mapping[str, Any]
 
@@ -152,7 +152,7 @@ def add(url: str | None, *, kind: str, name: str | None, silence: int, timeout: 
 def _read_url() -> str:
     if sys.stdin.isatty():
         return str(click.prompt("URL", hide_input=True, err=True))
-    return sys.stdin.buffer.readline(1 << 16).decode("utf-8-sig", errors="replace")
+    return read_line(sys.stdin.buffer)
 
 
 def _listing(client: ApiClient) -> Document:

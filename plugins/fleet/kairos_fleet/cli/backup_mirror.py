@@ -43,6 +43,7 @@ from kairos_sdk.offsite.index import IndexKey
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.writers import setup_id
 from kairos_sdk.offsite_settings import SECTION, OffsiteSettings
+from kairos_sdk.text import decode_text
 
 UID_WAIT = 60.0
 """Seconds in which a master that has just become ready reports the UID of its cluster."""
@@ -168,7 +169,7 @@ def _read_cluster_file(path: Path | None, signer: Signer, network_id: str) -> st
             raise FleetError("the cluster's configuration file is not on this machine. Name it with --config")
         path = cluster.file
     with disk_errors(f"read {path}"):
-        text = path.read_text(encoding="utf-8-sig", errors="replace")
+        text = decode_text(path.read_bytes(), is_lenient=True).replace("\r\n", "\n")
     summary = summarize_config([(str(path), text)])
     if summary.network != signer.network.hex() or summary.network_id != network_id:
         raise FleetError(f"{path} is the file of another cluster. Name this cluster's file with --config")
