@@ -87,7 +87,7 @@ def _clusters(view: View, ours: Decision, kept: Decision | None) -> list[_Cluste
         machines.setdefault(signed, [])
     clusters = []
     for decision, peers in machines.items():
-        ages = [view.ages[peer] for peer in peers if peer in view.ages]
+        ages = fencing.masters_ages(view, decision, peers)
         at_least = max((age.at_least for age in ages), default=0)
         estimate = max((age.estimate for age in ages if age.estimate is not None), default=None)
         clusters.append(_Cluster(decision, peers, at_least, estimate))
