@@ -218,7 +218,8 @@ def _initialiser(it: ClusterFacts) -> Finding | None:
         if not is_replaceable:
             remedy = Remedy(remedy, "; if it is permanently lost: ", RESTORE)
         if not view.alive - {view.me}:  # with no third machine, either of the two may be the disconnected one
-            remedy = Remedy(f"check this machine's cable, then {name}; if that machine is permanently lost: ", RESTORE)
+            first = "check this machine's cable and its site's uplink"
+            remedy = Remedy(f"{first}, then {name}; if that machine is permanently lost: ", RESTORE)
         return Finding(
             "first master", verdict, f"{name} does not answer{rest}", remedy, kind=_FIRST_MASTER_OFFLINE, subject=name
         )

@@ -17,7 +17,7 @@ from kairos_discovery_dht.contacts import load_contacts
 from kairos_discovery_dht.external_address import query_external_address
 from kairos_discovery_dht.lookup import LOST
 from kairos_discovery_dht.member_watch import SOURCE, MemberWatch
-from kairos_discovery_dht.nat import REACHABILITY, two_symmetric_nats
+from kairos_discovery_dht.nat import REACHABILITY, no_replies, two_symmetric_nats
 from kairos_discovery_dht.policy import Policy
 from kairos_discovery_dht.record_ids import record_ids
 from kairos_discovery_dht.rendezvous import BLOCKED_AFTER, FEW, Rendezvous
@@ -116,7 +116,9 @@ class DhtDriver:
         nat = self._rendezvous.reports.finding(_own_hosts(), self._host.port)
         if self._probing is not None and (hosts := self._probing.hosts_beyond_probing):
             nat = two_symmetric_nats(hosts)
-        if self._rendezvous.is_answered:
+        if self.reachability is Reachability.BLOCKED:  # the reports are from before the silence
+            nat = no_replies(has_worked=self._rendezvous.outside is not None)
+        elif self._rendezvous.is_answered:
             name = "public DHT" if self._policy.is_public else "DHT"
             return [Finding("DHT", Severity.OK, f"{len(self._contacts)} nodes of the {name} answer"), nat]
         if self._policy.is_public:

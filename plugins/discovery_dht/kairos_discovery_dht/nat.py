@@ -86,16 +86,7 @@ class AddressReports:
         nat = self.nat(own_hosts)
         seen = self.address
         if seen is None:
-            message = (
-                "no UDP replies from the Internet, so peers in other networks cannot be found: a firewall blocks UDP, "
-                "or this machine is offline"
-            )
-            remedy = Remedy(
-                "allow outbound UDP to any port. If all nodes are in one LAN, set p2p.disable_dht: true instead. If "
-                "UDP must stay blocked, ",
-                _RELAY,
-            )
-            return Finding(CHECK, Severity.NOTE, message, remedy, code="udp-blocked")
+            return no_replies(has_worked=False)
         if nat is Nat.SYMMETRIC:
             message = (
                 f"the external address is {seen.host}, with a different port for each destination (symmetric), so "
@@ -126,6 +117,24 @@ class AddressReports:
         if len(alike) < 2:  # one report cannot show the NAT type
             return Nat.UNKNOWN
         return Nat.SAME if count > len(alike) / 2 else Nat.SYMMETRIC
+
+
+def no_replies(*, has_worked: bool) -> Finding:
+    """Return the finding of a node that no DHT node answers."""
+    if has_worked:
+        message = "UDP replies from the Internet have stopped, so this site has probably lost its uplink"
+        advice = "check this site's router and its Internet connection, and that no new firewall rule blocks UDP"
+        return Finding(CHECK, Severity.NOTE, message, advice, code="udp-blocked")
+    message = (
+        "no UDP replies from the Internet, so peers in other networks cannot be found: a firewall blocks UDP, "
+        "or this machine is offline"
+    )
+    remedy = Remedy(
+        "allow outbound UDP to any port. If all nodes are in one LAN, set p2p.disable_dht: true instead. If "
+        "UDP must stay blocked, ",
+        _RELAY,
+    )
+    return Finding(CHECK, Severity.NOTE, message, remedy, code="udp-blocked")
 
 
 def two_symmetric_nats(hosts: Collection[str]) -> Finding:

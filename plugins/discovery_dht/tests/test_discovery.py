@@ -3,6 +3,7 @@ import functools
 import json
 import selectors
 import socket
+from dataclasses import replace
 
 import pytest
 from kairos_discovery_dht.discovery import DhtDiscovery, DhtSettings
@@ -158,4 +159,20 @@ async def test_a_bootstrap_host_name_resolves_to_all_its_addresses(monkeypatch):
         while not driver._rendezvous.bootstrap:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.01)
     assert driver._rendezvous.bootstrap == (Address("198.51.100.7", 6881), Address("2001:db8::7", 6881))
+    await ended(task)
+
+
+@in_virtual_time
+async def test_doctor_names_a_lost_uplink_until_the_dht_answers_again():
+    wire = Wire()
+    driver = DhtDriver([SERVER], FakeDiscoveryHost("ours", 7001, wire=wire), replace(OWN, is_public=True), haste=20)
+    task = asyncio.create_task(driver.run())
+    for _ in range(2):
+        server = await running(make(SERVER), FakeDiscoveryHost("of somebody else", 6881, wire=wire))
+        await asyncio.sleep(30)
+        assert {each.verdict for each in driver.findings} == {"ok"}
+        await ended(server)
+        await asyncio.sleep(30)
+        [finding] = driver.findings
+        assert (finding.code, "uplink" in finding.message) == ("udp-blocked", True)
     await ended(task)
