@@ -123,6 +123,18 @@ async def test_the_operator_key_authorizes_administrator_actions(fleet: Fleet) -
     await eventually(worker, "k3s kubectl get nodes", other.name, is_there=False)
 
 
+async def test_the_guest_of_a_revoked_machine_is_named_and_loses_its_approval_on_request(fleet: Fleet) -> None:
+    laptop = fleet.laptop
+    await kairos(laptop, f"vpn peer add contractor --generate-key --via {fleet.stolen.name}")
+    await fleet.stolen.machine.power_off()
+    assert "kairos vpn peer remove contractor" in await kairos(laptop, f"revoke {fleet.stolen.name} --yes --no-wait")
+    await eventually(laptop, "kairos vpn peers", "contractor", is_there=False)
+    assert "contractor" in await kairos(laptop, "operator orders")
+    assert "is removed" in await kairos(laptop, "vpn peer remove contractor")
+    assert "contractor" not in await kairos(laptop, "operator orders")
+    assert "no WireGuard guest is named" in await kairos(laptop, "vpn peer remove contractor", 1)
+
+
 async def test_a_revoked_worker_is_deleted_from_the_cluster_and_erases_itself(fleet: Fleet) -> None:
     laptop, master, stolen = fleet.laptop, fleet.master, fleet.stolen
     container = {"name": "till", "image": "localhost/till", "imagePullPolicy": "Never"}

@@ -9,10 +9,11 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.signing import Signer
 from kairos_core import ConfigError, ControlError, GuestAccess
+from kairos_sdk.overlay.guests import GUESTS_TOPIC, NAME
 
 GUEST = "guest"
 ROUTES = "routes"
@@ -22,7 +23,7 @@ ROUTES = "routes"
 def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Iterator[None]:
     """Approve a WireGuard guest's new key on entering the context, and revoke the guest's older keys on exit.
 
-    If `guest` is None, all keys of the guest `name` are revoked.
+    If `guest` is None, all keys of the guest `name` are revoked, even if no node removes that guest.
 
     Sets the guest's `allow` to the signed rules. Does nothing without an operator key. Raises KairosError.
     """
@@ -47,14 +48,34 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
         except ValueError as error:
             raise ConfigError(str(error)) from None
         signer.send(signer.sign(GUEST, guest["key"], body | access.document))
+    named = [each.subject for each in signer.book.of(GUEST).values() if each.body.get("name") == name]
+    withdrawals = [signer.sign(GUEST, other, {}) for other in named if other != key]
     try:
         yield
     except ControlError:
         if guest is not None:
             signer.send(signer.sign(GUEST, guest["key"], held.body if held else {}))
-        raise
-    named = [each.subject for each in signer.book.of(GUEST).values() if each.body.get("name") == name]
-    signer.send(*(signer.sign(GUEST, other, {}) for other in named if other != key))
+            raise
+        # A guest that has gone with its node still has its approval, with which a rebuild would admit it.
+        signer.send(*withdrawals)
+        if not withdrawals or any(name in names for names in guests_by_node(client).values()):
+            raise
+    else:
+        signer.send(*withdrawals)
+
+
+def guests_by_node(client: ApiClient) -> dict[str, list[str]]:
+    """Return the names of the guests that each current machine has added, by its peer ID. Raises ControlError."""
+    try:
+        entries = client.get("ledger", GUESTS_TOPIC)
+    except NotFoundError:  # no node has a guest
+        return {}
+    return {peer: sorted(_names_in(entry)) for peer, entry in entries.items()}
+
+
+def _names_in(entry: object) -> set[str]:
+    groups = entry.values() if isinstance(entry, dict) else ()
+    return {name for each in groups if isinstance(each, dict) for name in each if NAME.fullmatch(name)}
 
 
 @click.command("approve-routes")

@@ -1,22 +1,24 @@
-"""Lets a node of a rebuilt cluster admit the WireGuard guests whose approvals have returned."""
+"""Names the WireGuard guests of a lost machine, and lets a rebuilt cluster admit those that are still approved."""
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import click
 
-from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.api.client import ApiClient
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, GuestAccess
-from kairos_core.interfaces.loss import LossHandler, Recovery
-from kairos_net_vpn.approval import GUEST
-from kairos_sdk.overlay.guests import GUESTS_TOPIC
+from kairos_core.interfaces.loss import Loss, LossHandler, Recovery
+from kairos_net_vpn.approval import GUEST, guests_by_node
+from kairos_sdk.overlay.guests import MAX_GUESTS
 
 
 class GuestsLossHandler(LossHandler):
     """A guest keeps its key and its rules. It needs a new profile, because the nodes' keys and addresses are new."""
+
+    def plan(self, loss: Loss) -> None:
+        for name in guests_by_node(ApiClient(loss.api)).get(loss.peer, ())[:MAX_GUESTS]:
+            click.echo(f"It has added the WireGuard guest {name}. To end its approval: kairos vpn peer remove {name}")
 
     def recover(self, recovery: Recovery) -> None:
         if recovery.rebuild is None:
@@ -42,12 +44,7 @@ class GuestsLossHandler(LossHandler):
 
 def _node_for(client: ApiClient, guest: str) -> str:
     """Return the name of an online node. After a repeated command, that is the one that has the guest already."""
-    owners = []
-    with suppress(NotFoundError):  # no node has a guest
-        for peer, entry in client.get("ledger", GUESTS_TOPIC).items():
-            groups = entry.values() if isinstance(entry, dict) else ()
-            if any(isinstance(each, dict) and guest in each for each in groups):
-                owners.append(peer)
+    owners = [peer for peer, names in guests_by_node(client).items() if guest in names]
     nodes = [each for each in client.get("status")["machines"] if each["kind"] == "node" and each["alive"]]
     nodes = [each for each in nodes if each["peer"] in owners] or nodes
     return min((str(each["name"]) for each in nodes), default="")
