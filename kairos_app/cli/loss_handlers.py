@@ -9,7 +9,7 @@ from kairos_app.cli.plugin_commands import create_loss_handler, loss_handler_nam
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.interfaces.loss import Loss, LossHandler, Recovery
 
-__all__ = ["after_loss_command", "before_loss_command", "is_left_out", "recover"]
+__all__ = ["after_loss_command", "before_loss_command", "grants_access", "is_left_out", "recover"]
 
 
 def plan_loss(loss: Loss) -> None:
@@ -50,6 +50,11 @@ def recover(recovery: Recovery) -> None:
 def is_left_out(key: str, cluster: str) -> bool:
     """Return True if a plugin does not want a rebuild to sign this value again. Raises KairosError."""
     return any(each.create().leaves_out(key, cluster) for each in loss_handler_offers().values())
+
+
+def grants_access(key: str) -> bool:
+    """Return True if a plugin wants a rebuild to take this value from the newest backup. Raises KairosError."""
+    return any(each.create().grants_access(key) for each in loss_handler_offers().values())
 
 
 def _handlers() -> list[LossHandler]:

@@ -68,3 +68,10 @@ class LossHandler:
         `cluster` is the `p2p.network_id` of the rebuilt cluster.
         """
         return False
+
+    def grants_access(self, key: str) -> bool:
+        """Return True for a signed value that a rebuild from an earlier backup must take from the newest one.
+
+        The operator may have withdrawn it since, such as after a theft.
+        """
+        return False

@@ -42,6 +42,9 @@ class NotifyLossHandler(LossHandler):
     def leaves_out(self, key: str, cluster: str) -> bool:
         return key.startswith(f"{NAME}/") and key != f"{prefix_of(cluster)}muted"
 
+    def grants_access(self, key: str) -> bool:
+        return key.startswith(f"{NAME}/") and "/to/" in key
+
     def recover(self, recovery: Recovery) -> None:
         if (rebuild := recovery.rebuild) is None:
             return

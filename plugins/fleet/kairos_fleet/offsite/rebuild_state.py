@@ -27,6 +27,8 @@ class RebuildState:
     """The newest backup in each earlier copy of this cluster. A copy that gets a later one is still in use."""
     former_copy: Mapping[str, Any] = field(default_factory=dict)
     """The place and the options of the old cluster's outside copy, without its secrets."""
+    left_out: Sequence[str] = ()
+    """The names of the applied settings that a drill has not restored."""
     is_complete: bool = False
 
     @classmethod

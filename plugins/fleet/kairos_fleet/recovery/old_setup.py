@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from kairos_app.cli.loss_handlers import is_left_out
+from kairos_app.cli.loss_handlers import grants_access, is_left_out
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Order, Signer
 from kairos_fleet.client.backups import BackupClient
@@ -54,10 +54,10 @@ class OldSetup:
         return {each.subject: each.body["value"] for each in self._orders if each.kind == _VALUE and each.body}
 
     def keep_revocations_of(self, later: NetworkSetup) -> None:
-        """Take guests and colleagues' records from a later backup, so that going back gives nobody access again."""
+        """Take all that grants access from a later backup, so that going back gives nobody access again."""
         orders, _ = Signer.verify_export(later.signed, operator_keys())
-        access = [each for each in orders if each.kind == _GUEST or each.subject.startswith(accounts.PREFIX)]
-        self._orders = list({(each.kind, each.subject): each for each in (*self._orders, *access)}.values())
+        oldest_first = sorted((*self._orders, *filter(_is_about_access, orders)), key=lambda each: each.serial)
+        self._orders = list({(each.kind, each.subject): each for each in oldest_first}.values())
         self._plain |= {key: value for key, value in later.values.items() if key.startswith(accounts.PREFIX)}
 
     def sign(self) -> None:
@@ -127,6 +127,12 @@ class OldSetup:
                 run_task(self._signer, peer, task="take-file", source=str(source), **task)
         if errors:
             raise FleetError(f"{len(errors)} of {len(names)} files cannot be read: {errors[0]}")
+
+
+def _is_about_access(order: Order) -> bool:
+    if order.kind == _VALUE:
+        return order.subject.startswith(accounts.PREFIX) or grants_access(order.subject)
+    return order.kind == _GUEST
 
 
 def _name_in(index: Index | None, file: PluginFile) -> str:

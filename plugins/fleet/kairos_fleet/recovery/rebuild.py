@@ -66,6 +66,13 @@ def read_state(client: ApiClient) -> RebuildState | None:
     return RebuildState.from_json(Signer.signed_values(client, PREFIX).get(client.get("status")["network_id"]))
 
 
+def _is_later(newest: Found, chosen: Found) -> bool:
+    """Within one copy, the order of its index counts, because a clock may have been wrong."""
+    if newest.index is chosen.index:
+        return newest.entry != chosen.entry
+    return newest.entry.time > chosen.entry.time
+
+
 class Rebuilder:
     """A rebuild from the backup in the file `path`, which may have come from `outside`. Raises KairosError."""
 
@@ -82,6 +89,7 @@ class Rebuilder:
         self._setup = OldSetup(self._signer, setup, self._cluster) if setup else None
         self._masters = setup.masters if setup else 0
         self._former_copy: dict[str, Any] = {}
+        self._left_out: list[str] = []
         self._losses: list[str] = []
         self._errors: list[str] = []
 
@@ -96,6 +104,9 @@ class Rebuilder:
         assert self._state is not None
         if self._state.is_drill and not self._request.is_drill:
             self._save(replace(self._state, is_drill=False, is_complete=False, supersedes=self._newest_backups()))
+        if self._state.left_out and not self._state.is_drill:
+            names = ", ".join(self._state.left_out)
+            self._losses.append(f"settings that the drill has left out: {names}. Run: kairos apply FILE")
         session = Session(self._client, "rebuild the cluster", say)
         self._bring_back_setup((session.cluster.ready_masters or session.cluster.masters)[0])
         print_lines(Colleagues(session).settle(is_restore=True))
@@ -127,6 +138,7 @@ class Rebuilder:
         shared = sorted(".".join(key) for key in merge(layers) if is_below(key, _NOT_IN_A_DRILL))
         if shared and self._request.is_drill:
             self._losses.append(f"settings that would disturb the live cluster: {', '.join(shared)}")
+            self._left_out = shared
             return stack(layers, Layer(Selector(), unset=_NOT_IN_A_DRILL))
         return layers
 
@@ -151,6 +163,7 @@ class Rebuilder:
             time=self._outside[1].earlier_time if self._outside else None,
             supersedes=self._newest_backups(),
             former_copy=self._former_copy,
+            left_out=self._left_out,
         )
         self._save(state)
 
@@ -172,8 +185,10 @@ class Rebuilder:
             copies, found = self._outside
             place = copies.place
             index = copies.setups.get(found.index.cluster_uid)
-            if found.earlier_time is not None:
-                self._keep_revocations(self._setup, copies, newest_of(found.index))
+            # The cluster has several copies if it was rebuilt before.
+            for newest in sorted(map(newest_of, copies.indexes), key=lambda each: each.entry.time):
+                if newest.uid == found.uid and _is_later(newest, found):
+                    self._keep_revocations(self._setup, copies, newest)
         try:
             self._setup.deliver_files(place, index, master.peer)
         except KairosError as error:  # the objects and the volumes matter more
@@ -182,7 +197,7 @@ class Rebuilder:
         self._losses += self._setup.describe_losses()
 
     def _keep_revocations(self, setup: OldSetup, copies: Copies, newest: Found) -> None:
-        say("Reading the newest backup too, for the guests and colleagues that were removed since.")
+        say("Reading the newest backup too, for the guests, colleagues and notifications that have changed since.")
         with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
             path = Path(directory, "backup.age")
             try:
@@ -190,7 +205,8 @@ class Rebuilder:
                 if later := BackupClient(self._client).read_setup(path):
                     setup.keep_revocations_of(later)
             except FleetError:
-                self._losses.append("later removals of guests and colleagues, because the newest backup cannot be read")
+                what = "later changes to guests, colleagues and notifications"
+                self._losses.append(f"{what}, because the backup {newest.entry.id} cannot be read")
 
     def _finish(self) -> None:
         state = self._state
