@@ -1,6 +1,7 @@
 """Gives each directory of a copy outside the cluster to one cluster in one network.
 
-A rebuilt cluster has the UID of the old one, which may still run, but it has another network token.
+A rebuilt cluster has the UID of the old one, which may still run, but it has another network token. If it has the
+same token, `kairos_sdk.offsite_owner` gives it another NETWORK.
 
     cluster-UID/                    belongs to the first network that has written to it
     cluster-UID_NETWORK/            the directory of each further network

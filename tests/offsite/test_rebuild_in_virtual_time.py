@@ -72,8 +72,8 @@ async def write_and_copy(cluster, text):
     return (await cluster.outside())["backup"]
 
 
-async def successor(old, name, count=1, disk=None):
-    """Return an empty cluster from the copy, on the same LAN. Its laptop mounts `disk`."""
+async def successor(old, name, count=1, disk=None, file=None):
+    """Return an empty cluster from the copy, on the same LAN. Its laptop mounts `disk`, or has kept `file`."""
     new = copy.copy(old)
     new.environment = dict(old.environment)
     new.laptop = Agent(await old.lab.add(f"{name}-laptop"))
@@ -81,7 +81,8 @@ async def successor(old, name, count=1, disk=None):
     laptop.path(KEY_FILE).write_text(old.network.operator_key)
     if disk:
         shutil.copytree(disk, laptop.path(NAS))
-    new.laptop.configure((await laptop.run(sys.executable, "-c", FETCH, *old.place, env=new.environment)).stdout)
+    file = file or (await laptop.run(sys.executable, "-c", FETCH, *old.place, env=new.environment)).stdout
+    new.laptop.configure(file)
     await new.start_bridge()
     new.nodes = []
     for number in range(count):
@@ -233,3 +234,93 @@ async def interrupt_a_rebuild_from_a_disk(lab):
 @pytest.mark.thorough
 def test_a_repeated_command_completes_the_images_the_masters_and_the_copy_on_a_disk():
     run(interrupt_a_rebuild_from_a_disk)
+
+
+def directories(cluster):
+    """Return the directories of the copy that a cluster's nodes have changed."""
+    addresses = {str(each.machine.ipv4) for each in cluster.nodes}
+    return {each.name.split("/")[1] for each in cluster.s3.changes() if each.source in addresses}
+
+
+async def mirror_to_nas(cluster):
+    cluster.nodes[0].machine.path(NAS).mkdir()
+    cluster.laptop.machine.path("/run/nas.yaml").write_text(f"p2p: {{backup: {{mirror: {NAS}}}}}")
+    await cluster.kairos("apply", "/run/nas.yaml", "--yes")
+
+
+async def rebuild_with_the_kept_file(lab):
+    old = await shop(lab)
+    await mirror_to_nas(old)
+    await old.until_written("datastore", old.back_up())
+    file = old.laptop.machine.path(CONFIG).read_text()
+    old_machines = [old.laptop.machine, old.nodes[0].machine]
+    for each in old_machines:
+        await each.link.down()
+    new = await successor(old, "new", file=file)
+    await lab.partition(old_machines, [new.laptop.machine, new.nodes[0].machine])
+    for each in old_machines:
+        await each.link.up()
+    nas = shutil.copytree(old.nodes[0].machine.path(NAS), new.nodes[0].machine.path(NAS))
+    assert "has the token of the lost one" in await restore(new)
+    assert data(new).read_text() == "db"
+    for cluster, text in ((old, "old work"), (new, "new work")):
+        await write_and_copy(cluster, text)
+    for cluster in (old, new):
+        assert f"--backup {(await cluster.outside())['backup']}" in await restore(cluster)
+    assert len(list(nas.iterdir())) == 2
+
+    await lab.heal()
+    await asyncio.sleep(60)
+    for cluster in (new, old):
+        [master] = cluster.nodes
+        backup = master.machine.run("kairos", "backup", "create", timeout=300)
+        assert await cluster.until_written("datastore", backup) is master
+    assert len(directories(old)) == len(directories(new)) == 1
+    assert directories(old) != directories(new)
+
+
+def test_a_rebuild_with_the_kept_file_leaves_the_copy_of_a_cluster_that_is_cut_off_and_returns():
+    run(rebuild_with_the_kept_file)
+
+
+async def two_fires_with_the_kept_file(lab):
+    cluster = await shop(lab)
+    file = cluster.laptop.machine.path(CONFIG).read_text()
+    for name, expected in (("second", "db"), ("third", "second")):
+        await burn(cluster)
+        cluster = await successor(cluster, name, file=file)
+        await restore(cluster)
+        assert data(cluster).read_text() == expected
+        await write_and_copy(cluster, name)
+
+
+@pytest.mark.thorough
+def test_a_second_rebuild_with_the_kept_file_takes_the_copy_of_the_first():
+    run(two_fires_with_the_kept_file)
+
+
+async def promote_a_drill_from_before_a_theft(lab):
+    old = await Mirrored.form(lab, 1)
+    file = old.laptop.machine.path(CONFIG)
+    file.write_text(file.read_text(), encoding="utf-16", newline="\r\n")
+    stolen, removed, present = [await Webhook.start(old.provider, port) for port in (8100, 8101, 8102)]
+    await old.kairos("notify", "add", stolen.url, "--name", "pager", "--format", "json")
+    await old.kairos("notify", "add", removed.url, "--name", "chat", "--format", "json")
+    await mirror_to_nas(old)
+    await old.mirror(*old.place)
+    earlier = (await old.outside())["backup"]
+    await old.kairos("notify", "add", present.url, "--name", "pager", "--format", "json")
+    await old.kairos("notify", "remove", "chat")
+    await old.until_written("datastore", old.back_up())
+    await burn(old)
+    sent = {hook: len(hook.messages()) for hook in (stolen, removed, present)}
+
+    new = await successor(old, "new")
+    await restore(new, "--backup", earlier, "--drill")
+    assert "the drill has left out: p2p.backup.mirror" in await restore(new, "--backup", earlier)
+    await asyncio.sleep(60)
+    assert [hook for hook, count in sent.items() if len(hook.messages()) > count] == [present]
+
+
+def test_a_promoted_drill_names_its_missing_settings_and_notifies_only_the_present_destinations():
+    run(promote_a_drill_from_before_a_theft)

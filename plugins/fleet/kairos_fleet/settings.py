@@ -25,8 +25,10 @@ class FleetSettings(Settings):
 
         Three names are always included. "turns" means that this agent coordinates its restarts with the masters,
         "definition" that it keeps the cluster's definition, and "offsite" that it can write the outside copy.
+        With "copy-owner", it follows `kairos_sdk.offsite_owner`.
         """
-        return ("turns", "definition", "offsite", *(each for each in get_args(Ability) if each not in self.refuse))
+        features = ("turns", "definition", "offsite", "copy-owner")
+        return (*features, *(each for each in get_args(Ability) if each not in self.refuse))
 
 
 class BackupSettings(Settings):

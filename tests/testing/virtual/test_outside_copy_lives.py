@@ -27,7 +27,7 @@ def test_neither_a_drill_nor_an_old_master_takes_anything_from_the_cluster(runne
 
 
 @pytest.mark.thorough
-def test_the_token_of_a_rebuilt_cluster_needs_force_after_a_second_loss(runner):
+def test_the_token_of_a_rebuilt_cluster_restores_it_after_a_second_loss(runner):
     result = play_virtual(runner, 1, moves("mirror-restore:0 mirror-restore:3 mirror-restore:4"))
     assert not result.failure, result.describe()
     assert any("has the token of the lost one" in line for line in result.transcript)

@@ -12,6 +12,7 @@ from kairos_core import Finding, JobHost, KairosError, Severity, safe_name
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError
+from kairos_sdk.offsite_owner import copy_owner
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.service.supervisor import complete_program
 from kairos_sdk.text import clean
@@ -87,7 +88,8 @@ def mirror_findings(host: JobHost) -> list[Finding]:
 
 async def _copy(backups: Backups, record: Record) -> None:
     file = await backups.fetch(record.blob, (*record.holders, record.master))
-    arguments = (backups.settings.mirror, json.dumps(record.to_json()), str(file))
+    owner = copy_owner(backups.host, record.scope)
+    arguments = (backups.settings.mirror, json.dumps(record.to_json()), str(file), owner)
     command = (sys.executable, "-P", "-m", "kairos_fleet.backup.mirror_directory", *arguments)
     code, _, errors = await complete_program(*command, timeout=TIMEOUT)
     if code:

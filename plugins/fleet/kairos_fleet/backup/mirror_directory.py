@@ -2,6 +2,8 @@
 
 kairos-SCOPE/TIME-ID.age     the encrypted backup, as `kairos backup download` saves it
 kairos-SCOPE/TIME-ID.json    its signed record
+
+After a rebuild with the same token, the name from `copy_owner` takes the place of SCOPE.
 """
 
 from __future__ import annotations
@@ -22,11 +24,11 @@ from kairos_fleet.files import commit, file_digest, make_directory, private, wri
 from kairos_sdk.offsite.directory import require_mounted
 
 
-def store(mirror: Path, record: Record, source: Path) -> None:
+def store(mirror: Path, record: Record, source: Path, owner: str = "") -> None:
     """Copy a backup, and then delete those that have expired. Other files are left alone. Raises FleetError."""
     with disk_errors(f"write to {mirror}"):
         require_mounted(mirror)
-        directory = mirror / f"kairos-{record.scope}"
+        directory = mirror / f"kairos-{owner or record.scope}"
         file = directory / f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(record.time))}-{record.id}.age"
         make_directory(directory)
         if not (file.exists() and file_digest(file) == record.blob.digest):
@@ -66,6 +68,6 @@ def _records(directory: Path) -> Iterator[tuple[Path, Record]]:
 
 if __name__ == "__main__":
     try:
-        store(Path(sys.argv[1]), Record.from_json(json.loads(sys.argv[2])), Path(sys.argv[3]))
+        store(Path(sys.argv[1]), Record.from_json(json.loads(sys.argv[2])), Path(sys.argv[3]), *sys.argv[4:])
     except KairosError as error:
         sys.exit(str(error))

@@ -13,6 +13,7 @@ from kairos_core import KairosError, PeerId
 from kairos_core.interfaces.loss import Loss, LossHandler
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.client.backups import BackupClient
+from kairos_sdk.offsite_owner import OWNER_PREFIX
 
 
 class FleetLossHandler(LossHandler):
@@ -32,7 +33,7 @@ class FleetLossHandler(LossHandler):
             click.echo(warning)
 
     def leaves_out(self, key: str, cluster: str) -> bool:
-        return key.startswith(("fleet/", "rollout/"))
+        return key.startswith(("fleet/", "rollout/", OWNER_PREFIX))
 
 
 warn_of_last_backup = before_loss_command(FleetLossHandler())

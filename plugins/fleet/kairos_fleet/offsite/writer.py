@@ -24,6 +24,7 @@ from kairos_sdk.offsite.index import IndexKey
 from kairos_sdk.offsite.ownership import claim_copy, require_copy
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
+from kairos_sdk.offsite_owner import copy_owner
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.text import clean
@@ -142,11 +143,12 @@ class Writer:
         settings = self._settings
         self._copied = None
         self._note(position=front_position(self._queue(), self._me))
+        owner = copy_owner(self._host, record.scope)
         fetch = partial(self._backups.fetch, record.blob, (*record.holders, record.master))
         async with Store(Destination.from_settings(settings), limit_mbit=settings.limit_mbit, clock=self._now) as store:
             if self._report.backup:
                 await require_copy(store)
-            name = await claim_copy(store, record.snapshot.cluster_uid, record.scope, IndexKey.from_settings(settings))
+            name = await claim_copy(store, record.snapshot.cluster_uid, owner, IndexKey.from_settings(settings))
             copy = Copy(store, settings, name)
             files = SetupFiles(self._host, store, settings, name)
             is_check = bool(self._report.checked) and self._is_check_due()

@@ -48,7 +48,8 @@ class Found:
         when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self.entry.time))
         size = format_size(self.index.files[self.entry.file].size)
         age = format_age(time.time() - self.entry.time)
-        rebuilt = "" if self.index.cluster_uid == self.uid else f", rebuilt as {self.entry.scope[:8]}"
+        owner = self.index.cluster_uid.rpartition("_")[2]
+        rebuilt = "" if self.index.cluster_uid == self.uid else f", rebuilt as {owner[:8]}"
         return printable(f"{self.entry.id} ({when}, {age}, {size}, cluster {self.uid[:8]}{rebuilt})")
 
     @property
@@ -73,7 +74,23 @@ class Copies:
     @property
     def superseded(self) -> set[str]:
         """The IDs of the backups that were the newest of their copies when their cluster was rebuilt."""
-        return {backup for each in self.setups.values() for backup in each.content["supersedes"]}
+        named = {backup for each in self.setups.values() for backup in each.content["supersedes"]}
+        newest = map(newest_of, self.indexes)
+        return named | {each.entry.id for each in newest if any(_continues(index, each) for index in self.indexes)}
+
+    def without_rivals(self, uid: str, scope: str, owner: str) -> Sequence[Index]:
+        """Return the indexes. If the running cluster has a copy, omit the others with its UID and its token."""
+        names = (f"{uid}_{owner}", uid) if owner == scope else (f"{uid}_{owner}",)
+        alike = [each for each in self.indexes if (each.kubernetes_uid, newest_of(each).entry.scope) == (uid, scope)]
+        rivals = [each for each in alike if each.cluster_uid not in names]
+        return self.indexes if rivals == alike else [each for each in self.indexes if each not in rivals]
+
+
+def _continues(index: Index, last: Found) -> bool:
+    """Return True if a copy is of a rebuild with the same token, and begins after the `last` backup of another copy."""
+    first = entries_of(index)[-1]
+    is_rebuilt = index.cluster_uid.startswith(f"{last.uid}_") and first.scope == last.entry.scope
+    return is_rebuilt and index is not last.index and first.time > last.entry.time
 
 
 def absolute(destination: str) -> str:
@@ -146,6 +163,8 @@ def choose_backup(  # noqa: PLR0913 - the first four are released
         return matches[0]
     newest = [newest_of(index) for index in indexes]
     own = [each for each in newest if each.entry.scope == scope]
+    continued = {each.uid for each in own if each.entry.id not in superseded}
+    own = [each for each in own if each.entry.id not in superseded or each.uid not in continued]
     own_uids = {each.uid for each in own}
     foreign = [each for each in newest if each.uid not in own_uids]
     foreign = [each for each in foreign if each.entry.id not in superseded] or foreign

@@ -22,6 +22,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.choices import Machine, choose_target
 from kairos_fleet.recovery.colleagues import Colleagues
 from kairos_fleet.recovery.definition import Rollback
+from kairos_fleet.recovery.same_token import SameToken
 from kairos_fleet.recovery.session import START, Session, Source
 from kairos_fleet.recovery.steps import (
     FETCH_KUBECONFIG,
@@ -153,6 +154,9 @@ def _restore_backup(session: Session, choice: Choice, target: Machine, options: 
             f"{name} is a backup of another cluster than the current one. To replace the current cluster and all its "
             "pods with it, add --force"
         )
+    steps: NewNetwork | SameToken | None = network
+    if path and session.signer and not network and (is_foreign or not uid or _is_all_lost(session)):
+        steps = SameToken(session.signer)
     when = f"{datetime.fromtimestamp(made, UTC):%Y-%m-%d %H:%M} UTC, {format_age(time.time() - made)}"
     verb = "remains" if set(session.cluster.master_peers) == {target.peer} else "becomes"
     volumes = VOLUMES_FOLLOW.format(choice.copy) if choice.copy else "The data in volumes does not go back."
@@ -163,7 +167,7 @@ def _restore_backup(session: Session, choice: Choice, target: Machine, options: 
         f"- All changes to Kubernetes objects since then are lost. {volumes}",
         "- All running pods are replaced." if is_foreign else "- Workers keep the pods that are in the backup.",
         *rollback.plan(),
-        *(network.plan() if network else ()),
+        *(steps.plan() if steps else ()),
         *side_effects(session, target),
     ]
     if not uid:
@@ -176,8 +180,13 @@ def _restore_backup(session: Session, choice: Choice, target: Machine, options: 
     if path is not None:
         with session.waiting(f"the upload of {name}"):
             source = replace(source, holders=[backups.upload(path, source.blob)])
-    hand_over(session, source, target, rollback, network.prepare if network else None)
+    hand_over(session, source, target, rollback, steps.prepare if steps else None)
     return rollback, bool(uid) and not is_foreign
+
+
+def _is_all_lost(session: Session) -> bool:
+    """Return True if no online machine runs the cluster or has a backup of it. The laptop may still remember it."""
+    return not (session.cluster.ready_masters or any(each.copies for each in session.backups.listing()))
 
 
 def _restore_survivor(

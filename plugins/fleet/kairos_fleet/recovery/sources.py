@@ -23,18 +23,20 @@ from kairos_fleet.recovery.outside import Copies, Found, choose_backup, download
 from kairos_fleet.recovery.protection import find_own_file
 from kairos_fleet.recovery.rebuild import Rebuilder, Request, read_state
 from kairos_fleet.recovery.restore import VOLUMES_FOLLOW, restore_cluster
+from kairos_fleet.recovery.same_token import older_writers
 from kairos_fleet.recovery.session import Session
 from kairos_fleet.recovery.steps import say
 from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite_owner import OWNER_PREFIX
 
 _NO_DRILL = (
     "nothing was changed, because a drill needs a network of its own, and this command has reached a real cluster. "
     "Create one with `kairos init --from DESTINATION --cluster drill`, and add `--cluster drill` to each command"
 )
 
-_SAME_NETWORK = (
-    "nothing was changed, because this cluster has the token of the lost one, so an old machine that returns would "
-    "join it. Get a new token with `kairos init --from DESTINATION`, and deploy again. To restore anyway, add --force"
+_OLDER_WRITERS = (
+    "nothing was changed, because the older Kairos on {} would write into the copy of the old cluster, which may still "
+    "run. Upgrade it with `kairos upgrade agent ARCHIVE`. If the old cluster is gone, add --force"
 )
 
 
@@ -65,7 +67,11 @@ def restore_outside_copy(request: Request, place: Destination, wanted: str | Non
     ends_drill = state is not None and state.is_drill and not request.is_drill
     if wanted is None and state and has_objects and not (state.is_complete or ends_drill):
         wanted = state.backup
-    found = choose_backup(copies.indexes, wanted, scope, running, rebuilds=rebuilds, superseded=copies.superseded)
+    indexes = copies.indexes
+    if wanted is None and session.signer:
+        owner = session.signer.book.signed_values(OWNER_PREFIX).get(session.cluster.id, scope)
+        indexes = copies.without_rivals(running, scope, owner)
+    found = choose_backup(indexes, wanted, scope, running, rebuilds=rebuilds, superseded=copies.superseded)
     is_own = found.entry.scope == scope
     is_real = not state.is_drill if state else found.uid == running
     if request.is_drill and (is_own or is_real or session.signer is None):
@@ -111,10 +117,13 @@ def _keep_objects(request: Request, copies: Copies, found: Found, time: int | No
 
 
 def _restore_in_place(request: Request, copies: Copies, found: Found, *, is_replacement: bool) -> None:
-    if is_replacement and not request.choice.force:
-        raise ControlError(_SAME_NETWORK)
+    choice = request.choice
+    if is_replacement and not choice.force:
+        if older := older_writers(request.client):
+            raise ControlError(_OLDER_WRITERS.format(", ".join(older)))
+        choice = replace(choice, force=True)  # the backup has another UID, but is from this cluster's file
     with _downloaded(copies, found) as path:
-        restore_cluster(request.client, replace(request.choice, backup=str(path)), request.options)
+        restore_cluster(request.client, replace(choice, backup=str(path)), request.options)
     if is_replacement:  # the network's ledger may have been lost with its machines
         click.echo("Images, notifications, DNS names, HTTPS and WireGuard guests return only in a new network.")
     _recover(request, copies, found, found.earlier_time)

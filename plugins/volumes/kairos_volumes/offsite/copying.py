@@ -28,6 +28,7 @@ from kairos_sdk.offsite.index import (
 )
 from kairos_sdk.offsite.ownership import claim_copy, network_of
 from kairos_sdk.offsite.store import Store, StoredFile
+from kairos_sdk.offsite_owner import copy_owner
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Backup, Document, format_time, read_backups
@@ -108,7 +109,7 @@ async def copy_volumes(
         raise OperationError("the master runs an older Kairos, which does not say which cluster it has. Upgrade it")
     if all(each["mode"] == "no" for each in listing["volumes"]) and not await list_clusters(store):
         return Outcome()
-    name = await claim_copy(store, uid, network_of(parts.host), key)
+    name = await claim_copy(store, uid, copy_owner(parts.host, network_of(parts.host)), key)
     search = await read_index(store, name, KIND, key)
     if not (listing["volumes"] or search.index):
         return Outcome()

@@ -139,13 +139,9 @@ async def _restore_in_place(world: World, copy: _Copy) -> None:
 
 async def _restore_with_old_token(world: World, copy: _Copy) -> None:
     lost = list(world.hosts.values())
-    laptop = world.laptop.disk
     target = await backups.start_again(world, copy.backup)
-    words = copy.command(target)
-    if world.laptop.disk != laptop:  # the new machines have formed a second cluster with that token
-        await world.refuse(*words)
-        words.append("--force")
-    output = await perform(world, *words, seconds=15, needs=world.live)
+    (await outside_copy.bucket_of(world)).begin_network(left_behind=())
+    output = await perform(world, *copy.command(target), seconds=15, needs=world.live)
     await backups.require_restored(world, copy.backup, target)
     if advice := _IF_LOST.search(output):  # a cluster that knows the machine waits for its return
         await world.terminal.run(*advice[1].split(), "--yes")
