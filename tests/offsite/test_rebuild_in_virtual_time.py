@@ -299,6 +299,26 @@ def test_a_second_rebuild_with_the_kept_file_takes_the_copy_of_the_first():
     run(two_fires_with_the_kept_file)
 
 
+async def rebuild_with_the_running_bridge(lab):
+    old = await Mirrored.form(lab, 1)
+    await old.mirror(*old.place)
+    await old.nodes[0].machine.link.down()
+    new = copy.copy(old)
+    node = Agent(await lab.add("new-1"))
+    new.nodes = [node]
+    node.configure(old.laptop.machine.path(CONFIG).read_text())
+    await node.start()
+    await asyncio.sleep(60)
+    await restore(new, "--to", node.name)
+    await new.until_written("datastore", new.back_up())
+    assert directories(new).isdisjoint(directories(old))
+
+
+@pytest.mark.thorough
+def test_a_rebuild_gets_its_own_copy_although_the_laptop_remembers_the_old_cluster():
+    run(rebuild_with_the_running_bridge)
+
+
 async def promote_a_drill_from_before_a_theft(lab):
     old = await Mirrored.form(lab, 1)
     file = old.laptop.machine.path(CONFIG)
