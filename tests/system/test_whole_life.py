@@ -18,7 +18,7 @@ def moves(text):
     return [Move.parse(word) for word in text.split()]
 
 
-SHORT_LIFE = moves("power-cut:261 add:483+lost-disk grow:96 restore-on-new:399 backup-test:2")
+SHORT_LIFE = moves("power-cut:261 add:483+lost-disk grow:96 restore-on-new:399 backup-test:2 leave:1")
 """Written out, because each new kind of step changes the moves of all seeds."""
 
 

@@ -14,14 +14,16 @@ RETRY = 5.0
 """Seconds until the operator repeats a command that a fault has broken."""
 
 
-async def attempt(world: World, *words: str, seconds: float, needs: Collection[Host] = ()) -> Outcome:
+async def attempt(
+    world: World, *words: str, seconds: float, needs: Collection[Host] = (), on: Host | None = None
+) -> Outcome:
     """Run a command that may fail. The step's fault strikes within `seconds`, and destroys no machine in `needs`."""
     fault = world.fault
     world.fault = None
     if fault is None:
-        return await world.terminal.attempt(*words)
+        return await world.terminal.attempt(*words, on=on)
     bystanders = [host for host in await world.workers() if host not in needs]
-    process, ending = await world.terminal.start(*words)
+    process, ending = await world.terminal.start(*words, on=on)
     try:
         await asyncio.wait([ending], timeout=world.random.uniform(0.2, seconds))
         await fault(world, process, bystanders)
@@ -36,6 +38,7 @@ async def perform(
     seconds: float = 2.0,
     needs: Collection[Host] = (),
     again: Callable[[], Awaitable[Outcome]] | None = None,
+    on: Host | None = None,
 ) -> str:
     """Run a command that must succeed, and return its output. Raises Violation.
 
@@ -43,11 +46,11 @@ async def perform(
     The fault may also outlast the command, so this returns only when a master is ready for the next one.
     """
     may_fail = world.fault is not None
-    outcome = await attempt(world, *words, seconds=seconds, needs=needs)
+    outcome = await attempt(world, *words, seconds=seconds, needs=needs, on=on)
     deadline = time.monotonic() + world.engine.patience
     while may_fail and outcome.code and time.monotonic() < deadline:
         await asyncio.sleep(RETRY)
-        outcome = await (again() if again else world.terminal.attempt(*words))
+        outcome = await (again() if again else world.terminal.attempt(*words, on=on))
     output = outcome.require_success()
     if may_fail:
         await world.until("a master is ready after the fault", world.has_ready_master)

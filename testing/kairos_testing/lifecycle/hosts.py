@@ -18,6 +18,7 @@ from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lab import LabError, Machine
 from kairos_testing.lifecycle.adapter import processes
 from kairos_testing.lifecycle.archives import write_tree
+from kairos_testing.lifecycle.foreign_files import changed_files, mount_busy_volume, place_files
 from kairos_testing.lifecycle.spans import Span
 from kairos_testing.lifecycle.stored_backups import StoredBackup, read_backups
 
@@ -81,6 +82,8 @@ class Host:
         self.checked_starts = 0  # of Kubernetes, from this disk
         self._agent = Agent(machine)
         self._backups: frozenset[StoredBackup] = frozenset()
+        self._has_foreign_files = False
+        self._changed_foreign_files: set[str] = set()
         self._read_until = 0  # in the agent's log
         self._service: asyncio.Task[None] | None = None
         self._state = machine.file_system(_STATE)
@@ -116,6 +119,28 @@ class Host:
             with suppress(LabError, OSError):  # it is rebooting
                 self._backups = read_backups(self.machine)
 
+    async def add_foreign_files(self, *, with_mount: bool) -> None:
+        """Give a blank machine the files of other software, and optionally a busy mount at each boot."""
+        place_files(self.machine)
+        self._has_foreign_files = True
+        if with_mount:
+            self.machine.on_boot.append(mount_busy_volume)
+            await mount_busy_volume(self.machine)
+
+    def changed_foreign_files(self) -> list[str]:
+        """Return the foreign files that were changed, also on a disk that is gone."""
+        self._read_foreign_files()
+        return sorted(self._changed_foreign_files)
+
+    def _read_foreign_files(self) -> None:
+        if self.is_on and self._has_foreign_files:
+            with suppress(LabError, OSError):  # it is rebooting
+                self._changed_foreign_files |= changed_files(self.machine)
+
+    async def is_erased(self) -> bool:
+        """Return True if the machine has left the network, and has deleted its identity."""
+        return self.machine.path(f"{_STATE}/left").exists() and not self.machine.path(f"{_STATE}/identity").exists()
+
     async def boot_blank(self) -> None:
         """Boot the machine with a new disk, so that programs can be installed."""
         await self.destroy()
@@ -139,6 +164,7 @@ class Host:
 
     async def power_off(self) -> None:
         self._read_backups()
+        self._read_foreign_files()
         self.is_on = False
         self.outages.begin()
         await self._stop_serving()
@@ -153,6 +179,7 @@ class Host:
         """Switch the machine off, and give it a blank disk."""
         await self.power_off()
         self._state.erase()
+        self._has_foreign_files = False
         self.full_disks.end()
         if self._service is not None:
             self.lost_disks.append(time.time())

@@ -129,6 +129,13 @@ def live_nodes_keep_their_pods(model: Model, seen: Observation) -> Iterator[str]
         yield f"failover has deleted the pod of {name}, although that machine had no long outage"
 
 
+def foreign_files_are_unchanged(model: Model, seen: Observation) -> Iterator[str]:
+    """No file of other software was changed or deleted, not even on a machine that was removed."""
+    for name, files in seen.changed_foreign_files.items():
+        if files:
+            yield f"files of other software were changed or deleted on {name}: {', '.join(files)}"
+
+
 def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
     """The status names every offline machine, halted rollout and etcd of two. Else it is healthy if all is well."""
     others = [each for each in INVARIANTS if each not in (status_is_truthful, *_ABOUT_THE_OUTSIDE_COPY)]
@@ -174,6 +181,7 @@ INVARIANTS: tuple[Invariant, ...] = (
     rollouts_are_at_rest,
     keys_stay_with_the_masters,
     live_nodes_keep_their_pods,
+    foreign_files_are_unchanged,
     status_is_truthful,
     *_ABOUT_THE_OUTSIDE_COPY,
 )

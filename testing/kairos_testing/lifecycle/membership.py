@@ -75,6 +75,7 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
     as_master = ", the role master" if role else ""
     world.terminal.note(f"  {host.name} is installed with {version}{as_master}{shared}")
     await host.boot_blank()
+    await host.add_foreign_files(with_mount=not world.lab.is_virtual)
     await engine.install(host.machine, version)
     volumes = {"volumes": {"restic": world.restic}} if world.restic else {}
     cloud_config = world.cloud_config(sections=sections, plugins={"engine": engine.name}, **role, **volumes)
@@ -127,6 +128,11 @@ async def forget(world: World, host: Host) -> None:
     host.outages.end()  # nobody misses it any more
 
 
+async def until_erased(world: World, host: Host) -> None:
+    """Wait until a machine that was given up has deleted all that it is going to delete."""
+    await world.until(f"{host.name} has erased itself", host.is_erased)
+
+
 async def remove(world: World, host: Host) -> None:
     is_undisturbed = world.fault is None
     await make_room(world, host)
@@ -136,6 +142,8 @@ async def remove(world: World, host: Host) -> None:
         names = [each["peer"] for each in namesakes]
     for name in names:
         await perform(world, "node", "remove", name, "--yes", needs=[host])
+    if is_undisturbed and host.is_on:
+        await until_erased(world, host)
     await forget(world, host)  # first, because a removed machine serves no backups, even if it is still on
     if is_undisturbed:
         await require_recovered(world)

@@ -92,6 +92,7 @@ class Observation:
     volumes: Mapping[str, VolumeView] = field(default_factory=dict)  # by claim
     images: Mapping[str, Row] = field(default_factory=dict)  # the current rows of the list, by tag
     wrongly_evicted: frozenset[str] = frozenset()  # the machines that have lost a pod without a long outage
+    changed_foreign_files: Mapping[str, Sequence[str]] = field(default_factory=dict)  # by machine, also a former one
     outside_copy: OutsideCopyView | None = None  # once a step has set one up
 
 

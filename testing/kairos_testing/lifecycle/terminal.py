@@ -73,17 +73,23 @@ class Terminal:
         finally:
             self._is_unattended = False
 
-    async def start(self, *words: str) -> tuple[Process, asyncio.Task[Outcome]]:
-        """Start `kairos`. The task raises Violation if the command is silent for too long, or does not end."""
+    async def start(self, *words: str, on: Host | None = None) -> tuple[Process, asyncio.Task[Outcome]]:
+        """Start `kairos` on the laptop, or `on` a machine.
+
+        The task raises Violation if the command is silent for too long, or does not end.
+        """
         line = " ".join(("kairos", *words))
-        self.note(f"  $ {line}")
+        self.note(f"  {on.name}$ {line}" if on else f"  $ {line}")
         log = f"command-{next(self._numbers):03}"
-        process = await self._laptop.machine.start("kairos", *words, env=self.environment, log=log)
+        if on is None:
+            process = await self._laptop.machine.start("kairos", *words, env=self.environment, log=log)
+        else:
+            process = await on.machine.start("kairos", *words, log=log)
         return process, asyncio.create_task(self._see_through(line, process))
 
-    async def attempt(self, *words: str) -> Outcome:
+    async def attempt(self, *words: str, on: Host | None = None) -> Outcome:
         """Run a command that may fail."""
-        _, outcome = await self.start(*words)
+        _, outcome = await self.start(*words, on=on)
         return await outcome
 
     async def run(self, *words: str) -> str:

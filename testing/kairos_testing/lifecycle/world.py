@@ -185,12 +185,12 @@ class World:
             await asyncio.sleep(POLL)
         return result
 
-    async def refuse(self, *words: str) -> None:
+    async def refuse(self, *words: str, on: Host | None = None) -> None:
         """Run a command that must fail, and change nothing. Raises Violation."""
         before = await self.fingerprint()
         if isinstance(before["Kubernetes"], str):  # it is still recovering from a fault, so its state is unknown
             del before["Kubernetes"]
-        outcome = await self.terminal.attempt(*words)
+        outcome = await self.terminal.attempt(*words, on=on)
         if not outcome.code:
             raise Violation(f"`{outcome.line}` should have been refused")
         await self.require_unchanged(before, outcome.line)
@@ -233,6 +233,7 @@ class World:
             volumes=await self.volumes() if is_settled else {},
             images={each["name"]: each for each in images if each["state"] == "current"},
             wrongly_evicted=self._wrongly_evicted(),
+            changed_foreign_files={host.name: host.changed_foreign_files() for host in self.every_host},
             outside_copy=await self._outside_copy(status) if is_settled else None,
             members=members,
             complaints=complaints_of(status),

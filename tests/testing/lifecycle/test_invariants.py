@@ -56,6 +56,7 @@ def test_a_sound_cluster_has_no_problems(model):
         (running(max_pods=None), "one runs with max-pods None instead of 120"),
         (running(has_shared_settings=False), "without the settings that all masters must share"),
         ({"members": [ROW, {**ROW, "alive": False, "state": "removed"}]}, "the status lists one, one"),
+        ({"changed_foreign_files": {"one": [], "gone": ["/etc/x"]}}, "changed or deleted on gone: /etc/x"),
         ({"rollout_machines": ["one", "gone"]}, "a rollout lists gone, one"),
     ],
 )

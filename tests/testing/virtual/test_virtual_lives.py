@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 
-from kairos_testing.lifecycle import Move, generate, lasting_faults
+from kairos_testing.lifecycle import Move, foreign_files, generate, lasting_faults
 from kairos_testing.lifecycle.runner import play_in
 from kairos_testing.lifecycle.sequence import without
 from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, new_world, play_virtual
@@ -55,6 +55,21 @@ def test_a_life_keeps_the_invariants(runner, seed):
 def test_a_life_that_once_failed_keeps_the_invariants(runner, seed, life):
     result = play_virtual(runner, seed, moves(life))
     assert not result.failure, result.describe()
+
+
+def test_machines_leave_and_change_their_roles(runner):
+    result = play_virtual(runner, 1, moves("set-role:1 leave:1 set-role:0 leave:4"))
+    assert not result.failure, result.describe()
+
+
+async def a_life_in_which_a_removal_takes_too_much(lab):
+    with mock.patch.object(foreign_files, "FILES", ["/var/lib/rancher/k3s/agent/notes.txt"]):
+        return await play_in(await new_world(lab, 1, is_verbose=False), 1, moves("leave:1"))
+
+
+def test_a_deleted_file_of_a_removed_machine_fails_a_life(runner):
+    failure = runner.run(a_life_in_which_a_removal_takes_too_much).result.failure
+    assert failure.startswith("foreign_files_are_unchanged: "), failure
 
 
 async def a_life_with_a_logged_traceback(lab):

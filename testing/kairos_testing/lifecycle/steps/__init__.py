@@ -20,6 +20,7 @@ from kairos_testing.lifecycle.steps import (
     outside_copy,
     overlaps,
     rebuilds,
+    roles,
     rollouts,
     volumes,
 )
@@ -29,6 +30,8 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "add": machines.add,
     "replace": machines.replace,
     "remove": machines.remove,
+    "leave": machines.leave,
+    "set-role": roles.set_role,
     "revoke": machines.revoke,
     "rotate": machines.rotate,
     "write": objects.write,

@@ -6,7 +6,9 @@ from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.hosts import ENVIRONMENT, Host
-from kairos_testing.lifecycle.steps.backups import require_masters
+from kairos_testing.lifecycle.steps.masters import promote_worker, refuse_needed_master
+from kairos_testing.lifecycle.terminal import Outcome
+from kairos_testing.lifecycle.volume_recovery import make_room
 from kairos_testing.lifecycle.world import World
 
 
@@ -55,10 +57,25 @@ async def remove(world: World) -> None:
         await membership.switch_off(world, host)
     await membership.remove(world, host)
     await world.terminal.run("node", "remove", host.name, "--yes")
-    if host in masters and not world.lost:  # etcd has two members now, so the status asks for a third
-        [worker] = await membership.ensure_workers(world, 1)
-        await world.terminal.run("role", "set", worker.name, "master/ha")
-        await require_masters(world, [worker, *(each for each in masters if each is not host)])
+    if host in masters and not world.lost:
+        await promote_worker(world, [each for each in masters if each is not host])
+
+
+async def leave(world: World) -> None:
+    """A machine leaves by its own command, unless the cluster needs it."""
+    await refuse_needed_master(world)
+    host = await _dispensable(world)
+    masters = await world.masters()
+
+    async def again() -> Outcome:
+        return Outcome("", 0, "") if await host.is_erased() else await world.terminal.attempt("leave", on=host)
+
+    await make_room(world, host)
+    await perform(world, "leave", on=host, needs=[host], again=again)
+    await membership.until_erased(world, host)
+    await membership.forget(world, host)
+    if host in masters and not world.lost:
+        await promote_worker(world, [each for each in masters if each is not host])
 
 
 async def revoke(world: World) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
+from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.steps.backups import back_up, require_masters, restore
 from kairos_testing.lifecycle.world import World
 
@@ -39,3 +40,30 @@ async def grow(world: World) -> None:
     await require_masters(world, masters + added)
     await check(world)
     await perform(world, "cluster", "defragment")
+
+
+async def promote_worker(world: World, masters: list[Host]) -> None:
+    """Add a third master to these two, as the status advises."""
+    [worker] = await membership.ensure_workers(world, 1)
+    await world.terminal.run("role", "set", worker.name, "master/ha")
+    await require_masters(world, [worker, *masters])
+
+
+async def refuse_needed_master(world: World) -> None:
+    """Check that no command gives up the only master, or a second one of three."""
+    masters = await world.masters()
+    if len(masters) == 1:
+        await _refuse_to_give_up(world, masters[0])
+    elif len(masters) == 3 and world.random.random() < 0.5:
+        lost, needed = world.random.sample(masters, 2)
+        await membership.switch_off(world, lost)
+        await _refuse_to_give_up(world, needed)
+        world.terminal.note(f"  {lost.name}: switched on")
+        await lost.power_on()
+        await check(world)
+
+
+async def _refuse_to_give_up(world: World, master: Host) -> None:
+    await world.refuse("role", "set", master.name, world.random.choice(["none", "worker"]))
+    await world.refuse("node", "remove", master.name, "--yes")
+    await world.refuse("leave", on=master)
