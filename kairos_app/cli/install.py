@@ -9,7 +9,6 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli.local_commands import check_selected_cluster
 from kairos_app.cli.options import PLACES, config_option, state_option
 from kairos_app.cli.plugin_commands import find_plugin_command
 from kairos_app.cli.run_node import Listening
@@ -53,7 +52,6 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     Checks the configuration first. The service uses systemd or OpenRC, and runs this installation of Kairos. Running
     the command again changes nothing; with different options, it updates the service and restarts the agent.
     """
-    check_selected_cluster(paths)
     now = now and root == HERE
     init = find_init(root, must_run=now)
     if relay:

@@ -9,7 +9,6 @@ import click
 
 from kairos_app.api.client import ApiClient, HungAgentError
 from kairos_app.cli.activities import warn_of_activities
-from kairos_app.cli.local_commands import check_selected_cluster
 from kairos_app.cli.loss_handlers import plan_loss, save_before_loss, warn_of_losses
 from kairos_app.cli.options import api_option, json_option, state_option
 from kairos_app.cli.output import print_result, printable, text_beside_json
@@ -105,7 +104,6 @@ def join(state: Path) -> None:
     """
     from kairos_core.agent.state_directory import come_back
 
-    check_selected_cluster()
     if not come_back(state):
         raise ControlError(
             f"this machine has not left its network, so it does not need to rejoin (no marker file in {state}). See: "

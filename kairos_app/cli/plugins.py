@@ -10,7 +10,6 @@ import click
 
 from kairos_app.cli.command_table import ALIASES, COMMANDS
 from kairos_app.cli.group import CommandGroup
-from kairos_app.cli.local_commands import check_selected_cluster
 from kairos_app.cli.options import config_option, json_option
 from kairos_app.cli.output import print_json, print_table
 from kairos_app.install.origin import official_plugin
@@ -108,7 +107,6 @@ def install_plugins(sources: tuple[str, ...], official: bool = False) -> None:
     No package index has Kairos' own plugins. --official takes them, and the test kit (testing), from the Git repository
     or the directory from which pip or uv installed Kairos.
     """
-    check_selected_cluster()
     if official:
         sources = tuple(map(official_plugin, sources))
     names = plugin_location().install(sources)
@@ -119,7 +117,6 @@ def install_plugins(sources: tuple[str, ...], official: bool = False) -> None:
 @click.argument("distributions", nargs=-1, required=True, metavar="DISTRIBUTION...")
 def remove_plugins(distributions: tuple[str, ...]) -> None:
     """Remove third-party plugins."""
-    check_selected_cluster()
     plugin_location().remove(distributions)
     click.echo(f"removed the plugins {', '.join(distributions)}. Restart the agent to use the change.")
 

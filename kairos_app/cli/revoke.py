@@ -18,7 +18,7 @@ from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_o
 from kairos_app.cli.removal_checks import find_removal, warn_of_erasure
 from kairos_app.cli.rotate import CONFIRMATION_TIME, RotationPlan, find_row, plan_rotation, rotate
 from kairos_app.cli.signing import Signer
-from kairos_core.cluster.machine_lookup import is_peer_id
+from kairos_core.cluster.machine_lookup import is_peer_id, other_cluster_message
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
@@ -75,13 +75,15 @@ def revoke(  # noqa: PLR0913 - one for each option
     """
     signer = Signer.require(ApiClient(api), "revoke a machine")
     subject = _find(signer, node)
-    lock_out = f"kairos rotate --without {subject['peer']}"  # a thief can make a machine report any network id
-    signer.check_cluster(subject, f"If that cluster does not exist, lock the machine out: {lock_out}")
+    other = signer.other_cluster(subject)
+    if other and not (force and is_peer_id(node)):  # a stolen machine can report any network id
+        advice = f"If you have no such cluster: kairos revoke {subject['peer']} --force"
+        raise ControlError(f"{other_cluster_message(node, other)}. {advice}")
     _check(subject, force=force)
     left_out = {PeerId.parse(each["peer"]) for each in (subject, *(_find(signer, name) for name in without))}
     plan = _plan(signer, left_out)
     past = "" if subject["is_master"] else key_holder_reason(signer.client, subject["peer"])
-    click.echo("\n".join(_announcement(subject, plan, past)))
+    click.echo("\n".join(_announcement(subject, plan, past, other)))
     warn_of_erasure(signer.client, find_removal(signer.client, subject["peer"]))
     warn_of_losses(api, subject["peer"])
     if dry_run:
@@ -153,8 +155,10 @@ def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
         return None
 
 
-def _announcement(subject: Subject, plan: RotationPlan | None, past: str) -> Iterator[str]:
+def _announcement(subject: Subject, plan: RotationPlan | None, past: str, other_cluster: str = "") -> Iterator[str]:
     role = "is a master" if subject["is_master"] else past or "is not a master"
+    if other_cluster:
+        role = f"may be a master of the cluster {other_cluster[:64]!a}"
     answers = "answers" if subject["alive"] else "does not answer"
     yield f"{_label(subject)} {role}, and {answers}."
     if past:

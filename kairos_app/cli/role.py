@@ -16,6 +16,7 @@ from kairos_app.cli.progress import yes_option
 from kairos_app.cli.removal_checks import Removal, confirm_on_terminal, find_removal, master_refusal, node_lines
 from kairos_app.cli.status_text import machine_names
 from kairos_app.health.words import machine_words
+from kairos_core.cluster.machine_lookup import other_cluster_message
 from kairos_core.errors import ControlError
 from kairos_core.model import Role
 
@@ -81,7 +82,8 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
     peer = node
     if signer := Signer.find(client, "set a role"):
         subject = signer.subject(node)
-        signer.check_cluster(subject)
+        if other := signer.other_cluster(subject):
+            raise ControlError(other_cluster_message(node, other))
         peer = subject["peer"]
         if wish != "auto" and Role(wish).is_master:
             _refuse_second_master(client, peer)  # the agent refuses too, but only after the order has taken effect

@@ -11,7 +11,6 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.group import CommandGroup
-from kairos_app.cli.local_commands import check_selected_cluster
 from kairos_app.install import activation
 from kairos_app.install.versions import Versions, home_of, running_tree
 from kairos_core.errors import ServiceError
@@ -26,7 +25,6 @@ _prefix_option = click.option(
 @click.group("self", cls=CommandGroup)
 def self_group() -> None:
     """Test this installation, or switch versions."""
-    check_selected_cluster()
 
 
 @self_group.command("test")

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.operator_key import VARIABLE, key_files, read_keys
-from kairos_core.cluster.machine_lookup import other_cluster_message
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError, ProtocolError
 from kairos_core.ledger.entry import unpack
@@ -186,14 +185,11 @@ class Signer:
         """Ask the agent for the details of a node, given its name or peer id. Raises ControlError."""
         return dict(self.client.get("drafts", "nodes", node))
 
-    def check_cluster(self, subject: Mapping[str, Any], advice: str = "") -> None:
-        """Raise ControlError if a `subject` is in another cluster. It would obey an order that nobody has checked."""
-        other = subject.get("other_cluster")
-        if other is None and not subject["is_master"]:  # older agents do not report it
-            other = self._other_cluster_in_ledger(subject["peer"])
-        if other:
-            message = other_cluster_message(subject["peer"][-8:], other)
-            raise ControlError(f"the machine {message}. {advice}".rstrip())
+    def other_cluster(self, subject: Mapping[str, Any]) -> str:
+        """Return the network id of a `subject` in another cluster, or "". This agent cannot check orders for it."""
+        if "other_cluster" in subject:  # older agents do not report it
+            return str(subject["other_cluster"])
+        return "" if subject["is_master"] else self._other_cluster_in_ledger(subject["peer"])
 
     def _other_cluster_in_ledger(self, peer: str) -> str:
         try:

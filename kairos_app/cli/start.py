@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import click
 
-from kairos_app.cli.local_commands import check_selected_cluster
 from kairos_app.cli.options import PLACES, config_option, state_option
 from kairos_app.cli.run_node import Listening, run_node
 from kairos_core.host.memory import permanent_objects
@@ -43,7 +42,6 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
     """Run the agent: find peers, take a role, start Kubernetes."""
     from kairos_app.install.trial import watched
 
-    check_selected_cluster(paths)
     _use_one_arena()
     with watched(state):
         with permanent_objects():

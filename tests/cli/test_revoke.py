@@ -48,7 +48,7 @@ def test_a_removed_machine_can_still_be_revoked_by_its_name() -> None:
 
 def test_the_plan_says_what_is_lost_with_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     subject = {"peer": PEER, "name": "stolen", "is_master": True, "is_me": False, "alive": True}
-    signer = SimpleNamespace(check_cluster=lambda *_: None, client=fake_signer().client)
+    signer = SimpleNamespace(other_cluster=lambda _: "", client=fake_signer().client)
     monkeypatch.setattr(revoke.Signer, "require", lambda *_: signer)
     monkeypatch.setattr(revoke, "_find", lambda *_: subject)
     monkeypatch.setattr(revoke, "_plan", lambda *_: None)

@@ -40,10 +40,12 @@ async def check_names(laptop, worker):
 
 async def check_is_spared(laptop, peer):
     for text in ("prod-1", peer[-8:], peer):
-        for command in ("revoke {} --yes --force", "node remove {} --yes --force", "role set {} none"):
+        for command in ("revoke {} --yes", "node remove {} --yes --force", "role set {} none"):
             assert "with the network id 'prod'" in await kairos(laptop, command.format(text), 1)
         for command in ("node replace {} --with stage-2 --yes", "restart {} --yes", "cluster move-master {} --yes"):
             assert "no machine is named" in await kairos(laptop, command.format(text), 1)
+    assert f"kairos revoke {peer} --force" in await kairos(laptop, "revoke prod-1 --yes --force", 1)
+    assert "may be a master of the cluster 'prod'" in await kairos(laptop, f"revoke {peer} --force --dry-run")
 
 
 async def check_local_commands(worker, configs):
@@ -51,7 +53,7 @@ async def check_local_commands(worker, configs):
     for name, config in configs.items():
         worker.machine.path(f"{FILES}/{name}.yaml").write_text(config)
     disruptive = ("engine stop", "engine restart", "uninstall --purge --yes")
-    for command in (*disruptive, "engine status", "install", "start", "join", "self test", "plugins remove x"):
+    for command in (*disruptive, "engine status"):
         assert "omit --cluster" in await kairos(worker, f"--cluster prod {command}", 1)
     for command in disruptive:
         assert "unset KAIROS_CLUSTER" in await kairos(worker, command, 1, KAIROS_CLUSTER="prod")
