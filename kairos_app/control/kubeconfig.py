@@ -51,9 +51,10 @@ def _needs_grant(node: Node, view: View) -> bool:
 
 def _why_no_kubeconfig(node: Node, view: View, masters: list[PeerId]) -> str:
     role = node.reconciler.actions.role
-    if role is Role.WORKER:
+    if role in (Role.WORKER, Role.NONE):
+        state = "is a worker" if role is Role.WORKER else "has no role"
         return (
-            "this node is a worker, and only masters and bridges can decrypt the kubeconfig. Run the command on a "
+            f"this node {state}, and only masters and bridges can decrypt the kubeconfig. Run the command on a "
             "master, or on a machine that runs: kairos bridge"
         )
     ready = [report for report in view.reports.values() if report.engine == "ready"]

@@ -350,6 +350,17 @@ def test_a_purge_says_what_is_lost_before_it_asks(agent: ServedNode, monkeypatch
     assert "nothing was changed" in str(result.exception)
 
 
+@pytest.mark.parametrize("options", [(), ("--force",)])
+def test_leave_asks_on_a_terminal_unless_yes_is_given(agent: ServedNode, monkeypatch, options) -> None:
+    terminal = SimpleNamespace(isatty=lambda: True)
+    monkeypatch.setattr("kairos_app.cli.removal_checks.sys", SimpleNamespace(stdin=terminal, stderr=terminal))
+    words = [*options, "--no-wait", "--api", agent.unix]
+    assert "nothing was changed" in str(CliRunner().invoke(leave, words, input="n\n").exception)
+    assert agent.control.left == []
+    assert CliRunner().invoke(leave, [*words, "--yes"]).exit_code == 0
+    assert agent.control.left == [bool(options)]
+
+
 def test_leave_fails_with_the_reason_when_the_agent_refuses(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("this is the only master")
     assert "only master" in _fail(agent, leave)

@@ -116,6 +116,26 @@ def test_a_demoted_master_leaves_etcd_becomes_a_worker_and_can_be_promoted_again
     runner.run(demote)
 
 
+async def ask_all_at_once(lab):
+    laptop, *masters = await form(lab, 3, 3, has_key=False)
+    for master in masters:  # so briefly that none counts as offline
+        await master.machine.link.block([each.machine.link.host for each in (laptop, *masters) if each is not master])
+    await asyncio.gather(*map(request_role_none, masters))
+    await lab.heal()
+    await asyncio.sleep(2 * NOTICED)
+    [last] = [each for each in masters if (await each.status())["me"]["role"] != "none"]
+    assert await etcd_members(last) == {last.name}
+    assert f"kairos role set {last.name} auto" in await kairos(laptop, "doctor")
+    await kairos(laptop, "role", "set", last.name, "auto")
+    assert "asked to leave" not in await kairos(laptop, "doctor")
+    await kairos(laptop, "get-kubeconfig")
+
+
+@pytest.mark.thorough
+def test_one_master_stays_if_all_are_given_up_at_once(runner):
+    runner.run(ask_all_at_once)
+
+
 async def lose_a_master_while_another_leaves(lab):
     laptop, first, leaving, lost = await form(lab, 3, 3, has_key=False)
     await first.stop(signal.SIGKILL)  # so that the removal begins only after etcd has noticed the loss
@@ -134,3 +154,35 @@ async def lose_a_master_while_another_leaves(lab):
 @pytest.mark.thorough
 def test_a_departure_that_etcd_refuses_ends_when_the_lost_master_is_removed(runner):
     runner.run(lose_a_master_while_another_leaves)
+
+
+async def take_back_the_role_none(lab):
+    laptop, master, worker = await form(lab, 2, 1, has_key=True)
+    assert "add --force" in await kairos(master, "uninstall", "--purge", "--yes", code=1)
+    assert "only master" in await kairos(laptop, "revoke", master.name, "--force", "--dry-run")
+    marker = worker.machine.path("/var/lib/rancher/k3s/agent/marker")
+    marker.write_text("")
+    await master.stop()
+    await asyncio.sleep(NOTICED)
+    for role in ("none", "auto"):
+        await kairos(laptop, "role", "set", worker.name, role)
+        await asyncio.sleep(5)
+    await master.start()
+    await asyncio.sleep(NOTICED)
+    await until_ready_as(worker, "worker")
+    assert marker.exists(), "Kubernetes was not erased"
+
+    await kairos(laptop, "backup", "create")
+    await asyncio.sleep(NOTICED)
+    backups = await kairos(laptop, "backup", "list", "--json")
+    await kairos(laptop, "role", "set", worker.name, "none")
+    await until_ready_as(worker, "none")
+    await asyncio.sleep(NOTICED)
+    assert not marker.exists()
+    assert await kairos(laptop, "backup", "list", "--json") == backups
+    assert "Waiting for the kubeconfig" not in await kairos(worker, "leave")
+
+
+@pytest.mark.thorough
+def test_auto_cancels_the_role_none_and_that_role_keeps_the_backups(runner):
+    runner.run(take_back_the_role_none)
