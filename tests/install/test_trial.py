@@ -105,3 +105,13 @@ def test_the_openrc_watchdog_starts_at_boot_and_does_not_depend_on_the_agent() -
     show = '\nneed() { echo "$@"; }; depend; eval "printf \'[%s]\' $command $command_args"'
     done = subprocess.run(["sh", "-c", script.content + show], capture_output=True, text=True, check=True)
     assert done.stdout == "localmount\n[/opt/a b/python][-m][watchdog][/state]"
+
+
+def test_files_of_the_user_in_a_directory_named_trial_stay(tmp_path):
+    (tmp_path / "trial").mkdir()
+    (tmp_path / "trial/notes").touch()
+    trial = Trial(tmp_path)
+    assert not trial.is_open
+    trial.begin([], {})
+    trial.close()
+    assert [path.name for path in (tmp_path / "trial").iterdir()] == ["notes"]

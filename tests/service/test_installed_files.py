@@ -89,3 +89,12 @@ def test_on_a_full_disk_a_file_is_overwritten_if_the_new_content_fits(
         with pytest.raises(EngineError, match="Is the disk full"):
             disk.write(file)
     assert (disk.read("/etc/unit"), disk.state().running) == ("old", "digest")
+
+
+def test_a_repeated_removal_keeps_the_file_that_the_first_one_restored(tmp_path: Path) -> None:
+    disk = Disk(Home(state="/state", settings="/settings"), tmp_path)
+    disk.write(File("/settings/config", "the user's"))
+    disk.converge([File("/settings/config", "ours")])
+    disk.remove_installed()
+    disk.remove_installed()
+    assert disk.read("/settings/config") == "the user's"

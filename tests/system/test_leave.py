@@ -193,3 +193,18 @@ async def test_a_first_master_that_is_lost_is_replaced_and_comes_back_as_a_worke
     await eventually(rest[0], [agent.name for agent in agents])
     members = json.loads((await rest[0].machine.run("k3s", "kubectl", "get", "--raw", "/stand-in/members")).stdout)
     assert sorted(members) == sorted(agent.name for agent in rest), "only running masters are etcd members"
+
+
+async def test_a_machine_names_a_mount_that_stays_and_leaves_when_it_is_unmounted(lab: Lab) -> None:
+    [master], _ = await formed(lab, 1, Network.new(1))
+    machine = master.machine
+    server = "/var/lib/rancher/k3s/server"
+    point = f"{server}/db/snapshots"
+    await machine.run("sh", "-c", f"mkdir -p /var/lib/nas/2019 {point} && mount --bind /var/lib/nas {point}")
+    await machine.run("kairos", "leave", "--force", "--no-wait")
+    await until([master], lambda seen: f"{point} is a mount point" in seen[0]["me"]["message"], FORMED, "the error")
+    assert [path.name for path in machine.path(server).iterdir()] == ["db"]
+    assert not machine.path("/etc/rancher/k3s/k3s.yaml").exists()
+    await machine.run("umount", point)
+    await leaves_no_trace(master)
+    assert machine.path("/var/lib/nas/2019").exists()

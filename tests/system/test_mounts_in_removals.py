@@ -106,6 +106,19 @@ async def test_a_mount_that_stays_is_named_and_the_keys_are_still_deleted(machin
     await sh(machine, f"test ! -e {points[0]}; test ! -e {points[1]}")
 
 
+async def test_a_server_that_never_answers_does_not_block_a_removal(machine):
+    volume = f"{K3S.kubelet}/pods/1/volume"
+    await sh(machine, f"{K3S.setup}; add {K3S.key}; mkdir -p {volume} {K3S.inside}")
+    hang = f"""
+import ctypes, os
+for point in {(volume, K3S.inside)}:
+    options = b"fd=%d,rootmode=40000,user_id=0,group_id=0" % os.open("/dev/fuse", os.O_RDWR)
+    assert ctypes.CDLL(None).mount(b"silent", bytes(root / point), b"fuse", 0, options) == 0
+"""
+    assert f"{K3S.inside} is a mount point" in await error_of(machine, hang + K3S.code)
+    await sh(machine, f"test ! -e {K3S.key}; test ! -e {K3S.kubelet}")
+
+
 async def test_k3s_empties_its_own_disks_and_keeps_the_files_of_others(machine):
     others = ["srv/data/2019/photo", "srv/notes", "var/lib/cni/networks/podman/10.88.0.2"]
     ours = f"srv/data/{'0' * 64}/k3s srv/agent/containerd/a var/lib/kubelet/a var/lib/cni/networks/cbr0/10.42.0.2"

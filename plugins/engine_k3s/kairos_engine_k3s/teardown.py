@@ -33,7 +33,7 @@ DATA = ("agent", "server.until-*", "server.previous", "server.previous.until-*",
 `storage`, with the pods' local volumes, is kept."""
 OWN_DISKS = (
     *("agent", "agent/containerd", "agent/containerd/io.containerd.*", "agent/kubelet"),
-    *("server", "server/cred", "server/db", "server/db/etcd", "server/tls"),
+    *("server", "server*/cred", "server*/db", "server*/db/etcd", "server*/tls"),  # a restore renames `server`
 )
 """Only k3s writes to these, so a disk that is mounted there is emptied. Snapshots or images may be on a NAS."""
 UNPACKED = ("[0-9a-f]" * 64 + "*", ".lock", "cni", "current", "previous")

@@ -81,7 +81,7 @@ class K0sPlaces:
     @property
     def inside(self) -> Path:
         """The data directory of the fake k3s that the fake k0s runs internally."""
-        return self.data / "stand-in"
+        return self.data / "run/stand-in"
 
 
 def read_config(places: K0sPlaces, options: K0sOptions) -> dict[str, Any]:

@@ -20,7 +20,7 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for name, text in (
         ("etc/k0s/k0s.yaml", "spec: {api: {address: 10.1.0.7, port: 6444}}"),
         ("var/lib/k0s/pki/ca.crt", "PEM"),
-        ("var/lib/k0s/stand-in/server/node-token", "K10f00d::server:password\n"),
+        ("var/lib/k0s/run/stand-in/server/node-token", "K10f00d::server:password\n"),
     ):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
