@@ -165,6 +165,8 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
     if durable.runs is None and (spec.automatic or is_dismissed):
         if durable.leaving:
             return replace(base, phase=Phase.LEFT, message="has left the network")
+        if spec.has_engine and view.overrides.get(view.me) is Role.WORKER:
+            return replace(base, phase=Phase.WAITING, message="has left the cluster, and joins again as a worker")
         why = "its role is set to none" if spec.has_engine else "no Kubernetes engine is installed"
         return replace(base, phase=Phase.READY, message=f"takes no role: {why}")
     if is_dismissed or not node_removal.is_out(view, base.decision, durable):
