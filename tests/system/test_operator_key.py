@@ -129,7 +129,8 @@ async def test_the_guest_of_a_revoked_machine_is_named_and_loses_its_approval_on
     await fleet.stolen.machine.power_off()
     assert "kairos vpn peer remove contractor" in await kairos(laptop, f"revoke {fleet.stolen.name} --yes --no-wait")
     await eventually(laptop, "kairos vpn peers", "contractor", is_there=False)
-    assert "is removed" in await kairos(laptop, "vpn peer remove contractor")
+    removal = await laptop.machine.run("kairos", "vpn", "peer", "remove", "contractor", env=KEY, timeout=DEADLINE)
+    assert "is removed" in removal.stderr
     # The command succeeds for as long as an approval has that name.
     assert "no WireGuard guest is named" in await kairos(laptop, "vpn peer remove contractor", 1)
 
