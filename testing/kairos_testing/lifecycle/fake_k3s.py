@@ -14,6 +14,7 @@ from kairos_testing.lifecycle.adapter import EngineAdapter, KubernetesProcess, S
 _SHARED = ("--secrets-encryption", "--service-cidr=10.99.0.0/16")
 _STARTS = "/var/log/starts"
 _DELETIONS = "/var/log/deletions"
+_DROP_IN = "/etc/rancher/k3s/config.yaml.d/cgroup-v1.yaml"  # unlike the kubelet's own files, it outlasts a removal
 
 
 class FakeK3s(EngineAdapter):
@@ -25,6 +26,9 @@ class FakeK3s(EngineAdapter):
 
     async def install(self, machine: Machine, version: str) -> None:
         _write_program(machine.path("/usr/local/bin"), version)
+        if any(machine.path("/sys/fs/cgroup").glob("*/tasks")):  # the host's cgroup v1, which 1.35 refuses by default
+            machine.path(_DROP_IN).parent.mkdir(parents=True, exist_ok=True)
+            machine.path(_DROP_IN).write_text("kubelet-arg+: [fail-cgroupv1=false]\n")
 
     def next_version(self, version: str, *, is_minor: bool) -> str:
         patch = int(version.partition("+")[0].split(".")[2])
