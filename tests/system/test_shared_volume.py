@@ -61,4 +61,4 @@ async def test_the_removal_of_its_node_does_not_restore_a_shared_volume(forks):
         assert [each.name for each in nas.iterdir()] == ["photos"]
         assert "nodeAffinity" not in (await kubectl.get("pv", "photos"))["spec"]
         [volume] = json.loads(await kairos(cluster.laptop, "volume", "list", "--json"))
-        assert (volume["node"], volume["is_stranded"]) == (master.name, False)
+        assert (volume["node"], volume["problem"]) == (master.name, None)
