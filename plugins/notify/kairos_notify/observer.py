@@ -51,8 +51,8 @@ class Observer:
             if peer in machines and machines[peer].state == "silent" and problem.is_loss:
                 # A planned restart that has overrun explains nothing any more.
                 machines[peer] = replace(machines[peer], is_in_maintenance=False)
-            elif problem.machine and peer not in machines and await self._is_still_expected(problem):
-                machines[peer] = Machine(peer=peer, name=problem.machine, state="silent", is_in_summary=False)
+            elif problem.machine and peer not in machines and (state := await self._state_of_unlisted(problem)):
+                machines[peer] = Machine(peer=peer, name=problem.machine, state=state, is_in_summary=False)
         lost = {peer for peer, each in machines.items() if each.state == "silent" and not each.is_in_maintenance}
         return View(
             me=str(host.me.peer),
@@ -96,8 +96,8 @@ class Observer:
             )
         return machines
 
-    async def _is_still_expected(self, problem: Problem) -> bool:
-        """Return True if the owner has not given up a machine that the status omits, or calls removed.
+    async def _state_of_unlisted(self, problem: Problem) -> str | None:
+        """Return the state of a machine that the status omits or calls removed. None: the owner has given it up.
 
         The cluster replaces a lost master by itself, and a master of 0.4.0 forgets a machine after a day. Neither ends
         the problem.
@@ -106,13 +106,13 @@ class Observer:
             peer = PeerId.parse(problem.peer)
             removal = await self._get("machines", problem.peer, "removal")
         except ValueError:
-            return False
-        except ControlError:  # it is revoked, or this agent has yet to learn of it
-            return self._host.is_catching_up
+            return None
+        except ControlError:  # it has left or is revoked, or this agent has yet to learn of it
+            return "unknown" if self._host.is_catching_up else None
         cluster = self._host.cluster
         was_master = cluster is not None and peer in cluster.former_masters
         is_deleted = peer in self._host.published("peers") and not was_master  # with kubectl
-        return removal["state"] == "present" and not is_deleted
+        return "silent" if removal["state"] == "present" and not is_deleted else None
 
     async def _get(self, *path: str) -> Any:
         client = ApiClient(f"unix://{self._host.api_socket}", {})

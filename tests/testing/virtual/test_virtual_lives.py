@@ -50,6 +50,7 @@ def test_a_life_keeps_the_invariants(runner, seed):
             marks=pytest.mark.thorough,
         ),
         pytest.param(1009, "lasting-partition:862 revoke:885", id="the revocation of a machine with an open problem"),
+        pytest.param(3036, "lasting-full-disk:0 revoke:0 upgrade-kairos:852", id="a restart after such a revocation"),
     ],
 )
 def test_a_life_that_once_failed_keeps_the_invariants(runner, seed, life):
