@@ -11,7 +11,7 @@ from typing import Any
 
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import Report, View
+from kairos_core.cluster.view import Phase, Report, View
 from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Role, Severity
 
 MAX_DELETED = 256
@@ -127,7 +127,9 @@ def _has_role(view: View, peer: PeerId) -> bool:
 
 
 def _is_ready_since_restore(view: View, peer: PeerId) -> bool:
-    return peer in view.claims and view.reports[peer].engine == EngineState.READY
+    report = view.reports[peer]
+    # While a machine waits for the new join token, its Kubernetes still runs in the cluster from before the restore.
+    return peer in view.claims and report.engine == EngineState.READY and report.phase != Phase.WAITING
 
 
 def _is_registering(view: View, peer: PeerId) -> bool:

@@ -20,9 +20,9 @@ WITH_NODE = ("a", "b", "c")
 WITHOUT_NODE = ("a", "b")
 
 
-def online(engine: str, role: str = "worker") -> View:
+def online(engine: str, role: str = "worker", phase: str = "") -> View:
     """Return the view while C is online, and knows of the restore."""
-    reports = {**VIEW.reports, C: Report(role=role, engine=engine)}
+    reports = {**VIEW.reports, C: Report(role=role, engine=engine, phase=phase)}
     return replace(VIEW, alive=frozenset(NODES), reports=reports, claims={C: RESTORED})
 
 
@@ -66,6 +66,7 @@ def test_a_machine_that_the_backup_lacks_does_not_count_as_deleted() -> None:
     [
         pytest.param(replace(offline(online("ready")), claims={}), set(), id="off during the restore"),
         pytest.param(online("failed"), set(), id="refused by Kubernetes"),
+        pytest.param(online("ready", phase="waiting"), set(), id="still in the cluster from before"),
         pytest.param(online("ready"), {C}, id="its own Node"),
     ],
 )
