@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import importlib
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -30,8 +31,11 @@ def self_group() -> None:
 @self_group.command("test")
 def run_self_test() -> None:
     """Check that this installation works: import every plugin, and open a TLS stream on loopback."""
+    from kairos_app.install.plugin_choice import prepare_running_tree
     from kairos_app.install.self_test import self_test
 
+    prepare_running_tree()
+    importlib.invalidate_caches()
     for line in self_test():
         click.echo(line)
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from kairos_app.install.init_system import installed_init, running_init
 from kairos_app.install.installer import Installation
+from kairos_app.install.plugin_choice import inherit_plugins
 from kairos_app.install.versions import Versions
 from kairos_core.errors import ServiceError
 
@@ -36,6 +37,8 @@ def activate(versions: Versions, source: Path, *, test: bool, restart: bool) -> 
         is_new = versions.target("current") != tree
         ours = [service for service in services() if service.runs(versions.program)]
         try:
+            if source != versions.target("previous"):  # a rollback returns to the previous plugins too
+                inherit_plugins(versions, tree)
             if is_new and test:
                 run_self_test(tree)
             versions.link()

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
 
+from kairos_app.install.bundled_plugins import OMITTED, read_names
 from kairos_app.install.versions import running_tree
 from kairos_core.config import parse_config
 from kairos_core.crypto.identity import Identity
@@ -55,6 +56,8 @@ def _import_all(tree: Path) -> int:
     for file in sorted(site.glob("kairos_*/**/*.py")):
         names.append(".".join(file.relative_to(site).with_suffix("").parts).removesuffix(".__init__"))
     names = [name for name in names if not any(part in name for part in _NOT_IMPORTED)]
+    omitted = {name.replace("-", "_") for name in read_names(tree / OMITTED)}
+    names = [name for name in names if name.partition(".")[0] not in omitted]
     for name in names:
         try:
             import_module(name)

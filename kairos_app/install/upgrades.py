@@ -42,6 +42,7 @@ class AgentVersions(Versions):
     def unpack(self, archive: Path, build: str) -> None:
         """Unpack a Kairos version from a verified archive; keep it if its self-test passes. Does not activate it."""
         from kairos_app.install.activation import run_self_test  # noqa: PLC0415
+        from kairos_app.install.plugin_choice import inherit_plugins  # noqa: PLC0415
 
         with self.locked():
             tree = self.home / build
@@ -53,6 +54,8 @@ class AgentVersions(Versions):
                         raise ServiceError(f"cannot unpack the archive in {self.home}: {done.stderr.strip()[-200:]}")
                     self.add(Path(work, "kairos"))
             try:
+                if tree == self.target("previous"):  # any other tree does this in its self-test
+                    inherit_plugins(self, tree)
                 run_self_test(tree)  # in its final place, where it finds the third-party plugins
             except (ServiceError, OSError):
                 self.prune()

@@ -1,6 +1,6 @@
 """Manages the Kairos versions that were installed from self-contained archives, and switches between them.
 
-    /opt/kairos/0.2.0-1a2b3c4d5e6f/   an unpacked archive ("tree"), named after its file BUILD; never modified
+    /opt/kairos/0.2.0-1a2b3c4d5e6f/   an unpacked archive ("tree"), named after its file BUILD; not modified in use
     /opt/kairos/current, previous     links to two of the trees, each replaced by one rename
     /opt/kairos/plugins/              third-party plugins, for all versions
 
@@ -88,7 +88,7 @@ class Versions:
             try:
                 shutil.copytree(source, partial, symlinks=True, copy_function=_link_or_copy)
                 (partial / PACKAGED).unlink(missing_ok=True)
-                _sync(self.home)
+                sync_file_system(self.home)
                 partial.rename(tree)
             finally:
                 delete_tree(partial, ignore_errors=True)
@@ -113,7 +113,7 @@ class Versions:
         if old and old != tree and not ((old / PACKAGED).exists() and (tree / PACKAGED).exists()):
             _replace_link(self.home / "previous", Path(old.name))
         _replace_link(self.home / "current", Path(tree.name))
-        _sync(self.home)
+        sync_file_system(self.home)
 
     def unlink(self) -> None:
         """Remove all symlinks to the current Kairos version, including the links to provider executables."""
@@ -159,7 +159,7 @@ def _replace_link(link: Path, target: Path) -> None:
         replace_link(link, str(target))
 
 
-def _sync(directory: Path) -> None:
+def sync_file_system(directory: Path) -> None:
     """Write one file system to disk. os.sync would also wait for unreachable network mounts. Source: syncfs(2)."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:

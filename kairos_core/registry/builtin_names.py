@@ -81,6 +81,18 @@ OWN_PLUGINS = (
 )
 """The directories in the repository's `plugins`. No index has them, so anyone could publish code under their names."""
 
+EARLY_PLUGINS: Mapping[tuple[int, int], tuple[str, ...]] = {
+    (0, 2): (
+        *("deploy", "discovery_dht", "discovery_mdns", "discovery_portmap", "discovery_relay", "engine_k0s"),
+        *("engine_k3s", "engine_kubeadm", "fleet", "names", "net_kubevip", "net_vpn", "net_wireguard", "os_provider"),
+        *("shares", "store_files", "store_sqlite", "transport_tls"),
+    ),
+    (0, 3): ("apps", "images", "volumes"),
+    (0, 4): ("failover", "notify"),
+    (0, 5): ("cluster_test",),
+}
+"""The plugins that each release added to the archive. Later releases need no row: they record what they omit."""
+
 RELAY_COMMAND = "relay"
 """The command that `kairos install --relay` installs as a service, and the distribution that provides it."""
 

@@ -20,6 +20,7 @@ from kairos_app.doctor.plugin_settings import check_plugin_settings
 from kairos_core import KairosError
 from kairos_deploy.archives import Archive, find_archive
 from kairos_deploy.bridge import Bridge
+from kairos_deploy.cluster_plugins import ClusterPlugins
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.growth import advise, count_masters, remember
@@ -71,6 +72,7 @@ class Deployment:
         self._options = options
         self._scratch = scratch
         self._archives: dict[str, Archive] = {}
+        self._cluster_plugins = ClusterPlugins()
         self._cgroups = MemoryCgroups(is_allowed=options.enable_cgroup, timeout=options.timeout)
         self._masters = Masters(machines, is_automatic=options.has_automatic_masters)
 
@@ -118,6 +120,10 @@ class Deployment:
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
             changing = [machine for machine in self._machines if self._needs_change(machine, config)]
+            if has_cluster:
+                self._cluster_plugins = ClusterPlugins.parse(
+                    await bridge.get("rollouts"), await bridge.get("inventory")
+                )
             await self._stage(changing, config, has_cluster=has_cluster)
         except KairosError:
             if is_new:  # no machine has this token, and the next run may have other hosts or options
@@ -245,7 +251,9 @@ class Deployment:
         could_split = has_cluster and config.summary.quorum and len(newcomers) >= config.summary.nodes_to_start
 
         async def stage(machine: Machine) -> None:
-            await machine.stage_kairos(self._archives[machine.facts.arch])
+            await machine.stage_kairos(self._archives[machine.facts.arch], self._cluster_plugins.omitted)
+            if self._cluster_plugins.installed and not _is_installed(machine):
+                await machine.warn_of_missing_plugins(self._cluster_plugins.installed)
             files = {"kairos.yaml": config.text}  # the agent reads the others later, because "_" sorts after "."
             files |= self._masters.files_for(machine)
             if await k3s.stage(machine):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import click
+from packaging.utils import canonicalize_name
 
 from kairos_app.cli.output import printable
 from kairos_core import KairosError
@@ -117,13 +118,23 @@ class Machine:
         """The command with which the user can run the doctor on this machine."""
         return self.ssh.shell_command(f"{self.facts.kairos} doctor", as_root=True)
 
-    async def stage_kairos(self, archive: Archive) -> None:
+    async def stage_kairos(self, archive: Archive, omitted: Collection[str] = ()) -> None:
         """Copy, verify and test Kairos in the staging directory, unless the machine already has this build."""
         await self.ssh.step("begin", archive.build)
         if archive.build not in (self.facts.get("build"), self.facts.get("staged-build")):
             self.say(f"copying Kairos {archive.build}")
             await self.ssh.upload(archive.path, f"{STAGE}/kairos.tar.gz")
-            await self.ssh.step("unpack", archive.sha256)
+            await self.ssh.step("unpack", archive.sha256, *sorted(omitted))
+
+    async def warn_of_missing_plugins(self, wanted: Collection[str]) -> None:
+        """Print a warning if the staged Kairos lacks some of these distributions."""
+        with suppress(ValueError, LookupError, TypeError, AttributeError):  # `validate` reports a broken Kairos
+            rows = json.loads(Facts(await self.ssh.step("staged_plugins")).get("plugins"))
+            if missing := set(wanted) - {canonicalize_name(row["distribution"]) for row in rows}:
+                self.say(
+                    f"warning: the masters have plugins that this machine does not get: {', '.join(sorted(missing))}. "
+                    "To add one later, from an archive that has it: kairos upgrade agent ARCHIVE --with-plugin NAME"
+                )
 
     async def can_download_k3s(self, version: str, url: str) -> bool:
         return Facts(await self.ssh.step("check_k3s_download", version, url)).has("download")

@@ -259,15 +259,19 @@ verify() {
     fi
 }
 
-# unpack SHA256
+# unpack SHA256 [OMITTED_PLUGIN...]: the self-test omits the plugins; see kairos_app.install.plugin_choice.
 unpack() {
     verify "$STAGE/kairos.tar.gz" "$1"
     mkdir "$STAGE/unpacking"
     tar -xzof "$STAGE/kairos.tar.gz" -C "$STAGE/unpacking"
     rm "$STAGE/kairos.tar.gz"
+    shift
+    printf '%s\n' "$@" >>"$STAGE/unpacking/kairos/OMITTED"
     "$STAGE/unpacking/kairos/bin/kairos" self test >/dev/null || fail "Kairos does not run on this machine."
     mv "$STAGE/unpacking/kairos" "$STAGE/kairos"
 }
+
+staged_plugins() { say plugins "$(staged_kairos plugins list --json | tr -d '\n')"; }
 
 # Exports the proxy and the mirror of the agent's environment file, if there is one.
 use_agent_environment() {

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kairos_app.install.bundled_plugins import distribution_name
+from kairos_core.registry.registry import GROUP
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_sdk.blobs.store import Blob
@@ -24,6 +26,8 @@ _MACHINES = {62: "x86_64", 183: "aarch64"}
 """The names that uname(2) gives to the values of `e_machine` in an ELF header. Source: elf(5)."""
 
 _BUILD = re.compile(r"\d[\w.+-]{0,79}", re.ASCII)
+_ENTRY_POINTS = re.compile(r"kairos/lib/python3/[^/]+/([\w.+!-]+\.dist-info)/entry_points\.txt", re.ASCII)
+_MAX_ENTRY_POINTS = 1 << 20
 _BLOCK = 4096
 
 LIMITS = TarLimits(size=2 << 30, entries=100_000)
@@ -38,6 +42,7 @@ class Archive:
     arch: str
     build: str
     unpacked: int
+    plugins: frozenset[str] = frozenset()  # the distributions; an order does not have them
 
     def to_json(self) -> dict[str, Any]:
         """Return the archive's hash, sizes and build name as JSON. The CPU architecture is not included."""
@@ -72,6 +77,7 @@ def read_archive(path: Path, checksums: Collection[str]) -> Archive:
         raise FleetError(f"{path} is damaged: its SHA-256 is {digest}, expected {' or '.join(expected)}. Get it again")
     heads = dict.fromkeys(("kairos/BUILD", "kairos/libexec/python"), b"")
     unpacked = 0
+    plugins = set()
     try:
         with gzip.open(path) as file, open_tar(file, LIMITS) as archive:
             for entry in archive:
@@ -79,13 +85,24 @@ def read_archive(path: Path, checksums: Collection[str]) -> Archive:
                 name = entry.name.rstrip("0123456789.")  # the version of Python
                 if name in heads and entry.isfile() and (content := archive.extractfile(entry)):
                     heads[name] = content.read(100)
+                elif plugin := _plugin_of(archive, entry):
+                    plugins.add(plugin)
     except (OSError, EOFError, tarfile.TarError, zlib.error):
         heads = dict.fromkeys(heads, b"")
     build = heads["kairos/BUILD"].decode(errors="replace").strip()
     arch = _MACHINES.get(int.from_bytes(heads["kairos/libexec/python"][18:20], "little"))
     if arch is None or not _BUILD.fullmatch(build):
         raise FleetError(f"{path} is not an archive of Kairos. Expected a file kairos-VERSION-linux-ARCH.tar.gz")
-    return Archive(blob=Blob(digest, size), arch=arch, build=build, unpacked=unpacked)
+    return Archive(blob=Blob(digest, size), arch=arch, build=build, unpacked=unpacked, plugins=frozenset(plugins))
+
+
+def _plugin_of(archive: tarfile.TarFile, entry: tarfile.TarInfo) -> str | None:
+    """Return a distribution's name if this entry declares it to be a plugin."""
+    found = _ENTRY_POINTS.fullmatch(entry.name)
+    if not found or not entry.isfile() or not (content := archive.extractfile(entry)):
+        return None
+    name = distribution_name(found[1])
+    return name if name != "kairos-core" and f"[{GROUP}]".encode() in content.read(_MAX_ENTRY_POINTS) else None
 
 
 def _listed_checksums(path: Path) -> list[str]:

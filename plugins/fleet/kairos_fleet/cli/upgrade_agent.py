@@ -15,6 +15,7 @@ from kairos_app.cli.options import api_option
 from kairos_core import PeerId
 from kairos_fleet.agent.action import ADVICE
 from kairos_fleet.agent.archive import KIND, Archive, read_archive, release_of
+from kairos_fleet.agent.plugin_changes import PluginChanges, find_plugins
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
@@ -34,6 +35,8 @@ _TOO_OLD = "is too old for this command, or still starting. Upgrade it on that m
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     help="The SSH public key with which SHA256SUMS must be signed.",
 )
+@click.option("--with-plugin", "added", multiple=True, metavar="NAME", help="Add a plugin that the machines omit.")
+@click.option("--without-plugin", "without", multiple=True, metavar="NAME", help="Drop a plugin from the machines.")
 @rollout_options
 @api_option
 def agent(
@@ -43,7 +46,7 @@ def agent(
 
     Name one kairos-VERSION-linux-ARCH.tar.gz for each architecture, as a file or a URL. One worker goes first. A
     machine whose new agent does not work returns to its previous version, and the rollout halts. Kubernetes keeps
-    running.
+    running, and each machine keeps its choice of plugins.
     """
     if sha256 and release_key:
         raise click.UsageError("give either --sha256 or --release-key.")
@@ -53,6 +56,8 @@ def agent(
         raise FleetError("the archives must have the same version, and a different architecture each")
     refuse_ambiguous_wait("file", lambda word: Path(word).exists())
     client = RolloutClient(ApiClient(api))
+    paths, choice = _with_choice(client, paths, options.pop("added", ()), options.pop("without", ()))
+    archives = {each.arch: each for each in paths}
     changes = _changes(client, archives)
     if not changes:
         click.echo("No machine would change.")
@@ -69,11 +74,25 @@ def agent(
         machines=list(changes),
         target={"archives": {each.arch: each.to_json() for each in needed}},
         previous={"leave": [each.build for each in needed]},
-        details=steps,
+        details=[*steps, *choice],
         upload=upload,
         canary=True,
     )
     client.start(proposal, Options(**options))
+
+
+def _with_choice(
+    client: RolloutClient, paths: Mapping[Archive, Path], added: tuple[str, ...], dropped: tuple[str, ...]
+) -> tuple[dict[Archive, Path], list[str]]:
+    """Return archives that add and drop these plugins, and the lines for the plan. Raises FleetError."""
+    inventories = client.api.get("inventory").values()
+    offered = {name for each in paths for name in each.plugins}
+    changes = PluginChanges(
+        added=find_plugins(added, offered, inventories), dropped=find_plugins(dropped, offered, inventories)
+    )
+    scratch = Path(click.get_current_context().with_resource(tempfile.TemporaryDirectory()))
+    copies = dict(changes.write(archive, path, scratch) for archive, path in paths.items())
+    return copies, list(changes.describe(offered, inventories))
 
 
 def _verified(source: str, sha256: tuple[str, ...], key: Path | None) -> tuple[Archive, Path]:

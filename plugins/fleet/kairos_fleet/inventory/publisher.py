@@ -9,12 +9,14 @@ import asyncio
 import os
 import platform
 import random
+import re
 import shutil
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from kairos_app.install.bundled_plugins import describe_plugins
 from kairos_app.install.upgrades import describe_installation
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__, safe_name
 from kairos_fleet.inventory.certificate_expiry import read_expiry
@@ -40,6 +42,9 @@ LONGEST_START = 30.0
 
 FIRST_RETRY = 10.0
 """Seconds until a version that could not be read, as on a stalled machine, is read again. Each failure doubles it."""
+
+MAX_PLUGINS = 200
+"""Names that are read from each of a peer's lists of plugins."""
 
 
 class Inventory:
@@ -156,6 +161,7 @@ class Inventory:
             "accepts": list(self._accepts),
             "os": _system_name(),
             **dict(zip(("install", "build"), describe_installation(), strict=True)),
+            **dict(zip(("plugins", "omitted_plugins"), describe_plugins(), strict=True)),
             "kernel": platform.release(),
             "arch": platform.machine(),
             "cpus": os.cpu_count(),
@@ -185,9 +191,16 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
         certificates=expiry,
         expected_kubernetes=clean(entry.get("expected_kubernetes"), 40),
         needs_reboot=needs_reboot,
+        plugins=_plugin_names(entry.get("plugins")),
+        omitted_plugins=_plugin_names(entry.get("omitted_plugins")),
         details=details,
         **texts,
     )
+
+
+def _plugin_names(value: object) -> tuple[str, ...]:
+    names = value[:MAX_PLUGINS] if isinstance(value, list) else []
+    return tuple(name for name in names if isinstance(name, str) and re.fullmatch(r"[a-z0-9][a-z0-9-]{0,99}", name))
 
 
 def _details(entry: Mapping[str, Any]) -> dict[str, str | int]:

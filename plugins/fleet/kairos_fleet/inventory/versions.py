@@ -47,6 +47,8 @@ class Machine:
     minor_upgrade_problem: str = field(default="", kw_only=True)
     expected_kubernetes: str = field(default="", kw_only=True)
     needs_reboot: bool = field(default=False, kw_only=True)
+    plugins: tuple[str, ...] = field(default=(), kw_only=True)
+    omitted_plugins: tuple[str, ...] = field(default=(), kw_only=True)
     details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)
 
 

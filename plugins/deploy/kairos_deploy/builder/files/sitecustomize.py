@@ -36,4 +36,5 @@ def _compile_once() -> None:
 
 _compile_once()
 sys.path.append(f"{sys.prefix}/lib/python3/dist-packages")
+sys.path.append(f"{sys.prefix}/lib/python3/kept")  # see kairos_app.install.bundled_plugins
 _add_plugins()

@@ -1,0 +1,78 @@
+"""Reads which plugins an unpacked archive ("tree") has, and which ones it omits.
+
+    lib/python3/dist-packages/   the archive's packages
+    lib/python3/omitted/         the `.dist-info` of the archive's omitted plugins. Python does not find them there
+    lib/python3/kept/            third-party plugins of the version before, with their libraries
+    OMITTED                      the plugins that the next version must omit too, one on each line
+    WITH, WITHOUT                the plugins that the user has asked to add or to drop, one on each line
+
+A plugin is named by its normalized distribution, such as kairos-net-vpn.
+"""
+
+from __future__ import annotations
+
+import re
+from importlib.metadata import PathDistribution
+from pathlib import Path
+
+from kairos_app.install.versions import build_of, running_tree
+from kairos_core.registry.builtin_names import EARLY_PLUGINS, OWN_PLUGINS
+from kairos_core.registry.loader import GROUP, plain
+
+__all__ = ["OFFICIAL", "WITH", "WITHOUT", "describe_plugins", "distribution_name"]
+
+PACKAGES = "lib/python3/dist-packages"
+OMITTED_PACKAGES = "lib/python3/omitted"
+KEPT_PACKAGES = "lib/python3/kept"
+OMITTED = "OMITTED"
+
+WITH = "WITH"
+"""The file of an archive that lists plugins to install although the machine has omitted them."""
+
+WITHOUT = "WITHOUT"
+"""The file of an archive that lists plugins to drop although the machine has them."""
+
+OFFICIAL = frozenset(plain(f"kairos-{name}") for name in OWN_PLUGINS)
+"""The distributions of Kairos' own plugins."""
+
+
+def describe_plugins() -> tuple[list[str], list[str]]:
+    """Return the plugins of the running archive, and those that it omits. Both are empty without an archive."""
+    tree = running_tree()
+    if tree is None:
+        return [], []
+    return sorted(bundled_plugins(tree)), sorted(read_names(tree / OMITTED))
+
+
+def distribution_name(dist_info: str) -> str:
+    """Return the normalized distribution for the name of a `.dist-info` directory."""
+    return plain(dist_info.partition("-")[0])
+
+
+def distributions_in(*directories: Path) -> dict[str, Path]:
+    """Return the `.dist-info` of each distribution in these directories."""
+    return {distribution_name(info.name): info for each in directories for info in each.glob("*.dist-info")}
+
+
+def plugins_in(*directories: Path) -> dict[str, Path]:
+    """Return the `.dist-info` of each plugin in these directories."""
+    found = distributions_in(*directories)
+    found.pop("kairos-core", None)
+    return {name: info for name, info in found.items() if GROUP in PathDistribution(info).entry_points.groups}
+
+
+def bundled_plugins(tree: Path) -> dict[str, Path]:
+    """Return the `.dist-info` of each plugin that Kairos loads from a tree."""
+    return plugins_in(tree / PACKAGES, tree / KEPT_PACKAGES)
+
+
+def omitted_plugins(tree: Path) -> set[str]:
+    """Return the plugins that a tree lacks by choice, and not because they are newer than the tree."""
+    release = tuple(map(int, re.findall(r"\d+", build_of(tree))[:2]))
+    existing = {plain(f"kairos-{name}") for first, names in EARLY_PLUGINS.items() if first <= release for name in names}
+    return (existing | read_names(tree / OMITTED)) - bundled_plugins(tree).keys()
+
+
+def read_names(file: Path) -> set[str]:
+    """Return the names in OMITTED, WITH or WITHOUT. A missing file has none."""
+    return set(file.read_text().split()) if file.exists() else set()
