@@ -9,6 +9,8 @@ import click
 from click.shell_completion import ShellComplete, get_completion_class
 
 from kairos_app.cli import kairos
+from kairos_app.cli.plugin_commands import find_plugin_command, plugin_command_names
+from kairos_app.install.added_plugins import is_official
 from kairos_app.install.versions import COMPLETIONS, MAN_PAGE
 from kairos_core.version import __version__
 
@@ -45,8 +47,19 @@ def _section(context: click.Context) -> Iterator[str]:
         yield from _paragraphs(command.epilog)
     if isinstance(command, click.Group):
         for name in command.list_commands(context):
+            if _is_third_party(context, name):
+                continue
             if (child := command.get_command(context, name)) and not child.hidden:
                 yield from _section(click.Context(child, info_name=name, parent=context))
+
+
+def _is_third_party(parent: click.Context, name: str) -> bool:
+    """Return True for a command that a release does not have, although this installation does."""
+    group = parent.command_path.split()[1:]
+    if name not in plugin_command_names(".".join(group)):
+        return False
+    offer = find_plugin_command(".".join([*group, name]))
+    return offer is None or not is_official(offer.distribution)
 
 
 def _paragraphs(text: str) -> Iterator[str]:

@@ -4,7 +4,8 @@ A plugin declares a command in the entry point group `kairos.commands`, as `"NAM
 The optional SECTION is a key of `command_table.SECTIONS`; `[SECTION, linux]` marks a command that needs Linux, and
 `[SECTION, everyday]` one that `kairos --help` lists. The module implements `register_commands`, and is imported only
 when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos
-doctor` check other machines. `init.from` returns the cluster's file for `kairos init --from`.
+doctor` check other machines. `init.from` returns the cluster's file for `kairos init --from`, and
+`build-archive.for-upgrade` the archive for `kairos upgrade agent`.
 
 A plugin without commands repeats its entry point in the group `kairos.without_commands`. A plugin that is in neither
 group is imported to find out.
@@ -24,11 +25,13 @@ from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import PluginError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from kairos_core.interfaces.loss import LossHandler
     from kairos_core.registry.providers import Provider
     from kairos_sdk.offsite.destination import Destination
 
-__all__ = ["fetch_cluster_file", "plugin_command_names", "run_after_loss"]
+__all__ = ["archive_for_upgrade", "fetch_cluster_file", "plugin_command_names", "run_after_loss"]
 
 
 def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:
@@ -106,6 +109,21 @@ def fetch_cluster_file(  # noqa: PLR0913 - the options of the command
         raise PluginError("--from needs the plugin fleet. Run: kairos plugins install --official fleet")
     options = {"name": name, "endpoint": endpoint, "region": region, "ca": ca, "same_network": same_network}
     return str(click.get_current_context().invoke(offer.create(), destination=destination, **options))
+
+
+def archive_for_upgrade(machine: str, given: Path | None, without: tuple[str, ...]) -> tuple[Path, list[str]]:
+    """Return an archive with this computer's third-party plugins, and a line about each. Raises KairosError.
+
+    `machine` is an architecture as uname(2) names it. Unless an archive is `given`, one is built.
+    """
+    if offer := find_plugin_command("build-archive.for-upgrade"):
+        path, lines = click.get_current_context().invoke(offer.create(), machine=machine, given=given, without=without)
+        return path, lines
+    if given is None:
+        raise PluginError(
+            "name an archive, or let the plugin deploy build one: kairos plugins install --official deploy"
+        )
+    return given, []
 
 
 def run_after_loss(api: str | None, *, yes: bool, destination: Destination | None = None) -> None:

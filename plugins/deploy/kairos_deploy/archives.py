@@ -53,8 +53,8 @@ async def find_archive(arch: str, release: Release | Path | None, scratch: Path)
     elif _runs_from_archive(arch):
         path = await asyncio.to_thread(_repack, Path(sys.prefix), arch, scratch)
     else:
-        path = Path((await run_kairos("build-archive", arch)).stdout.strip())
-    return await asyncio.to_thread(_describe, path)
+        path = Path((await run_kairos("build-archive", "--official", arch)).stdout.splitlines()[-1])
+    return await asyncio.to_thread(describe_archive, path)
 
 
 def _runs_from_archive(arch: str) -> bool:
@@ -97,7 +97,8 @@ def _repack(tree: Path, arch: str, scratch: Path) -> Path:
     return path
 
 
-def _describe(path: Path) -> Archive:
+def describe_archive(path: Path) -> Archive:
+    """Read the build of an archive. Raises DeployError."""
     try:
         with gzip.open(path) as file, open_tar(file, LIMITS) as archive:
             entry = next(entry for entry in archive if entry.name == "kairos/BUILD" and entry.isfile())

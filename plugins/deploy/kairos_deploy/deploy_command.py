@@ -14,6 +14,7 @@ import click
 from kairos_app.cli.examples import examples
 from kairos_app.cli.progress import WholeSeconds, yes_option
 from kairos_core import ConfigError
+from kairos_deploy.build_command import without_option
 from kairos_deploy.config_file import default_path
 from kairos_deploy.deployment import Deployment, Options
 from kairos_deploy.machine import Machine
@@ -66,6 +67,7 @@ _EXAMPLES = examples(
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     help="The SSH public key with which the SHA256SUMS of --release must be signed.",
 )
+@without_option
 @click.option("--bring-k3s", is_flag=True, help="Copy k3s and its images even to machines that can download them.")
 @click.option("--update", is_flag=True, help="Also replace the file and Kairos on installed machines, one at a time.")
 @yes_option("Let a blank machine replace its offline namesake, and do not ask for the number of masters.")
@@ -99,7 +101,7 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
             f"{default_path()}"
         )
     release = _checked_release(given.pop("release"), given.pop("release_key"))
-    names = ("bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall", "enable_cgroup")
+    names = ("bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall", "enable_cgroup", "without")
     own = {name: given.pop(name) for name in names}
     if given["masters"] == AUTO:
         given["masters"] = None

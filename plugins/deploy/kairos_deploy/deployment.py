@@ -18,13 +18,13 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.plugin_commands import plugin_command_names
 from kairos_app.doctor.plugin_settings import check_plugin_settings
 from kairos_core import KairosError
-from kairos_deploy.archives import Archive, find_archive
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.cluster_plugins import ClusterPlugins
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.growth import advise, count_masters, remember
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
+from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.kubectl_access import set_up_kubectl, wait_for_bridge
 from kairos_deploy.machine import K3S_SOURCE, Machine, on_each, raise_for
 from kairos_deploy.masters import Masters, print_lines
@@ -34,6 +34,7 @@ from kairos_deploy.preflight import NOT_INSTALLED, UNCHANGED, check_machines, ex
 from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.restic_supply import bring_restic
+from kairos_deploy.shipping.plugins import distribution_names
 from kairos_sdk.host.releases import Release
 
 SEARCH_TIME = 8.0
@@ -62,6 +63,7 @@ class Options:
     open_firewall: bool = False
     enable_cgroup: bool = False
     has_automatic_masters: bool = False
+    without: tuple[str, ...] = ()
 
 
 class Deployment:
@@ -70,8 +72,7 @@ class Deployment:
     def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
         self._machines = machines
         self._options = options
-        self._scratch = scratch
-        self._archives: dict[str, Archive] = {}
+        self._kairos = KairosSupply(options.release, distribution_names(options.without), scratch)
         self._cluster_plugins = ClusterPlugins()
         self._cgroups = MemoryCgroups(is_allowed=options.enable_cgroup, timeout=options.timeout)
         self._masters = Masters(machines, is_automatic=options.has_automatic_masters)
@@ -178,9 +179,8 @@ class Deployment:
     async def _find_archives(self) -> None:
         needing = [machine for machine in self._machines if self._options.update or not _is_installed(machine)]
         for arch in sorted({machine.facts.arch for machine in needing}):
-            click.echo(f"Preparing Kairos for {arch}.")
             try:
-                self._archives[arch] = await find_archive(arch, self._options.release, self._scratch)
+                await self._kairos.prepare(arch)
             except DeployError as error:
                 raise_for({machine: error for machine in needing if machine.facts.arch == arch}, UNCHANGED)
 
@@ -239,7 +239,7 @@ class Deployment:
             return True
         differs = machine.facts.files.get(CONFIG) != config.text
         if self._options.update:
-            return differs or machine.facts.get("build") != self._archives[machine.facts.arch].build
+            return differs or machine.facts.get("build") != self._kairos.build_for(machine)
         hint = "; its file differs, and --update replaces it" if differs else ""
         machine.say(f"already installed{hint}")
         return False
@@ -251,7 +251,7 @@ class Deployment:
         could_split = has_cluster and config.summary.quorum and len(newcomers) >= config.summary.nodes_to_start
 
         async def stage(machine: Machine) -> None:
-            await machine.stage_kairos(self._archives[machine.facts.arch], self._cluster_plugins.omitted)
+            await self._kairos.stage(machine, self._cluster_plugins.omitted)
             if self._cluster_plugins.installed and not _is_installed(machine):
                 await machine.warn_of_missing_plugins(self._cluster_plugins.installed)
             files = {"kairos.yaml": config.text}  # the agent reads the others later, because "_" sorts after "."

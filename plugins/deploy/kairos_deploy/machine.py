@@ -16,7 +16,7 @@ from kairos_app.cli.output import printable
 from kairos_core import KairosError
 from kairos_deploy.archives import Archive, sha256_of
 from kairos_deploy.facts import Facts
-from kairos_deploy.processes import DeployError
+from kairos_deploy.processes import DeployError, Output
 from kairos_deploy.ssh import Connection
 
 STAGE = "/opt/kairos/.deploy"
@@ -27,6 +27,18 @@ PARALLEL = 16
 
 STATUS_TIMEOUT = 60.0
 MAX_LINE = 1000
+
+
+class SelfTestError(DeployError):
+    """The copied Kairos fails its self-test. `distributions` has those whose plugins cannot be loaded."""
+
+    def __init__(self, report: Facts) -> None:
+        self.reason = Output(1, "", "\n".join(report.all("self-test-error"))).reason
+        self.distributions: list[str] = []
+        with suppress(ValueError, LookupError, TypeError, RecursionError):
+            rows = json.loads(report.get("plugins"))
+            self.distributions = [str(row["distribution"]) for row in rows if row["state"] == "failed"]
+        super().__init__(f"{self.reason} Kairos does not run on this machine.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,11 +132,13 @@ class Machine:
 
     async def stage_kairos(self, archive: Archive, omitted: Collection[str] = ()) -> None:
         """Copy, verify and test Kairos in the staging directory, unless the machine already has this build."""
-        await self.ssh.step("begin", archive.build)
-        if archive.build not in (self.facts.get("build"), self.facts.get("staged-build")):
+        is_staged = Facts(await self.ssh.step("begin", archive.build)).has("staged")
+        if not is_staged and archive.build != self.facts.get("build"):
             self.say(f"copying Kairos {archive.build}")
             await self.ssh.upload(archive.path, f"{STAGE}/kairos.tar.gz")
-            await self.ssh.step("unpack", archive.sha256, *sorted(omitted))
+            report = Facts(await self.ssh.step("unpack", archive.sha256, *sorted(omitted)))
+            if report.has("failed-self-test"):
+                raise SelfTestError(report)
 
     async def warn_of_missing_plugins(self, wanted: Collection[str]) -> None:
         """Print a warning if the staged Kairos lacks some of these distributions."""

@@ -115,7 +115,6 @@ inspect_kairos() {
     if [ -e "$STAGE/installing" ]; then say has unfinished; fi
     if [ -d "$ROOT/k3s" ]; then say has brought-k3s; fi
     say build "$(cat "$ROOT/current/BUILD" 2>/dev/null)"
-    say staged-build "$(cat "$STAGE/kairos/BUILD" 2>/dev/null)"
     for file in /var/lib/kairos/election-*.json; do
         if [ -f "$file" ]; then say election "${file##*/election-}"; fi
     done
@@ -245,7 +244,7 @@ read_clock() {
 begin() {
     mkdir -p "$ROOT"
     (umask 077 && mkdir -p "$STAGE")
-    if [ "$(cat "$STAGE/kairos/BUILD" 2>/dev/null)" != "$1" ]; then delete_trees "$STAGE/kairos"; fi
+    if [ "$(cat "$STAGE/kairos/BUILD" 2>/dev/null)" = "$1" ]; then say has staged; else delete_trees "$STAGE/kairos"; fi
     delete_trees "$STAGE/config" "$STAGE/unpacking" "$STAGE/k3s"
     mkdir "$STAGE/config"
 }
@@ -267,8 +266,14 @@ unpack() {
     rm "$STAGE/kairos.tar.gz"
     shift
     printf '%s\n' "$@" >>"$STAGE/unpacking/kairos/OMITTED"
-    "$STAGE/unpacking/kairos/bin/kairos" self test >/dev/null || fail "Kairos does not run on this machine."
-    mv "$STAGE/unpacking/kairos" "$STAGE/kairos"
+    program=$STAGE/unpacking/kairos/bin/kairos
+    if errors=$("$program" self test 2>&1 >/dev/null); then
+        mv "$STAGE/unpacking/kairos" "$STAGE/kairos"
+    else
+        say has failed-self-test
+        printf '%s\n' "$errors" | while read -r line; do say self-test-error "$line"; done
+        say plugins "$("$program" plugins list --json | tr -d '\n')"
+    fi
 }
 
 staged_plugins() { say plugins "$(staged_kairos plugins list --json | tr -d '\n')"; }

@@ -1,4 +1,4 @@
-"""Builds the self-contained archive: the cached runtime, followed by this installation's Kairos and plugins."""
+"""Builds the self-contained archive: the cached runtime, followed by this installation's Kairos and own plugins."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from kairos_app.cli.manual import manuals
+from kairos_app.install.added_plugins import is_official
 from kairos_core.version import __version__, commit
 from kairos_deploy.archives import archive_name, sha256_of
 from kairos_deploy.builder.bytecode import CAN_COMPILE, with_bytecode
@@ -45,8 +46,8 @@ def build_archive(arch: str) -> Path:
 
 def _distributions() -> list[Distribution]:
     """Return the core and the plugins of its release that are installed here."""
-    ours = (each for each in distributions() if each.version == __version__ and each.name.startswith("kairos-"))
-    return list({each.name: each for each in ours if each.name != "kairos-testing"}.values())
+    ours = (each for each in distributions() if each.version == __version__ and is_official(each.name))
+    return list({each.name: each for each in ours}.values())
 
 
 def _kairos_files(found: Sequence[Distribution]) -> Iterator[tuple[str, bytes]]:

@@ -39,8 +39,9 @@ def pinned(requirements: Iterable[str], arch: str) -> dict[str, str]:
     return {name: tested.get(name, wanted) for name, wanted in _on_a_node(requirements, arch)}
 
 
-def _on_a_node(requirements: Iterable[str], arch: str) -> Iterator[tuple[str, str]]:
-    node = {
+def node_environment(arch: str) -> dict[str, str]:
+    """Return the values of the environment markers (PEP 508) on a node."""
+    return {
         "os_name": "posix",
         "sys_platform": "linux",
         "platform_system": "Linux",
@@ -51,6 +52,17 @@ def _on_a_node(requirements: Iterable[str], arch: str) -> Iterator[tuple[str, st
         "python_version": PYTHON_VERSION,
         "python_full_version": f"{PYTHON_VERSION}.99",
     }
+
+
+def platforms(arch: str) -> list[str]:
+    """Return the platform tags of the wheels that run on a node, the newest first."""
+    newest = int(GLIBC.partition(".")[2])
+    systems = [*(f"manylinux_2_{minor}" for minor in range(newest, 16, -1)), "manylinux2014"]
+    return [f"{system}_{MACHINES[arch]}" for system in systems]
+
+
+def _on_a_node(requirements: Iterable[str], arch: str) -> Iterator[tuple[str, str]]:
+    node = node_environment(arch)
     for requirement in map(Requirement, requirements):
         name = canonicalize_name(requirement.name)
         if not requirement.marker or requirement.marker.evaluate(node):
@@ -64,7 +76,7 @@ def download_wheels(requirements: Iterable[str], arch: str, directory: Path) -> 
     """
     done: dict[str, str] = {}
     while missing := {name: pin for name, pin in pinned(requirements, arch).items() if name not in done}:
-        _download(missing.values(), arch, directory)
+        download(missing.values(), arch, directory)
         done |= missing
         found = map(metadata, directory.glob("*.whl"))
         requirements = [requirement for each in found for requirement in each.get_all("Requires-Dist", ())]
@@ -78,9 +90,8 @@ def metadata(wheel: Path) -> Message:
         return message_from_string(members.read(name).decode())
 
 
-def _download(pins: Iterable[str], arch: str, directory: Path) -> None:
-    newest = int(GLIBC.partition(".")[2])
-    platforms = [*(f"manylinux_2_{minor}" for minor in range(newest, 16, -1)), "manylinux2014"]
+def download(pins: Iterable[str], arch: str, directory: Path) -> None:
+    """Download the wheels of these requirements, without their dependencies. Raises DeployError."""
     environment = {**os.environ, "PIP_CONSTRAINT": os.devnull}  # the user's own constraints might conflict
     for ours, theirs in (("PIP_CERT", "SSL_CERT_FILE"), ("PIP_INDEX_URL", "UV_DEFAULT_INDEX")):
         if value := os.environ.get(theirs):
@@ -90,7 +101,7 @@ def _download(pins: Iterable[str], arch: str, directory: Path) -> None:
     command = [
         *(sys.executable, "-P", *pip, "download", "--quiet", "--disable-pip-version-check", "--no-input"),
         *("--no-deps", "--only-binary=:all:", "--implementation=cp", f"--python-version={PYTHON_VERSION}"),
-        *(f"--platform={each}_{MACHINES[arch]}" for each in platforms),
+        *(f"--platform={each}" for each in platforms(arch)),
         *(f"--dest={directory}", *pins),
     ]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, errors="replace", check=False)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -12,10 +12,12 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
+from kairos_app.cli.plugin_commands import archive_for_upgrade
+from kairos_app.install.added_plugins import added_plugins
 from kairos_core import PeerId
 from kairos_fleet.agent.action import ADVICE
 from kairos_fleet.agent.archive import KIND, Archive, read_archive, release_of
-from kairos_fleet.agent.plugin_changes import PluginChanges, find_plugins
+from kairos_fleet.agent.plugin_changes import PluginChanges, find_plugins, reported
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
@@ -27,7 +29,7 @@ _TOO_OLD = "is too old for this command, or still starting. Upgrade it on that m
 
 
 @click.command(cls=RolloutCommand)
-@click.argument("files", nargs=-1, required=True, metavar="ARCHIVE...")
+@click.argument("files", nargs=-1, metavar="[ARCHIVE]...")
 @click.option("--sha256", multiple=True, metavar="HEX", help="An archive's checksum.  [default: from SHA256SUMS]")
 @click.option(
     "--release-key",
@@ -44,12 +46,16 @@ def agent(
 ) -> None:
     """Upgrade Kairos on all machines, in turns.
 
-    Name one kairos-VERSION-linux-ARCH.tar.gz for each architecture, as a file or a URL. One worker goes first. A
-    machine whose new agent does not work returns to its previous version, and the rollout halts. Kubernetes keeps
-    running, and each machine keeps its choice of plugins.
+    Name one kairos-VERSION-linux-ARCH.tar.gz for each architecture, as a file or a URL. Without an archive, the
+    machines get this computer's Kairos. In both cases, they also get this computer's third-party plugins.
+
+    One worker goes first. A machine whose new agent does not work returns to its previous version, and the rollout
+    halts. Kubernetes keeps running, and each machine keeps its choice of plugins.
     """
     if sha256 and release_key:
         raise click.UsageError("give either --sha256 or --release-key.")
+    if (sha256 or release_key) and not files:
+        raise click.UsageError("--sha256 and --release-key need an ARCHIVE.")
     paths = dict(_verified(file, sha256, release_key) for file in files)
     archives = {each.arch: each for each in paths}
     if len(archives) < len(paths) or len({release_of(each.build) for each in paths}) > 1:
@@ -86,13 +92,36 @@ def _with_choice(
 ) -> tuple[dict[Archive, Path], list[str]]:
     """Return archives that add and drop these plugins, and the lines for the plan. Raises FleetError."""
     inventories = client.api.get("inventory").values()
-    offered = {name for each in paths for name in each.plugins}
+    known = {name for each in paths for name in each.plugins} | {each.name for each in added_plugins()}
     changes = PluginChanges(
-        added=find_plugins(added, offered, inventories), dropped=find_plugins(dropped, offered, inventories)
+        added=find_plugins(added, known, inventories), dropped=find_plugins(dropped, known, inventories)
     )
+    paths, brought = _with_local_plugins(paths, changes, inventories)
+    offered = {name for each in paths for name in each.plugins}
     scratch = Path(click.get_current_context().with_resource(tempfile.TemporaryDirectory()))
     copies = dict(changes.write(archive, path, scratch) for archive, path in paths.items())
-    return copies, list(changes.describe(offered, inventories))
+    return copies, [*brought, *changes.describe(offered, inventories)]
+
+
+def _with_local_plugins(
+    given: Mapping[Archive, Path], changes: PluginChanges, inventories: Collection[Mapping[str, Any]]
+) -> tuple[dict[Archive, Path], list[str]]:
+    """Return archives with this computer's third-party plugins, and the lines for the plan. Raises KairosError.
+
+    If no archive is given, one is built for each architecture of the machines.
+    """
+    upgradable = [each for each in inventories if each.get("install") == "archive"]
+    omitted = reported(upgradable, "omitted_plugins") - reported(upgradable, "plugins")
+    without = tuple(sorted(changes.dropped | (omitted - changes.added)))
+    originals = {archive.arch: path for archive, path in given.items()}
+    described = {path: archive for archive, path in given.items()}
+    paths = {}
+    lines: list[str] = []
+    for arch in originals or sorted({each["arch"] for each in upgradable}):
+        path, plan = archive_for_upgrade(arch, originals.get(arch), without)
+        paths[described.get(path) or read_archive(path, ())] = path
+        lines += [line for line in plan if line not in lines]
+    return paths, lines
 
 
 def _verified(source: str, sha256: tuple[str, ...], key: Path | None) -> tuple[Archive, Path]:

@@ -29,9 +29,10 @@ def _compile_once() -> None:
         import py_compile  # noqa: PLC0415
 
         mode = py_compile.PycInvalidationMode.UNCHECKED_HASH
-        if compileall.compile_dir(f"{sys.prefix}/lib", quiet=2, force=True, invalidation_mode=mode):
-            with contextlib.suppress(FileNotFoundError):  # another process was faster
-                os.unlink(marker)
+        # A failure is no reason to try at each start: a plugin's library may have a file for another Python.
+        compileall.compile_dir(f"{sys.prefix}/lib", quiet=2, force=True, invalidation_mode=mode)
+        with contextlib.suppress(FileNotFoundError):  # another process was faster
+            os.unlink(marker)
 
 
 _compile_once()

@@ -1,0 +1,72 @@
+"""Brings Kairos to the machines, with those third-party plugins of this computer that run there."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from pathlib import Path
+
+import click
+from packaging.utils import canonicalize_name
+
+from kairos_deploy.archives import Archive, describe_archive, find_archive
+from kairos_deploy.machine import Machine, SelfTestError
+from kairos_deploy.shipping.plugins import add_plugins
+from kairos_sdk.host.releases import Release
+
+
+class KairosSupply:
+    """The archives of one deployment. `without` names the distributions that the user leaves out."""
+
+    def __init__(self, release: Release | None, without: Collection[str], scratch: Path) -> None:
+        self._release = release
+        self._without = without
+        self._scratch = scratch
+        self._originals: dict[str, Archive] = {}
+        self._archives: dict[str, Archive] = {}
+        self._added: dict[str, list[str]] = {}
+
+    async def prepare(self, arch: str) -> None:
+        """Find or build the archive for an architecture, and print its plugins. Raises DeployError."""
+        click.echo(f"Preparing Kairos for {arch}.")
+        original = await find_archive(arch, self._release, self._scratch)
+        shipment = await asyncio.to_thread(add_plugins, original.path, arch, dropped=self._without)
+        for line in shipment.plan:
+            click.echo(f"  {line}")
+        shipment.warn()
+        self._originals[arch] = original
+        self._archives[arch] = original
+        if shipment.path != original.path:
+            self._archives[arch] = await asyncio.to_thread(describe_archive, shipment.path)
+        self._added[arch] = shipment.added
+
+    def build_for(self, machine: Machine) -> str:
+        return self._archives[machine.facts.arch].build
+
+    async def stage(self, machine: Machine, omitted: Collection[str]) -> None:
+        """Copy Kairos to a machine, and again without the added plugins that fail there. Raises DeployError.
+
+        `omitted` has the distributions that the cluster does without.
+        """
+        arch = machine.facts.arch
+        archive = self._archives[arch]
+        added = self._added[arch]
+        skipped: set[str] = set()
+        if unwanted := [name for name in added if name in omitted]:
+            machine.say(f"leaving out {', '.join(unwanted)}, as the masters do")
+        while True:
+            try:
+                return await machine.stage_kairos(archive, omitted)
+            except SelfTestError as error:
+                if not added:
+                    raise
+                # A plugin that crashes Python leaves no name.
+                failed = [name for name in added if name in map(canonicalize_name, error.distributions)] or added
+                machine.say(f"warning: leaving out {', '.join(failed)}, because the self-test fails: {error.reason}")
+            skipped.update(failed)
+            original = self._originals[arch].path
+            shipment = await asyncio.to_thread(add_plugins, original, arch, skipped=skipped, dropped=self._without)
+            for name in sorted(set(added) - skipped - set(shipment.added)):
+                machine.say(f"warning: also leaving out {name}, which needs one of these plugins")
+            archive = await asyncio.to_thread(describe_archive, shipment.path)
+            added = shipment.added
