@@ -23,8 +23,9 @@ from kairos_app.api.concurrency import ConcurrencyLimit
 from kairos_app.api.openapi import openapi_operation
 from kairos_app.api.route import Call, Refusal, Route, error_response
 from kairos_app.control.interface import Control
-from kairos_core.errors import ControlError, KairosError, PluginError, UnknownServiceError
-from kairos_core.registry.providers import Kind
+from kairos_core.errors import ConfigError, ControlError, KairosError, PluginError, UnknownServiceError
+from kairos_core.registry.builtin_names import is_own
+from kairos_core.registry.providers import Kind, Provider
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 
 log = logging.getLogger(__name__)
@@ -52,30 +53,51 @@ SLOW_WRITER = 10.0
 """Seconds in which a request body must arrive. Raising it lets slow clients hold connections for longer."""
 
 
-def route_table(plugins: PluginRegistry, settings: Mapping[str, object] | None = None) -> list[Route]:
-    """Return the routes of the core and of all plugins. Raises PluginError, ConfigError.
-
-    A plugin's route is ignored, with a warning, if the core or another plugin has the same method and path.
-    """
-    added = [(name, route) for name, offer in plugins.offers(Kind.ROUTES).items() for route in offer.create(settings)]
-    for name, route in added:
+def routes_of(offer: Provider, settings: Mapping[str, object] | None) -> list[Route]:
+    """Create and check a plugin's list of routes. Raises PluginError, ConfigError."""
+    routes = list(offer.create(settings))
+    for route in routes:
         if not (isinstance(route, Route) and route.path.startswith("/")):
             raise PluginError(
-                f"a plugin is faulty: the API route list {name!r} contains {route!r}; expected a Route whose path "
-                "starts with /"
+                f"a plugin is faulty: the API route list {offer.name!r} contains {route!r}; expected a Route whose "
+                "path starts with /"
             )
+    return routes
+
+
+def route_table(
+    plugins: PluginRegistry,
+    settings: Mapping[str, object] | None = None,
+    *,
+    failures: dict[tuple[str, str], str] | None = None,
+) -> list[Route]:
+    """Return the routes of the core and of all plugins. Raises PluginError, ConfigError.
+
+    A plugin's route is ignored, with a warning, if the core or another plugin has the same method and path. Kairos' own
+    plugins keep theirs. With `failures`, a faulty list of routes is left out, and recorded there by kind and name.
+    """
+    added: list[tuple[Provider, Route]] = []
+    for offer in plugins.offers(Kind.ROUTES).values():
+        try:
+            added += [(offer, route) for route in routes_of(offer, settings)]
+        except KairosError as error:
+            if failures is None or isinstance(error, ConfigError):
+                raise
+            failures[offer.kind, offer.name] = str(error)
     listed = list(OPERATIONS)
     openapi = openapi_operation(listed)
     uses = Counter((route.method, route.path) for route in (*OPERATIONS, openapi, *(route for _, route in added)))
-    for name, route in added:
-        if uses[route.method, route.path] == 1:
+    own_uses = uses - Counter((route.method, route.path) for offer, route in added if not is_own(offer.distribution))
+    for offer, route in added:
+        rivals = own_uses if is_own(offer.distribution) else uses
+        if rivals[route.method, route.path] == 1:
             listed.append(route)
         else:
             log.warning(
                 "ignoring the API route %s %s of the plugin %s: the route is defined twice",
                 route.method,
                 route.path,
-                name,
+                offer.name,
             )
     return [openapi, *listed]
 

@@ -224,7 +224,7 @@ def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, A
             "--config"
         )
     text = json.dumps(flags, ensure_ascii=False)  # JSON is YAML
-    config = read_config(lambda: [*_documents(paths), (f"the flags of {command}", text)], plugins)
+    config = read_config(lambda: [*_documents(paths), (f"the flags of {command}", text)], plugins, allow_missing=True)
     if config.p2p is None:
         raise ConfigError(f"there is no network token in {', '.join(map(str, paths))}. Give --token, or another file")
     return config

@@ -13,6 +13,7 @@ from kairos_app.doctor.effective_config import effective_settings
 from kairos_app.install.network_files import with_applied
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import APPLIED_SETTINGS, read_documents
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
 
 
@@ -30,7 +31,8 @@ def config(files: tuple[Path, ...], with_defaults: bool, state: Path, as_json: b
     documents = read_documents(files) if files else with_applied(read_documents(), state)
     if not documents:
         raise ConfigError(f"there is no configuration in {PLACES}. Name the files to show.")
-    found, warnings = effective_settings(documents, load_plugins().sections())
+    plugins = load_plugins()
+    found, warnings = effective_settings(documents, plugins.sections(), config=parse_with_plugins(documents, plugins))
     settings = [setting for setting in found if with_defaults or setting.mark is not None]
     if as_json:
         print_json(

@@ -168,8 +168,8 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
     from kairos_app.doctor.support_bundle import write_bundle
     from kairos_app.install.network_files import with_applied
     from kairos_core.agent.known_secrets import engine_secrets, known_secrets
-    from kairos_core.config import parse_config
     from kairos_core.host.files import read_documents
+    from kairos_core.registry.configuration import parse_with_plugins
     from kairos_core.registry.registry import Kind, load_plugins
 
     documents: dict[str, Any] = {"doctor.json": findings}
@@ -177,7 +177,7 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
     plugins = load_plugins()
     config = None
     try:
-        config = parse_config(with_applied(read_documents(paths)), plugins.sections())
+        config = parse_with_plugins(with_applied(read_documents(paths)), plugins, allow_missing=True)
         secrets = known_secrets(config)
         documents["configuration.txt"] = repr(config)  # unlike the files, the repr hides secrets
     except KairosError as error:

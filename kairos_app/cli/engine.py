@@ -17,10 +17,11 @@ from kairos_app.cli.output import print_result, printable
 from kairos_app.install.installer import installed_configs
 from kairos_app.install.network_files import with_applied
 from kairos_core.agent.assembly import make_engine
-from kairos_core.config import Config, parse_config
+from kairos_core.config import Config
 from kairos_core.errors import ConfigError, ControlError
 from kairos_core.host.files import read_documents
 from kairos_core.interfaces import Engine, EngineService
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 
 NO_ENGINE = "no Kubernetes engine is installed. Run: kairos plugins install --official engine_k3s"
@@ -117,7 +118,7 @@ def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginReg
     plugins = load_plugins()
     try:
         documents = with_applied(read_documents([Path(path) for path in paths]))
-        config = parse_config(documents, plugins.sections()) if documents else None
+        config = parse_with_plugins(documents, plugins) if documents else None
     except ConfigError as error:
         click.echo(f"Warning: using the default Kubernetes engine, because {error}", err=True)
         config = None

@@ -79,7 +79,15 @@ class LazyGroup(CommandGroup):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        found = super().resolve_command(ctx, args)
+        name = args[0]
+        try:
+            found = super().resolve_command(ctx, args)
+        except click.UsageError:
+            from kairos_app.cli.plugin_commands import why_unavailable
+
+            if reason := why_unavailable(name):
+                ctx.fail(f"the command {name!r} is not available, because {reason}")
+            raise
         ctx.meta[_RESOLVED] = found[1:]
         return found
 

@@ -21,11 +21,11 @@ from kairos_app.install.executable import foreign_owner, program_in, running_pro
 from kairos_app.install.init_system import Init, find_init, running_init
 from kairos_app.install.installer import Installation, Outcome
 from kairos_core.agent.assembly import network_block
-from kairos_core.config import parse_config
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
 from kairos_core.model import Severity
 from kairos_core.registry.builtin_names import RELAY_COMMAND
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
 
 HERE = Path("/")
@@ -120,7 +120,7 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
             f"kairos create-config > {lasting_directory()}/kairos.yaml, or name it with --config."
         )
     installed = load_plugins()
-    parsed = parse_config(documents, installed.sections())
+    parsed = parse_with_plugins(documents, installed)
     problems = plugin_problems(documents, parsed, installed)
     if problems.errors or (problems.missing and root == HERE):  # an image may have other plugins
         raise ConfigError("\n".join((*problems.errors, *problems.missing)))

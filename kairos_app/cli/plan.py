@@ -14,11 +14,12 @@ from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.doctor.plugin_settings import as_the_agent
 from kairos_app.install.network_files import with_applied
 from kairos_core.agent.plan_preview import possible_roles, preview_roles
-from kairos_core.config import Config, parse_config
+from kairos_core.config import Config
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
 from kairos_core.model import NodePlan, Preview, Role, StepKind
 from kairos_core.registry.builtin_names import wants_firewall
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_sdk.firewall.port_filter import port_filter_of
 
@@ -59,7 +60,7 @@ def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:
     documents = read_documents(files) if files else with_applied(read_documents())
     if not documents:
         raise ConfigError(f"there is no configuration in {PLACES}. Name the configuration files to preview.")
-    return parse_config(documents, plugins.sections())
+    return parse_with_plugins(documents, plugins)
 
 
 def _document(node: NodePlan, preview: Preview) -> dict[str, Any]:

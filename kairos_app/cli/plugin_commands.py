@@ -75,6 +75,17 @@ def find_plugin_command(name: str) -> Provider | None:
     return _load((*declaring, *_undeclared())).get(name)
 
 
+def why_unavailable(name: str) -> str:
+    """Return the reason if a plugin declares this command, but cannot be loaded. Otherwise return ""."""
+    declaring = [point for point in _declared() if parse_declaration(point)[0] == name]
+    if not declaring:
+        return ""
+    from kairos_core.registry.registry import load_plugins
+
+    failures = load_plugins(found=declaring).failures
+    return "; ".join(f"its plugin {each.distribution} cannot be loaded: {each.reason}" for each in failures)
+
+
 @cache
 def loss_handler_offers() -> dict[str, Provider]:
     """Return the providers of the hook `register_loss_handler`, by name."""

@@ -16,10 +16,11 @@ from kairos_app.install.origin import official_plugin
 from kairos_app.install.third_party import plugin_location
 from kairos_core.agent.assembly import no_transport
 from kairos_core.agent.standalone import with_network
-from kairos_core.config import Config, parse_config
+from kairos_core.config import Config
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.errors import PluginError
 from kairos_core.host.files import read_documents
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.loader import Record
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry, load_plugins
@@ -61,9 +62,9 @@ def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
 
 def _config(paths: tuple[Path, ...], installed: PluginRegistry) -> Config:
     if paths:
-        return parse_config(read_documents(paths), installed.sections())
+        return parse_with_plugins(read_documents(paths), installed)
     text = f"p2p: {{network_token: {format_token(new_token(secrets.choice))}}}"
-    return parse_config([("the default configuration", text)], installed.sections())
+    return parse_with_plugins([("the default configuration", text)], installed)
 
 
 def _rows(installed: PluginRegistry, config: Config) -> tuple[list[dict[str, str | bool]], list[str]]:
@@ -103,6 +104,7 @@ def install_plugins(sources: tuple[str, ...], official: bool = False) -> None:
     """Install plugins. Upgrades keep them, and Kairos keeps its version.
 
     SOURCE is what pip accepts: a name, a wheel, a directory or a URL. pip's configuration and variables apply.
+    If a plugin does not load, or breaks another one or this machine's configuration, nothing is changed.
 
     No package index has Kairos' own plugins. --official takes them, and the test kit (testing), from the Git repository
     or the directory from which pip or uv installed Kairos.
@@ -116,7 +118,10 @@ def install_plugins(sources: tuple[str, ...], official: bool = False) -> None:
 @plugins.command("remove")
 @click.argument("distributions", nargs=-1, required=True, metavar="DISTRIBUTION...")
 def remove_plugins(distributions: tuple[str, ...]) -> None:
-    """Remove third-party plugins."""
+    """Remove third-party plugins.
+
+    If another plugin or this machine's configuration needs one of them, nothing is changed.
+    """
     plugin_location().remove(distributions)
     click.echo(f"removed the plugins {', '.join(distributions)}. Restart the agent to use the change.")
 

@@ -11,11 +11,11 @@ import yaml
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.signing import Signer
 from kairos_core.agent.assembly import network_block, operator_of
-from kairos_core.config import parse_config
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, compact, format_token, new_token, parse_token
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
 
 __all__ = ["config_for_rebuild"]
@@ -26,7 +26,7 @@ def config_for_rebuild(text: str, rebuilds: str) -> str:
 
     `rebuilds` names the old cluster; see `ConfigSummary.rebuilds`.
     """
-    p2p = network_block(parse_config([("the cluster's file", text)], load_plugins().sections()))
+    p2p = network_block(parse_with_plugins([("the cluster's file", text)], load_plugins(), allow_missing=True))
     written = compact(p2p.network_token.get_secret_value())
     old = parse_token(written)
     terms = old.kairos or Terms()
@@ -44,7 +44,8 @@ def config_for_rebuild(text: str, rebuilds: str) -> str:
 def renewed_config(file: Path, client: ApiClient) -> str:
     """Return the text of a cloud-config file, with the current secret added to its token. Raises KairosError."""
     documents = read_documents([file])
-    old = network_block(parse_config(documents, load_plugins().sections())).network_token.get_secret_value()
+    config = parse_with_plugins(documents, load_plugins(), allow_missing=True)
+    old = network_block(config).network_token.get_secret_value()
     text = "".join(text for _, text in documents)
     if old not in text:
         raise ConfigError(f"the token in {file} spans several lines, so it cannot be replaced. Write it on one line")

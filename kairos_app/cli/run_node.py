@@ -6,6 +6,7 @@ import asyncio
 import logging
 import sys
 import time
+from collections.abc import Awaitable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -64,9 +65,10 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
     _wait_for_rejoin(state, notifier)
-    _warn(*config.warnings, *plugins.warnings)
-    routes = route_table(plugins, config.settings)
+    _warn(*config.warnings, *plugins.warnings, *_load_failures(plugins).values())
     node = _make_node(config, plugins, state, kind)
+    routes = route_table(plugins, config.settings, failures=node.parts.failures)
+    _accept_failures(node)
     show_names_in_logs(node.driver.replica.names.insert)
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
     listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
@@ -95,10 +97,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
                 notifier.stopping()
             background.cancel()
 
-    try:
-        event_loop.run(node.run(serve))
-    except ExceptionGroup as group:
-        raise first_error(group) from group
+    _run_watched(node, node.run(serve))
     if requests == {"restart"}:
         run_command_again()
     if node.is_copy:
@@ -106,6 +105,33 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         run_node(config, plugins, state, kind, listening)
     if node.has_left:
         _wait_for_rejoin(state, notifier)
+
+
+def _run_watched(node: Node, work: Awaitable[None]) -> None:
+    from kairos_core.agent.loop_watchdog import LoopWatchdog
+
+    try:
+        event_loop.run(LoopWatchdog(node.parts.warnings).watch(work))
+    except ExceptionGroup as group:
+        raise first_error(group) from group
+
+
+def _load_failures(plugins: PluginRegistry) -> dict[str, str]:
+    return {record.plugin: record.failure for record in plugins.records if record.state == "failed"}
+
+
+def _accept_failures(node: Node) -> None:
+    """Log the providers that the node leaves out. Raises PluginError if an unconfirmed change has broken one."""
+    from kairos_app.install.plugin_failures import accept_failures
+
+    failures = {
+        f"{kind} {name}": f"the {kind} provider {name!r} is left out: {reason}"
+        for (kind, name), reason in node.parts.failures.items()
+    }
+    _warn(*failures.values())
+    # A plugin may refuse to load where it is not needed. That counts only if the configuration has settings for it.
+    refused = {each.plugin: str(each) for each in node.plugins.failures if each.has_refused and node.config.unchecked}
+    accept_failures(node.state_directory, failures | refused | _load_failures(node.plugins))
 
 
 def _report_running(node: Node, kind: str, notifier: Notifier) -> None:

@@ -65,17 +65,18 @@ def _use_one_arena() -> None:
         mallopt(_M_ARENA_MAX, 1)
 
 
-def read_config(documents: Callable[[], Documents], plugins: PluginRegistry) -> Config:
+def read_config(documents: Callable[[], Documents], plugins: PluginRegistry, *, allow_missing: bool = False) -> Config:
     """Parse the configuration in a short-lived child process, so the agent does not keep the validator's 15 MB.
 
-    Meanwhile this process imports the modules of a node. Raises ConfigError.
+    Meanwhile this process imports the modules of a node. For `allow_missing`, see `parse_with_plugins`.
+    Raises ConfigError.
     """
     from kairos_sdk.host.fork_call import ForkCall
 
     def read() -> Config:
-        from kairos_core.config import parse_config
+        from kairos_core.registry.configuration import parse_with_plugins
 
-        return parse_config(documents(), plugins.sections())
+        return parse_with_plugins(documents(), plugins, allow_missing=allow_missing)
 
     reading = ForkCall(read)
     import kairos_app.api.server

@@ -11,13 +11,12 @@ import click
 from kairos_app.cli.config_schema import config_schema
 from kairos_app.cli.options import PLACES, json_option
 from kairos_app.cli.output import print_json
-from kairos_app.doctor.plugin_settings import plugin_problems, sections_of_missing_plugins
+from kairos_app.doctor.plugin_settings import plugin_problems
 from kairos_app.install.network_files import with_applied
-from kairos_core.config import parse_config
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
-from kairos_core.yaml.tree import printable
 
 
 @click.command()
@@ -61,11 +60,9 @@ def validate(files: tuple[Path, ...], as_json: bool, allow_missing_plugins: bool
 def _check(documents: Sequence[tuple[str, str]], *, allow_missing_plugins: bool) -> tuple[list[str], list[str]]:
     """Return the errors in the choice of plugins, and all warnings. Raises ConfigError for other errors."""
     installed = load_plugins()
-    unchecked = sections_of_missing_plugins(documents, installed) if allow_missing_plugins else {}
-    config = parse_config(documents, {**installed.sections(), **unchecked})
+    config = parse_with_plugins(documents, installed, allow_missing=allow_missing_plugins)
     problems = plugin_problems(documents, config, installed)
     warnings = [*config.warnings, *problems.warnings]
-    warnings += [f"{printable(section)} was not checked, because no installed plugin reads it" for section in unchecked]
     if allow_missing_plugins:
         return problems.errors, [*warnings, *problems.missing]
     if problems.missing:

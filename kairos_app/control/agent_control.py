@@ -28,7 +28,7 @@ from kairos_core.cluster.machine_lookup import MachineNames
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.cluster.role_authorization import may_set
 from kairos_core.cluster.view import NodeEntry
-from kairos_core.errors import ControlError, NetworkError, ProtocolError, StoreError
+from kairos_core.errors import ControlError, KairosError, NetworkError, ProtocolError, StoreError
 from kairos_core.health.events import Event
 from kairos_core.health.situation import Situation
 from kairos_core.interfaces import Network, Stream
@@ -135,7 +135,13 @@ class AgentControl(Control):
 
     def dashboard_actions(self) -> Sequence[DashboardAction]:
         offers = self._node.plugins.offers(Kind.ACTIONS).values() if self._node.kind == "operator" else ()
-        return [action for offer in offers for action in offer.create(self._node.config.settings)]
+        actions: list[DashboardAction] = []
+        for offer in offers:
+            try:
+                actions += offer.create(self._node.config.settings)
+            except KairosError as error:
+                self._node.parts.failures[offer.kind, offer.name] = str(error)
+        return actions
 
     def history(self) -> Sequence[Event]:
         return tuple(self._reconciler.history.events)

@@ -152,15 +152,16 @@ class NodeReport:
 
     def _plugin_rows(self) -> list[dict[str, str]]:
         chosen = self._node.parts.chosen
+        failures = self._node.parts.failures
         return [
             {
                 "kind": record.kind,
                 "name": record.name,
                 "distribution": record.distribution,
                 "version": record.version,
-                "state": record.state,
-                "reason": record.reason,
-                "chosen": "yes" if record.name in chosen.get(record.kind, ()) else "",
+                "state": "failed" if (record.kind, record.name) in failures else record.state,
+                "reason": failures.get((record.kind, record.name), record.reason),
+                "chosen": "yes" if record.state == "loaded" and record.name in chosen.get(record.kind, ()) else "",
             }
             for record in self._node.plugins.records
         ]

@@ -8,11 +8,11 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from kairos_core.agent.assembly import network_block, operator_of
-from kairos_core.config import parse_config
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms, parse_token
 from kairos_core.model import PeerId
 from kairos_core.registry.builtin_names import DEFAULT_OFFERS
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
 
@@ -44,7 +44,7 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
     Raises ConfigError, also if they have no token, and PluginError if their engine is not installed.
     """
     plugins = load_plugins()
-    config = parse_config(documents, plugins.sections())
+    config = parse_with_plugins(documents, plugins, allow_missing=True)
     p2p = network_block(config)
     if p2p.plugins.engine:
         plugins.get(Kind.ENGINE, p2p.plugins.engine)

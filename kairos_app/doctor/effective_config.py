@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 
-from kairos_core.config import parse_config
+from kairos_core.config import Config, parse_config
 from kairos_core.config.parse import rewritten
+from kairos_core.errors import PluginError
 from kairos_core.host.redaction import REDACTION, redacted
 from kairos_core.settings import SecretStr, Settings, settings_fields
 from kairos_core.yaml.tree import Mark, YamlNode
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from kairos_core.config.introspection import Model
 
 _FLAG = re.compile(r"--?[A-Za-z][\w-]*")
-_NO_BLOCKS = ("settings", "warnings", "paths")
+_NO_BLOCKS = ("settings", "warnings", "paths", "unchecked")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,18 +33,22 @@ class Setting:
 
 
 def effective_settings(
-    documents: Sequence[tuple[str, str]], sections: Mapping[str, Model]
+    documents: Sequence[tuple[str, str]], sections: Mapping[str, Model], *, config: Config | None = None
 ) -> tuple[list[Setting], tuple[str, ...]]:
     """Return all settings of cloud-config files, including the defaults, and the warnings.
 
-    Raises ConfigError.
+    Pass `config` if the files are parsed already. Raises ConfigError.
     """
-    config = parse_config(documents, sections)
+    config = config or parse_config(documents, sections)
     root = rewritten(documents, sections).root
     blocks: list[tuple[tuple[str, ...], Any]] = [
         ((name,), value) for name, value, _ in _members(config) if name not in _NO_BLOCKS
     ]
-    blocks += [(tuple(section.split(".")), value) for section, value in config.settings.items()]
+    blocks += [
+        (tuple(section.split(".")), value)
+        for section, value in config.settings.items()
+        if not isinstance(value, PluginError)
+    ]
     found: dict[str, Setting] = {}
     for path, value in blocks:
         for setting in _settings(path, value, root.at(path), is_shown=True):

@@ -15,15 +15,15 @@ from kairos_app.doctor.file_permissions import Document, public_documents, secre
 from kairos_app.doctor.forwarding import examine_forwarding
 from kairos_app.doctor.kairos_image import examine_image
 from kairos_app.doctor.network_conflicts import examine_host_networks
-from kairos_app.doctor.plugin_settings import as_the_agent, plugin_problems
+from kairos_app.doctor.plugin_settings import PluginProblems, as_the_agent, plugin_problems
 from kairos_app.doctor.reserved_ports import configured_ports, examine_reserved
 from kairos_app.doctor.route_conflicts import examine_routes
 from kairos_app.health.cluster_checks import configuration_advice
 from kairos_core.agent.assembly import make_engine
 from kairos_core.agent.plan_preview import plans_of, possible_roles, preview_roles
 from kairos_core.agent.state_directory import DEFAULT_STATE
-from kairos_core.config import Config, parse_config
-from kairos_core.errors import ConfigError, KairosError
+from kairos_core.config import Config
+from kairos_core.errors import ConfigError, KairosError, PluginError
 from kairos_core.host.lan_addresses import LanAddress, attachment_of, is_linked, lan_addresses
 from kairos_core.host.netlink import interface_addresses
 from kairos_core.interfaces import Engine
@@ -36,6 +36,7 @@ from kairos_core.registry.builtin_names import (
     uses_multicast_dns,
     wants_firewall,
 )
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_core.registry.selection import selected_names
@@ -88,7 +89,7 @@ def examine_host(
     """
     installed = load_plugins()
     try:
-        parsed = parse_config(documents, installed.sections())
+        parsed = parse_with_plugins(documents, installed, allow_missing=is_only_bridge)
     except ConfigError as error:
         yield from (
             Finding("configuration", Severity.WRONG, line, code="configuration-invalid")
@@ -103,7 +104,12 @@ def examine_host(
         )
         return
     problems = plugin_problems(documents, parsed, installed)
-    if refusals := [*problems.errors, *problems.missing]:
+    if not has_agent:  # an agent reports them itself
+        yield from _failed_plugins(plugins, problems)
+    refusals = [each for each in problems.errors if each not in problems.failed.values()]
+    if not is_only_bridge:
+        refusals += problems.missing
+    if refusals:
         listing = Command("kairos plugins list")
         yield from (
             Finding("configuration", Severity.WRONG, each, listing, code="configuration-invalid") for each in refusals
@@ -133,6 +139,12 @@ def examine_host(
         yield from examine_health(config, plugins)
     elif previews:
         yield from examine_reserved_ports(machine, config, plugins, previews)
+
+
+def _failed_plugins(plugins: PluginRegistry, problems: PluginProblems) -> Iterator[Finding]:
+    failed = {each.plugin: each.failure for each in plugins.records if each.state == "failed"}
+    for name, message in (failed | problems.failed).items():
+        yield Finding(name, Severity.WRONG, message, Command("kairos plugins list"), code="plugin-failed", subject=name)
 
 
 def look(documents: Sequence[Document], state: Path) -> MachineFacts:
@@ -268,7 +280,7 @@ def _discoveries(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
         )
         return
     for offer in offers:
-        with suppress(ConfigError):  # the agent skips a discovery that lacks a setting, and logs that
+        with suppress(ConfigError, PluginError):  # the agent skips a discovery that it cannot create, and logs that
             yield from offer.create(config.settings).examine()
 
 

@@ -14,6 +14,7 @@ from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.host.files import read_documents
 from kairos_core.host.redaction import REDACTION
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
 from kairos_core.yaml.tree import YamlNode, leaves
@@ -29,14 +30,19 @@ class SettingText:
     shown: str
 
 
-def read_partial_config(file: Path, *, engine: str = "") -> tuple[dict[tuple[str, ...], SettingText], list[str]]:
+def read_partial_config(
+    file: Path, *, engine: str = "", allow_missing_plugins: bool = False
+) -> tuple[dict[tuple[str, ...], SettingText], list[str]]:
     """Return the settings in a cloud-config file (old key names updated), and warnings. Raises ConfigError.
 
     `engine` names the Kubernetes engine of the machines that get the file. Another engine's block causes a warning.
+    With `allow_missing_plugins`, so does the section of a plugin that is not installed here.
     """
     documents = _over_own_files(file, engine if engine in ENGINE_BLOCKS else "")
-    sections = load_plugins().sections()
-    settings, warnings = effective_settings(documents, sections)
+    plugins = load_plugins()
+    sections = plugins.sections()
+    config = parse_with_plugins(documents, plugins, allow_missing=allow_missing_plugins)
+    settings, warnings = effective_settings(documents, sections, config=config)
     blocks = {each.path.partition(".")[0] for each in settings} | {name.partition(".")[0] for name in sections}
     found = {}
     foreign = set()

@@ -7,20 +7,16 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from pydantic import BaseModel, ConfigDict
-
-from kairos_core.agent.assembly import make_parts, no_transport
+from kairos_core.agent.assembly import Parts, make_parts, no_transport
 from kairos_core.agent.standalone import with_network
-from kairos_core.config import P2P, Config, parse_config
+from kairos_core.config import Config
 from kairos_core.config.error_messages import nearest
-from kairos_core.config.introspection import Model, fields
 from kairos_core.config.parse import rewritten
-from kairos_core.config.sections import CloudConfig
-from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.errors import KairosError, PluginError
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry, load_plugins
-from kairos_core.registry.selection import selected_names
+from kairos_core.registry.selection import is_left_out, selected_names
 from kairos_core.system import IS_LINUX
 from kairos_core.yaml.tree import YamlNode, printable
 
@@ -38,7 +34,8 @@ class PluginProblems:
 
     An agent with this installation's plugins refuses to start if there are `errors` or `missing` plugins. A machine
     that has other plugins may accept the `missing` ones. `turned_off` has the kind and name of each disabled provider.
-    `misspelt` has the missing names that resemble an installed one.
+    `misspelt` has the missing names that resemble an installed one. `failed` has the `errors` that do not stop an
+    agent: those of the providers that it leaves out, by name.
     """
 
     errors: list[str] = field(default_factory=list)
@@ -46,12 +43,13 @@ class PluginProblems:
     warnings: list[str] = field(default_factory=list)
     turned_off: set[tuple[str, str]] = field(default_factory=set)
     misspelt: list[str] = field(default_factory=list, kw_only=True)
+    failed: dict[str, str] = field(default_factory=dict, kw_only=True)
 
 
 def check_plugin_settings(documents: Documents) -> PluginProblems:
     """Check the choice of plugins in cloud-config files, given as (name, text). Raises ConfigError for other faults."""
     installed = load_plugins()
-    return plugin_problems(documents, parse_config(documents, installed.sections()), installed)
+    return plugin_problems(documents, parse_with_plugins(documents, installed, allow_missing=True), installed)
 
 
 def plugin_problems(documents: Documents, config: Config, installed: PluginRegistry) -> PluginProblems:
@@ -60,8 +58,9 @@ def plugin_problems(documents: Documents, config: Config, installed: PluginRegis
     if config.p2p is None:
         return PluginProblems()
     plugins = installed.without_disabled(config)
-    root = rewritten(documents, installed.sections()).root
+    root = rewritten(documents, {}).root
     problems = PluginProblems(warnings=[_located(root, "disabled", each) for each in plugins.warnings])
+    problems.warnings.extend(printable(each.failure) for each in plugins.records if each.state == "failed")
     problems.turned_off.update((offer.kind.value, offer.name) for offer in plugins.turned_off)
     for kind in _CHOSEN_KINDS:
         key = kind.setting.removeprefix("p2p.plugins.")
@@ -74,9 +73,13 @@ def plugin_problems(documents: Documents, config: Config, installed: PluginRegis
             found.append(_located(root, key, message))
     if IS_LINUX and not problems.errors and not problems.missing:  # a node's providers need Linux
         try:
-            problems.warnings.extend(_assemble(config, plugins))
+            parts = _assemble(config, plugins)
         except KairosError as error:
             problems.errors.append(printable(str(error)))
+        else:
+            problems.warnings.extend(parts.warnings)
+            problems.failed.update((name, printable(reason)) for (_, name), reason in parts.failures.items())
+            problems.errors.extend(problems.failed.values())
     return problems
 
 
@@ -89,6 +92,8 @@ def _refusals(
     """
     assert config.p2p is not None
     for name in dict.fromkeys(names or ()):
+        if is_left_out(kind, name, plugins):
+            continue
         try:
             plugins.get(kind, name)
         except PluginError as error:
@@ -98,18 +103,18 @@ def _refusals(
     try:
         chosen = selected_names(kind, config, config.p2p, plugins)
     except PluginError as error:
-        yield str(error), True  # the choice is ambiguous among the plugins that are installed here
+        yield str(error), True  # a plugin has failed here, or the choice among those installed here is ambiguous
         return
     if kind is Kind.TRANSPORT and not chosen:
         yield no_transport(plugins), all(offer.kind is not kind for offer in plugins.turned_off)
 
 
-def _assemble(config: Config, plugins: PluginRegistry) -> list[str]:
-    """Create a node's providers, and return the agent's warnings about them. Raises KairosError."""
+def _assemble(config: Config, plugins: PluginRegistry) -> Parts:
+    """Create a node's providers. Raises KairosError."""
     # This computer's host name does not matter, and the caller has the warnings of the parser.
     config = replace(config, hostname="node", warnings=())
     with tempfile.TemporaryDirectory() as directory:
-        return make_parts(config, plugins, Path(directory), "node").warnings
+        return make_parts(config, plugins, Path(directory), "node")
 
 
 def _located(root: YamlNode, key: str, message: str) -> str:
@@ -125,26 +130,3 @@ def as_the_agent(config: Config, installed: PluginRegistry) -> tuple[Config, Plu
     sections = plugins.sections()
     settings = {section: value for section, value in config.settings.items() if section in sections}
     return replace(config, settings=settings), plugins
-
-
-class _Unchecked(BaseModel):
-    """The section of a plugin that is not installed. It accepts all keys."""
-
-    model_config = ConfigDict(extra="allow")
-
-
-def sections_of_missing_plugins(documents: Documents, installed: PluginRegistry) -> dict[str, Model]:
-    """Return a model for each section that only a plugin of another machine can read. Raises ConfigError.
-
-    These are the blocks of our other engines, and the unknown mappings in `p2p` that do not look like a misspelt key.
-    """
-    sections = installed.sections()
-    root = rewritten(documents, sections).root
-    blocks = (block for each in ENGINE_BLOCKS.values() for block in each if block not in fields(CloudConfig))
-    found = [block for block in blocks if block in root.children and block not in sections]
-    known = [*fields(P2P), *(section.split(".")[1] for section in sections if section.startswith("p2p."))]
-    if p2p := root.children.get("p2p"):
-        for key, node in p2p.children.items():
-            if isinstance(node.value, dict) and "." not in key and nearest(key, known) is None:
-                found.append(f"p2p.{key}")
-    return dict.fromkeys(found, _Unchecked)

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import NamedTuple
 
-from kairos_core import ConfigError, Finding, Inbound, KairosError, Severity
+from kairos_core import Finding, Inbound, KairosError, Severity
 from kairos_core.config import Config
 from kairos_core.interfaces.job import ReservedPort
 from kairos_core.model import Command, Remedy
@@ -43,7 +43,7 @@ def configured_ports(config: Config, plugins: PluginRegistry, inbound: Inbound) 
     ports = network_ports(config)
     with suppress(KairosError):  # the agent does not start then, and says why
         for offer in plugins.select(Kind.JOB, selected_names(Kind.JOB, config, config.p2p, plugins)):
-            with suppress(ConfigError):  # a job that lacks a setting does not run
+            with suppress(KairosError):  # a job that cannot be created does not run
                 ports += offer.create(config.settings).reserved_ports()
     return reserved_ports(ports, inbound)
 

@@ -13,10 +13,12 @@ from importlib.metadata import Distribution, distributions
 from importlib.util import find_spec
 from pathlib import Path
 
+from kairos_app.install.plugin_changes import checked_change
 from kairos_app.install.versions import home_of, running_tree
 from kairos_core.errors import PluginError
 from kairos_core.registry.builtin_names import OWN_PLUGINS
 from kairos_core.registry.loader import plain
+from kairos_core.registry.requirements import why_incompatible
 
 
 class PluginDirectory:
@@ -29,7 +31,7 @@ class PluginDirectory:
     def install(self, sources: Sequence[str]) -> list[str]:
         """Install plugins and their libraries; return the plugins' names. Raises PluginError.
 
-        Requirements on `kairos-*` are only checked by name: plugins for 0.1 declare `kairos-core<0.2`, but still work.
+        If the result does not work, the change is undone. Upper bounds on `kairos-*` are ignored.
         """
         _refuse_bare_names(sources)
         bundled = _versions([self._tree / "lib/python3/dist-packages"])
@@ -45,12 +47,13 @@ class PluginDirectory:
                 )
             libraries = _libraries(found, available={*bundled, *names, *self._installed()})
             install = ("install", f"--prefix={self._directory}")
-            if libraries:
-                # The archive's libraries come first on the module path, so a different version would not be used.
-                pins = Path(work, "constraints.txt")
-                pins.write_text("".join(f"{name}=={version}\n" for name, version in bundled.items()))
-                self._pip(*install, "--no-warn-conflicts", "--constraint", str(pins), "--", *libraries)
-            self._pip(*install, "--no-deps", "--force-reinstall", "--no-warn-script-location", *wheels)
+            with checked_change(self._packages, self._directory.parent, names):
+                if libraries:
+                    # The archive's libraries come first on the module path, so a different version would not be used.
+                    pins = Path(work, "constraints.txt")
+                    pins.write_text("".join(f"{name}=={version}\n" for name, version in bundled.items()))
+                    self._pip(*install, "--no-warn-conflicts", "--constraint", str(pins), "--", *libraries)
+                self._pip(*install, "--no-deps", "--force-reinstall", "--no-warn-script-location", *wheels)
         return names
 
     def remove(self, names: Sequence[str]) -> None:
@@ -63,7 +66,11 @@ class PluginDirectory:
                     f"{', '.join(sorted(installed)) or 'nothing'}. To turn off a bundled plugin, list it in "
                     "p2p.plugins.disabled."
                 )
-        self._pip("uninstall", "--yes", "--", *names)
+        with checked_change(self._packages, self._directory.parent):
+            self._pip("uninstall", "--yes", "--", *names)
+
+    def _packages(self) -> Iterable[Distribution]:
+        return distributions(path=list(map(str, self._directory.glob("lib/*/site-packages"))))
 
     def _installed(self) -> dict[str, str]:
         return _versions(self._directory.glob("lib/*/site-packages"))
@@ -93,13 +100,20 @@ class PluginEnvironment:
             found = list(distributions(path=[work]))
             names = [plain(each.name) for each in found]
             _refuse_core(names)
-            if libraries := _libraries(found, available={*installed, *names}):
-                core = installed[plain("kairos-core")]
-                kept = {plain(core.name), *(_name(each) for each in core.requires or () if "extra" not in each)}
-                pins = Path(work, "constraints.txt")
-                pins.write_text("".join(f"{name}=={installed[name].version}\n" for name in kept & installed.keys()))
-                self._pip("install", "--constraint", str(pins), "--", *libraries)
-        self._pip("install", "--no-deps", "--force-reinstall", "--", *sources)
+            libraries = _libraries(found, available={*installed, *names})
+            core = installed[plain("kairos-core")]
+            kept = {plain(core.name), *(_name(each) for each in core.requires or () if "extra" not in each)}
+            kept &= installed.keys()
+
+            def changing() -> Iterable[Distribution]:
+                return (each for each in distributions() if plain(each.name) in names or plain(each.name) not in kept)
+
+            with checked_change(changing, Path(sys.prefix), names):
+                if libraries:
+                    pins = Path(work, "constraints.txt")
+                    pins.write_text("".join(f"{name}=={installed[name].version}\n" for name in kept))
+                    self._pip("install", "--constraint", str(pins), "--", *libraries)
+                self._pip("install", "--no-deps", "--force-reinstall", "--", *sources)
         return names
 
     def remove(self, names: Sequence[str]) -> None:
@@ -109,7 +123,8 @@ class PluginEnvironment:
         for name in names:
             if plain(name) not in installed:
                 raise PluginError(f"the plugin {name} is not installed. To list the plugins, run: kairos plugins list")
-        self._pip("uninstall", *(["--yes"] if find_spec("pip") else []), "--", *names)
+        with checked_change(lambda: [each for name in names for each in distributions(name=name)], Path(sys.prefix)):
+            self._pip("uninstall", *(["--yes"] if find_spec("pip") else []), "--", *names)
 
     def _pip(self, action: str, *arguments: str) -> None:
         if find_spec("pip"):
@@ -157,9 +172,14 @@ def _versions(directories: Iterable[Path]) -> dict[str, str]:
 
 
 def _libraries(plugins: Iterable[Distribution], available: set[str]) -> list[str]:
-    """Return the plugins' requirements other than Kairos and other plugins. Raises PluginError if one is missing."""
+    """Return the plugins' requirements other than Kairos and other plugins. Raises PluginError if one is not met."""
     libraries = []
     for plugin in plugins:
+        if reason := why_incompatible(plugin):
+            raise PluginError(
+                f"cannot install {plugin.name} {plugin.version}: {reason}. Upgrade Kairos, or choose an older version "
+                "of the plugin."
+            )
         for requirement in plugin.requires or ():
             name = _name(requirement)
             if re.search(r";.*\bextra\b", requirement):

@@ -411,7 +411,7 @@ class Node:
             try:
                 await discovery.run(beacon)
                 return
-            except Exception as error:
+            except (Exception, SystemExit) as error:
                 is_bug = not isinstance(error, KairosError)
                 reason = f"the discovery {name} failed: {error!r}" if is_bug else str(error)
                 recovery.cancel()

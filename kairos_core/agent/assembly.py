@@ -7,8 +7,8 @@ import hashlib
 import logging
 import secrets
 import socket
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,11 +16,11 @@ from kairos_core.agent.state_directory import DEFAULT_STATE
 from kairos_core.cluster.actions import Spec
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election import Rules
-from kairos_core.config import P2P, Config, plain_hostname, render_hostname
+from kairos_core.config import P2P, Config, KubeVip, plain_hostname, render_hostname
 from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Token, parse_token
-from kairos_core.errors import ConfigError, PluginError
+from kairos_core.errors import ConfigError, KairosError, PluginError
 from kairos_core.host.fingerprint import machine_id
 from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
 from kairos_core.interfaces.job import Job
@@ -39,7 +39,7 @@ from kairos_core.registry.builtin_names import (
 )
 from kairos_core.registry.providers import FOR_COMMANDS, Kind, Provider
 from kairos_core.registry.registry import PluginRegistry
-from kairos_core.registry.selection import selected_names
+from kairos_core.registry.selection import is_left_out, selected_names
 from kairos_core.settings import SecretStr
 
 logger = logging.getLogger(__name__)
@@ -61,43 +61,87 @@ class Parts:
     warnings: list[str] = field(default_factory=list)
     jobs: dict[str, Job] = field(default_factory=dict)
     peer_services: dict[str, PeerService] = field(default_factory=dict, kw_only=True)
+    failures: dict[tuple[str, str], str] = field(default_factory=dict, kw_only=True)  # reasons, by kind and name
 
 
 def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, kind: str) -> Parts:
-    """Create the providers that the configuration selects. Raises PluginError, ConfigError."""
+    """Create the providers that the configuration selects. Raises PluginError, ConfigError.
+
+    A provider that cannot be created is left out, unless it is a transport, a network, an engine or an essential job.
+    """
     p2p = network_block(config)
     if kind == "node" and wants_firewall(config):
         _require_firewall(plugins)
     names = _names(config, plugins, kind)
 
-    def one(of: Kind, **extra: object) -> Any:
-        return plugins.get(of, names[of][0]).create(config.settings, **extra) if names[of] else None
+    def one(of: Kind) -> Any:
+        return plugins.get(of, names[of][0]).create(config.settings) if names[of] else None
 
     transport = one(Kind.TRANSPORT)
     if transport is None:
         raise PluginError(no_transport(plugins))
-    discoveries, skipped = _discoveries(config, plugins, names[Kind.DISCOVERY])
+    optional = _OptionalProviders(config, plugins, names)
+    stores = optional.create(Kind.LEDGER_STORE, directory=ledger_directory)
     parts = Parts(
         transport=transport,
-        store=one(Kind.LEDGER_STORE, directory=ledger_directory),
-        discoveries=discoveries,
+        store=next(iter(stores.values()), None),
+        discoveries=optional.create(Kind.DISCOVERY),
         networks=[
             (offer.create(config.settings), is_used_by_kubernetes(offer, p2p))
             for offer in plugins.select(Kind.NETWORK, names[Kind.NETWORK])
         ],
         engine=one(Kind.ENGINE),
-        jobs={offer.name: offer.create(config.settings) for offer in plugins.select(Kind.JOB, names[Kind.JOB])},
-        peer_services={
-            name: offer.create(config.settings) for name, offer in plugins.offers(Kind.PEER_SERVICE).items()
-        },
+        jobs=optional.create(Kind.JOB),
+        peer_services=optional.create(Kind.PEER_SERVICE),
+        failures=optional.failures,
     )
-    names[Kind.DISCOVERY] = tuple(discoveries)
+    names |= optional.created
     parts.chosen = {each.value: chosen for each, chosen in names.items()}
     unused = _unused_engines(config, plugins, names[Kind.ENGINE]) if kind == "node" else []
     offers = [offer for of, chosen in names.items() for offer in plugins.select(of, chosen)]
     lacking = _lacking_features(config, plugins, offers, kind)
-    parts.warnings = [*config.warnings, *lacking, *_warnings(config, plugins, parts, kind), *unused, *skipped]
+    parts.warnings = [*config.warnings, *lacking, *_warnings(config, plugins, parts, kind), *unused, *optional.skipped]
     return parts
+
+
+class _OptionalProviders:
+    """Creates the providers that a node can do without, and collects the reasons for those that it leaves out."""
+
+    def __init__(self, config: Config, plugins: PluginRegistry, names: Mapping[Kind, Sequence[str]]) -> None:
+        self._config = config
+        self._plugins = plugins
+        self._names = names
+        self.created: dict[Kind, tuple[str, ...]] = {}
+        self.failures: dict[tuple[str, str], str] = {}
+        self.skipped: list[str] = []
+
+    def create(self, kind: Kind, **extra: object) -> dict[str, Any]:
+        """Return the selected providers of a kind that work, by name. Raises KairosError."""
+        made = {}
+        for offer in self._plugins.select(kind, self._names[kind]):
+            try:
+                made[offer.name] = offer.create(self._config.settings, **extra)
+            except KairosError as error:
+                if self._is_fatal(offer, error):
+                    raise
+                if kind is Kind.DISCOVERY and isinstance(error, ConfigError):
+                    self.skipped.append(str(error))
+                else:
+                    self.failures[kind, offer.name] = str(error)
+        self.created[kind] = tuple(made)
+        return made
+
+    def _is_fatal(self, offer: Provider, error: KairosError) -> bool:
+        """Return True for an essential job, a failing disk, and a mistake in settings that the user has written."""
+        if offer.essential:
+            return True
+        if offer.kind is Kind.LEDGER_STORE:
+            return not isinstance(error, PluginError)
+        if not isinstance(error, ConfigError):
+            return False
+        if offer.kind is Kind.DISCOVERY:
+            return network_block(self._config).plugins.discovery is not None
+        return bool(offer.sections) and all(section in self._config.settings for section in offer.sections)
 
 
 def why_absent(kind: Kind, plugins: PluginRegistry) -> str:
@@ -130,7 +174,7 @@ def _require_firewall(plugins: PluginRegistry) -> None:
     problem = next((f"has the state {each.state}: {each.reason.rstrip('.')}" for each in own), "is not installed")
     raise PluginError(
         f"p2p.vpn.firewall is on, but the built-in plugin {FIREWALL_PLUGIN!r} {problem}. The agent does not start, "
-        "because Kubernetes' ports would be open. Reinstall Kairos, or remove a conflicting plugin: kairos plugins list"
+        "because Kubernetes' ports would be open. Reinstall Kairos, and check it: kairos plugins list"
     )
 
 
@@ -144,8 +188,15 @@ def remove_jobs(config: Config | None, plugins: PluginRegistry, state: Path = DE
     """Undo the changes that plugin background jobs made to this machine; return the steps done. Raises KairosError."""
     done: list[str] = []
     for offer in plugins.offers(Kind.JOB).values():
-        with contextlib.suppress(ConfigError):  # a job that lacks a setting has not run
-            done += offer.create(config.settings if config is not None else None).remove_with_state(state)
+        try:
+            job = offer.create(config.settings if config is not None else None)
+        except ConfigError:  # a job that lacks a setting has not run
+            continue
+        except KairosError as error:
+            logger.warning("the changes of the job %r are not undone: %s", offer.name, error)
+            continue
+        with contextlib.suppress(ConfigError):
+            done += job.remove_with_state(state)
     return done
 
 
@@ -176,33 +227,26 @@ def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str
     ]
 
 
-def _discoveries(
-    config: Config, plugins: PluginRegistry, names: Sequence[str]
-) -> tuple[dict[str, Discovery], list[str]]:
-    """Create the discovery plugins. If one lacks a setting, warn and skip it, unless the user selected that plugin."""
-    made: dict[str, Discovery] = {}
-    skipped: list[str] = []
-    for offer in plugins.select(Kind.DISCOVERY, names):
-        try:
-            made[offer.name] = offer.create(config.settings)
-        except ConfigError as error:
-            if network_block(config).plugins.discovery is not None:
-                raise
-            skipped.append(str(error))
-    return made, skipped
-
-
 def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tuple[str, ...]]:
     p2p = network_block(config)
     kinds: list[Kind] = [each for each in Kind if each not in (Kind.ENGINE, *FOR_COMMANDS)]
     if kind == "node":
         return {each: selected_names(each, config, p2p, plugins) for each in (*kinds, Kind.ENGINE)}
     # A bridge joins the network, but runs no Kubernetes.
+    discovery = _available(Kind.DISCOVERY, p2p.plugins.discovery, plugins)
+    wanted = replace(p2p.plugins, discovery=discovery, jobs=_available(Kind.JOB, p2p.plugins.jobs, plugins))
+    p2p = replace(p2p, plugins=wanted)
+    config = replace(config, kubevip=KubeVip())  # so its plugin may be broken
     names = {each: selected_names(each, config, p2p, plugins) for each in kinds}
     networks = plugins.select(Kind.NETWORK, names[Kind.NETWORK])
     attached = tuple(offer.name for offer in networks if feature_of(offer) != "elastic-ip")
     jobs = tuple(offer.name for offer in plugins.select(Kind.JOB, p2p.plugins.jobs))  # essential only to an agent
     return {**names, Kind.NETWORK: attached, Kind.JOB: jobs, Kind.ENGINE: ()}
+
+
+def _available(kind: Kind, names: tuple[str, ...] | None, plugins: PluginRegistry) -> tuple[str, ...] | None:
+    """Return the names without those of plugins that only the nodes have."""
+    return names and tuple(name for name in names if not is_left_out(kind, name, plugins, allow_missing=True))
 
 
 def _lacking_features(config: Config, plugins: PluginRegistry, offers: Sequence[Provider], kind: str) -> Iterator[str]:
@@ -231,7 +275,10 @@ def _lacking_features(config: Config, plugins: PluginRegistry, offers: Sequence[
 def _warnings(config: Config, plugins: PluginRegistry, parts: Parts, kind: str) -> Sequence[str]:
     found = []
     if parts.store is None:
-        reason = why_absent(Kind.LEDGER_STORE, plugins)
+        has_failed = plugins.offers(Kind.LEDGER_STORE) or any(
+            Kind.LEDGER_STORE in each.kinds for each in plugins.failures
+        )
+        reason = "the ledger store has failed" if has_failed else why_absent(Kind.LEDGER_STORE, plugins)
         found.append(f"{reason}: the ledger is lost at restart and fetched from peers again")
     if parts.engine is None and kind == "node":
         found.append(f"{why_absent(Kind.ENGINE, plugins)}: this node only coordinates")

@@ -13,6 +13,7 @@ leased-address       this machine's VPN address; see `runtime.leases`
 holders-<network>    the VPN addresses of all machines that this node has seen; see `runtime.leases`
 lan-address          the LAN address that Kubernetes uses; see `runtime.node_ip`
 left                 unix seconds, and `revoked` if it was: this machine has left permanently; no other state remains
+failed-plugins       the plugins and providers without which the agent last started, one on each line
 kairos-plugins/      a directory for each third-party plugin; see `state_files`
 created-files        only with --state: the other files that Kairos 0.4.0 and its plugins have created
 """

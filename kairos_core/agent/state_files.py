@@ -36,6 +36,7 @@ _FILES = (
     "machine",
     "lan-address",
     "leased-address",
+    "failed-plugins",
     "left",
     "lock",
     "network",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache, reduce
 from typing import Any, TypeAlias
 
@@ -27,7 +27,7 @@ from kairos_core.config.migration import (
     unify_enable_keys,
 )
 from kairos_core.config.sections import CloudConfig, Config
-from kairos_core.config.warnings import config_warnings, unused_engine_warnings, wants_kubernetes
+from kairos_core.config.warnings import ENGINE_BLOCKS, config_warnings, unused_engine_warnings, wants_kubernetes
 from kairos_core.errors import ConfigError
 from kairos_core.yaml.loader import Document, read_document
 from kairos_core.yaml.tree import Mark, YamlNode, merge, printable, show_key, without_node
@@ -47,19 +47,46 @@ OTHER_TOOLS = frozenset(
 """Cloud-config blocks that other tools read. They are never reported as misspellings of our blocks."""
 
 
-def parse_config(documents: Sequence[tuple[str, str]], sections: Sections | None = None) -> Config:
+_EXTENDED = ("k3s", "k3s-agent", "kubevip", "p2p.vpn")
+"""The blocks of the core to which a plugin adds keys."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class UnknownKey:
+    """A key that no model reads. `problem` is the error that it causes, if any."""
+
+    path: str
+    problem: Problem | None
+    is_misspelt: bool = False
+    may_be_of_plugin: bool = True
+    enables_engine: bool = False
+
+
+def parse_config(
+    documents: Sequence[tuple[str, str]],
+    sections: Sections | None = None,
+    *,
+    excuse: Callable[[UnknownKey], str] = lambda _: "",
+) -> Config:
     """Parse cloud-config files, given as (name, text) in merge order.
 
     Mappings are merged, lists are combined, and for scalars the later file wins. `sections` maps a section's path
     ("p2p.mdns") to the settings model of the plugin that reads it. An absent section whose model has required keys is
-    omitted from `Config.settings`.
+    omitted from `Config.settings`. If `excuse` returns a reason for an unknown key, that key only causes a warning.
 
     Raises ConfigError with up to five lines, each with file, line, path, the problem and the expected value. It never
     shows a secret.
     """
     sections = sections or {}
     tree = rewritten(documents, sections)
-    problems = [*tree.problems, *_unknown_keys(tree.root, sections), *_missing_engines(tree.root, sections)]
+    problems = list(tree.problems)
+    unchecked = []
+    for key in (*_unknown_keys(tree.root, sections), *_missing_engines(tree.root, sections)):
+        if reason := excuse(key):
+            unchecked.append(key.path)
+            tree.warnings.append(f"{key.path} was not checked, because {reason}")
+        elif key.problem:
+            problems.append(key.problem)
     config, found = _core(tree.root)
     settings, refused = _settings(tree.root, sections)
     raise_any([*problems, *found, *refused])
@@ -67,7 +94,7 @@ def parse_config(documents: Sequence[tuple[str, str]], sections: Sections | None
     warnings = (*tree.warnings, *_misspelt_blocks(tree.root, sections), *config_warnings(config, tree.root))
     warnings = tuple(map(printable, (*warnings, *unused_engine_warnings(config, tree.root, sections))))
     ours = {field.name: getattr(config, field.name) for field in dataclasses.fields(config)}
-    return Config(**ours, settings=settings, warnings=warnings)
+    return Config(**ours, settings=settings, warnings=warnings, unchecked=tuple(unchecked))
 
 
 def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migration:
@@ -154,23 +181,27 @@ def _checker(model: Model) -> TypeAdapter[Any]:
     return TypeAdapter(model)
 
 
-def _unknown_keys(root: YamlNode, sections: Sections) -> Iterator[Problem]:
+def _unknown_keys(root: YamlNode, sections: Sections) -> Iterator[UnknownKey]:
     for block in _blocks(sections):
         node = root.at((block,))
         if node is not None:
             yield from _unknown_below(node, (block,), sections)
 
 
-def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[Problem]:
-    """Reject an enabled `k0s` block if the k0s plugin is missing. Upstream Kairos would run k0s; this node cannot."""
-    for block in ("k0s", "k0s-worker"):
+def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[UnknownKey]:
+    """Yield the blocks of missing engines. An enabled k0s is an error: upstream Kairos would run it."""
+    for block in (block for blocks in ENGINE_BLOCKS.values() for block in blocks):
+        if block in sections or block in _OURS or block not in root.children:
+            continue
         node = root.at((block, "enabled"))
-        if block not in sections and node is not None and node.value is True:
+        if block in ENGINE_BLOCKS["k0s"] and node is not None and node.value is True:
             what = (
                 " is true, but no engine for k0s is installed. Use the k3s block, or run: "
                 "kairos plugins install --official engine_k0s"
             )
-            yield Problem(node.mark, f"{block}.enabled", what)
+            yield UnknownKey(path=block, problem=Problem(node.mark, f"{block}.enabled", what), enables_engine=True)
+        else:
+            yield UnknownKey(path=block, problem=None)
 
 
 def _blocks(sections: Sections) -> tuple[str, ...]:
@@ -178,18 +209,36 @@ def _blocks(sections: Sections) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*_OURS, *(section.partition(".")[0] for section in sections))))
 
 
-def _unknown_below(node: YamlNode, path: tuple[str, ...], sections: Sections) -> Iterator[Problem]:
+def _unknown_below(node: YamlNode, path: tuple[str, ...], sections: Sections) -> Iterator[UnknownKey]:
     here = _models_at(path, sections)
     known = set(_known_keys(path, here, sections))
     if not known or any(is_open(model) for model in here):
         return  # a map of any keys, such as `env`
     for key, child in node.children.items():
         if key not in known:
-            yield unknown_key(child, (*path, key), known)
+            yield _describe_unknown(child, (*path, key), known, sections)
             continue
         items = child.value if isinstance(child.value, list) else [child]
         for item in items:
             yield from _unknown_below(item, (*path, key), sections)
+
+
+def _describe_unknown(node: YamlNode, path: tuple[str, ...], known: set[str], sections: Sections) -> UnknownKey:
+    problem = unknown_key(node, path, known)
+    parent = ".".join(path[:-1])
+    similar = nearest(path[-1], known)
+    is_misspelt = similar is not None
+    if similar and node.children:  # a plugin's section may have a similar name, but then it has other keys
+        meant = (*path[:-1], similar)
+        accepted = list(_known_keys(meant, _models_at(meant, sections), sections))
+        is_misspelt = any(nearest(key, accepted) for key in node.children)
+    is_section = parent == "p2p" and "." not in path[-1] and (node.value is None or isinstance(node.value, dict))
+    lacks_plugin = bool(sections) and parent in _EXTENDED and parent not in sections
+    if lacks_plugin and not is_misspelt:
+        hint = f" Further keys need the plugin for {parent}, which is not loaded. See: kairos plugins list"
+        problem = dataclasses.replace(problem, what=problem.what + hint)
+    may_be_of_plugin = (is_section or lacks_plugin) and not is_misspelt
+    return UnknownKey(path=problem.path, problem=problem, is_misspelt=is_misspelt, may_be_of_plugin=may_be_of_plugin)
 
 
 def _known_keys(path: tuple[str, ...], here: Sequence[Model], sections: Sections) -> Iterator[str]:

@@ -251,9 +251,10 @@ class Config(CloudConfig):
     """A node's complete configuration: the core's blocks, the plugins' settings, and warnings.
 
     `settings` maps a section's path ("p2p.vpn") to the validated settings of the plugin that reads it. `paths` are the
-    files and directories that an agent was started with.
+    files and directories that an agent was started with. `unchecked` has the keys of plugins that are not loaded.
     """
 
     settings: Mapping[str, Any] = setting(default_factory=dict, repr=False)
     warnings: tuple[str, ...] = ()
     paths: tuple[str, ...] = setting(default=(), repr=False)
+    unchecked: tuple[str, ...] = setting(default=(), repr=False)

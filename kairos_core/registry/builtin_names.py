@@ -100,6 +100,12 @@ USUAL_PORT = 7373
 """The default port of the transport."""
 
 
+def is_own(distribution: str) -> bool:
+    """Return True if a distribution is the core, or one of Kairos' own plugins."""
+    prefix, _, name = distribution.lower().replace("-", "_").partition("_")
+    return prefix == "kairos" and name in ("core", *OWN_PLUGINS)
+
+
 def feature_of(offer: Provider) -> Feature | None:
     """Return the feature (such as the VPN) that a plugin provider declares. If none, derive it from the name."""
     return offer.feature or RESERVED.get((offer.kind, offer.name))

@@ -16,6 +16,8 @@ import pluggy
 
 from kairos_core import hookspecs
 from kairos_core.errors import PluginError
+from kairos_core.registry.builtin_names import is_own
+from kairos_core.registry.failures import FailedPlugin, describe_failure
 from kairos_core.registry.providers import FOR_COMMANDS, Kind, Misuse, Provider, Registrar, can_join, sentence
 
 GROUP = "kairos.plugins"
@@ -41,6 +43,11 @@ class Record:
     state: str
     reason: str = ""
 
+    @property
+    def failure(self) -> str:
+        """The message for a record whose state is failed."""
+        return str(FailedPlugin(plugin=self.plugin, distribution=self.distribution, reason=self.reason))
+
 
 class Loader:
     """Loads plugins, and collects their providers and the result of loading each.
@@ -55,6 +62,7 @@ class Loader:
         self._manager.add_hookspecs(hookspecs)
         self.records: list[Record] = []
         self.offers: list[Provider] = []
+        self.failures: list[FailedPlugin] = []
 
     def load(self, point: EntryPoint, *, is_essential: bool = False) -> None:
         """Load one plugin. Any exception, even SystemExit, is caught and recorded as the reason for its failure."""
@@ -67,11 +75,17 @@ class Loader:
             record = replace(record, reason=ESSENTIAL)
         kinds: list[Kind] = []
         try:
+            _check_version(point)
             plugin = point.load()
             kinds += checked_hooks(plugin)
             offers = self._offers_of(plugin, kinds, Registrar(distribution, version))
         except (Exception, SystemExit) as error:
             state, reason = _outcome(error)
+            failure = describe_failure(point, distribution, reason, has_refused=state == "refused")
+            if failure.built_in_name and failure.built_in_name in self._disabled_providers:
+                state, reason = "disabled", DISABLED
+            else:
+                self.failures.append(replace(failure, kinds=frozenset(kinds) or failure.kinds))
             self.records.append(replace(record, kind=", ".join(kinds), state=state, reason=reason))
         else:
             for offer in offers:
@@ -121,6 +135,17 @@ class Loader:
                     )
 
 
+def _check_version(point: EntryPoint) -> None:
+    """Raise Misuse if a third-party plugin declares that it needs a newer Kairos."""
+    if point.dist is None or is_own(origin(point)[0]):
+        return
+    if any(plain(each).startswith("kairos-core") for each in point.dist.requires or ()):
+        from kairos_core.registry.requirements import why_incompatible  # noqa: PLC0415 - few agents need it
+
+        if reason := why_incompatible(point.dist):
+            raise Misuse(reason)
+
+
 def _outcome(error: BaseException) -> tuple[str, str]:
     if isinstance(error, PluginError):
         return "refused", str(error)
@@ -138,7 +163,9 @@ def checked_hooks(plugin: object) -> list[Kind]:
             continue
         options = getattr(function, _MARK, None)
         if isinstance(options, dict):
-            kinds.add(_checked_hook(options.get("specname") or name, getattr(plugin, name)))
+            hook = options.get("specname") or name
+            if hook in _HOOKS or not options.get("optionalhook"):  # an optional hook may be one of a later Kairos
+                kinds.add(_checked_hook(hook, getattr(plugin, name)))
         elif name in _HOOKS:
             raise Misuse(f"{name} is not marked as a hook: put @hookimpl of kairos_core above it")
     return [kind for kind in Kind if kind in kinds]
@@ -163,7 +190,7 @@ def _checked_hook(name: str, function: object) -> Kind:
 
 
 def origin(point: EntryPoint) -> tuple[str, str, str]:
-    """Return a plugin's distribution, version and name. Plugins load in this sort order on every machine."""
+    """Return a plugin's distribution, version and name. It sorts plugins alike on every machine."""
     if point.dist is None:
         return "?", "?", point.name
     return *_name_and_version(point.dist), point.name

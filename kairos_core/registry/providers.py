@@ -119,10 +119,7 @@ class Provider:
         except KairosError:
             raise
         except (Exception, SystemExit) as error:
-            raise PluginError(
-                f"the {self.kind.noun} {self.name!r} cannot be created: {sentence(error)}. "
-                f"Report it to the authors of {self.distribution} {self.version}."
-            ) from error
+            raise self._creation_error(sentence(error)) from error
         if not isinstance(provider, _TYPES[self.kind]):
             raise PluginError(
                 f"the {self.kind.noun} {self.name!r} of {self.distribution} {self.version} returned a "
@@ -131,8 +128,16 @@ class Provider:
             )
         return provider
 
+    def _creation_error(self, reason: str) -> PluginError:
+        return PluginError(
+            f"the {self.kind.noun} {self.name!r} cannot be created: {reason}. "
+            f"Report it to the authors of {self.distribution} {self.version}."
+        )
+
     def _section_of(self, section: str, settings: Mapping[str, object]) -> object:
         given = settings.get(section)
+        if isinstance(given, PluginError):  # see `parse_with_plugins`
+            raise self._creation_error(str(given))
         if given is not None:
             return given
         model = self.sections[section]

@@ -8,6 +8,8 @@ from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING
 
 from kairos_core.errors import PluginError
+from kairos_core.registry.builtin_names import is_own
+from kairos_core.registry.failures import FailedPlugin
 from kairos_core.registry.loader import ESSENTIAL, GROUP, Loader, Record, origin, plain
 from kairos_core.registry.providers import FOR_COMMANDS, Kind, Model, Provider, joined_model
 
@@ -17,20 +19,34 @@ if TYPE_CHECKING:
 
 __all__ = ["GROUP", "Kind", "PluginRegistry", "Provider", "Record", "load_engine", "load_plugins"]
 
+_IRREPLACEABLE = (Kind.ENGINE, Kind.TRANSPORT)
+
 
 class PluginRegistry:
     """The installed plugins and their providers.
 
-    If two plugins register the same name, neither is used: `offers` omits the name, and `get` raises an error that
-    names both. So installing a plugin cannot silently replace another.
+    Installing a plugin cannot silently replace another. A provider of Kairos' own plugins keeps its name. If two other
+    plugins register the same name, neither is used: `offers` omits the name, and `get` raises an error that names both.
 
+    `failures` has the plugins that could not be loaded.
     In the result of `without_disabled`, `turned_off` has the providers that `p2p.plugins.disabled` has removed.
     """
 
-    def __init__(self, records: Iterable[Record], offers: Iterable[Provider], warnings: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        records: Iterable[Record],
+        offers: Iterable[Provider],
+        warnings: Sequence[str] = (),
+        *,
+        failures: Iterable[FailedPlugin] = (),
+    ) -> None:
+        self._registered = tuple(offers)
+        built_in = {(offer.kind, offer.name) for offer in self._registered if is_own(offer.distribution)}
         self._offers: dict[tuple[str, str], list[Provider]] = {}
-        for offer in offers:
-            self._offers.setdefault((offer.kind, offer.name), []).append(offer)
+        for offer in self._registered:
+            if is_own(offer.distribution) or (offer.kind, offer.name) not in built_in:
+                self._offers.setdefault((offer.kind, offer.name), []).append(offer)
+        self.failures = tuple(failures)
         self.records = tuple(self._with_conflict(record) for record in records)
         self.warnings = tuple(warnings)
         self.turned_off: tuple[Provider, ...] = ()
@@ -41,10 +57,14 @@ class PluginRegistry:
         named = {name: offers for (of, name), offers in self._offers.items() if of == kind}
         return {name: offers[0] for name, offers in sorted(named.items()) if len(offers) == 1}
 
+    def duplicates(self, kind: str) -> list[Provider]:
+        """Return the providers of a kind that are not used because they have the same name."""
+        return [offer for (of, _), offers in self._offers.items() if of == kind and len(offers) > 1 for offer in offers]
+
     def sections(self) -> Mapping[str, Model]:
         """Return the settings models by the section of the configuration that they read."""
         found: dict[str, list[Model]] = {}
-        for offer in (offer for offers in self._offers.values() for offer in offers):
+        for offer in self._registered:
             for section, model in offer.sections.items():
                 if model not in found.setdefault(section, []):
                     found[section].append(model)
@@ -54,6 +74,9 @@ class PluginRegistry:
         """Return the provider with this name. If there is none, raise a PluginError that lists the installed ones."""
         offers = self._offers.get((kind, name), [])
         of = Kind(kind)
+        for failure in self.failures:  # another plugin's provider of that name must not take over
+            if of in (*_IRREPLACEABLE, Kind.NETWORK) and of in failure.kinds and failure.built_in_name == name:
+                raise PluginError(failure.why_needed(of))
         if len(offers) == 1:
             return offers[0]
         if offers:
@@ -68,7 +91,7 @@ class PluginRegistry:
             )
         raise PluginError(
             f"no {of.noun} is called {name!r}; installed: {', '.join(self.offers(kind)) or 'none'}."
-            f"{self._why_missing(name)} Install the plugin that offers it, or set {of.setting} to one of the "
+            f"{self._why_missing(of, name)} Install the plugin that offers it, or set {of.setting} to one of the "
             "installed names."
         )
 
@@ -80,7 +103,7 @@ class PluginRegistry:
         """Return the configured provider. If none is configured, return the default or else the only installed one.
 
         Returns None if none is installed or named. Raises PluginError for an unknown or duplicate name, and if several
-        are installed but none is named.
+        are installed but none is named. An engine or a transport never replaces one whose plugin has failed.
         """
         if wanted is not None:
             return self.get(kind, wanted)
@@ -88,6 +111,12 @@ class PluginRegistry:
             return self.get(kind, default)
         offers = self.offers(kind)
         of = Kind(kind)
+        if of in _IRREPLACEABLE:
+            for failure in self.failures:
+                if of in failure.kinds or (not offers and failure.may_offer(of) and not failure.has_refused):
+                    raise PluginError(failure.why_needed(of))
+            if duplicates := self.duplicates(of):
+                return self.get(kind, duplicates[0].name)
         if len(offers) > 1:
             raise PluginError(
                 f"the configuration does not say which {of.noun} to use; installed: {', '.join(offers)}. "
@@ -110,7 +139,8 @@ class PluginRegistry:
             return self
         disabled = config.p2p.plugins.disabled
         jobs = {(job.kind.value, job.name) for job in self.offers(Kind.JOB).values() if job.essential}
-        essential = {(each.distribution, each.plugin) for each in self.records if (each.kind, each.name) in jobs}
+        loaded = (each for each in self.records if each.state == "loaded")
+        essential = {(each.distribution, each.plugin) for each in loaded if (each.kind, each.name) in jobs}
         rest = load_plugins(disabled, essential=essential)
         rest._disabled = disabled
         rest.turned_off = tuple(offers[0] for key, offers in self._offers.items() if key not in rest._offers)
@@ -137,17 +167,24 @@ class PluginRegistry:
 
     def _with_conflict(self, record: Record) -> Record:
         offers = self._offers.get((record.kind, record.name), [])
-        if record.state != "loaded" or len(offers) < 2:
+        if record.state != "loaded" or not offers:
             return record
-        reason = f"{_both(offers)} both offer this name, so neither is used"
+        if len(offers) > 1:
+            reason = f"{_both(offers)} both offer this name, so neither is used"
+        elif offers[0].distribution != record.distribution:
+            reason = (
+                f"the {offers[0].kind.noun} {record.name!r} is built in, so that of {record.distribution} is not used"
+            )
+        else:
+            return record
         return replace(record, state="failed", reason=reason)
 
-    def _why_missing(self, name: str) -> str:
+    def _why_missing(self, kind: Kind, name: str) -> str:
         """Return a hint for a "provider not found" error, if the provider probably belongs to an unloaded plugin."""
         for record in self.records:
             if record.state != "loaded" and name in (record.name, record.name.partition("_")[2]):
                 return f" The plugin {record.plugin!r} has the state {record.state}: {record.reason.rstrip('.')}."
-        return ""
+        return "".join(f" Note that {failure}." for failure in self.failures if failure.may_offer(kind))
 
 
 def load_plugins(
@@ -163,6 +200,7 @@ def load_plugins(
     name of each plugin that cannot be disabled.
     """
     points = sorted(entry_points(group=GROUP) if found is None else found, key=origin)
+    points.sort(key=lambda point: not is_own(origin(point)[0]))  # the first plugin to claim a section keeps it
     plugins = {plain(name) for point in points for name in (point.name, origin(point)[0])}
     # The name of a plugin never means a provider, so another plugin can replace it with a provider of that name.
     providers = [name for name in disabled if plain(name) not in plugins]
@@ -171,7 +209,7 @@ def load_plugins(
         loader.load(point, is_essential=(origin(point)[0], point.name) in essential)
     listed = {plain(record.name) for record in loader.records}
     warnings = [_not_installed(name, loader.records) for name in providers if plain(name) not in listed]
-    return PluginRegistry(loader.records, loader.offers, warnings)
+    return PluginRegistry(loader.records, loader.offers, warnings, failures=loader.failures)
 
 
 def _not_installed(name: str, records: Sequence[Record]) -> str:

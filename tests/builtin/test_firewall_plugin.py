@@ -89,9 +89,9 @@ def test_the_agent_refuses_to_start_if_the_plugin_fails_to_load(
     assert "has the state failed: ModuleNotFoundError" in refusal(tmp_path)
 
 
-def test_the_agent_refuses_to_start_until_a_plugin_with_the_same_job_is_disabled(tmp_path: Path, install: Any) -> None:
+def test_a_plugin_with_the_same_job_does_not_replace_the_firewall(tmp_path: Path, install: Any) -> None:
     install("acme-wall", OTHER_JOB.format(name=JOB))
-    assert "acme-wall 1.0 and kairos-core" in refusal(tmp_path / "a")
+    assert isinstance(build(tmp_path / "a").parts.jobs[JOB], PortFilterJob)
     assert isinstance(build(tmp_path / "b", plugins={"disabled": ["acme-wall"]}).parts.jobs[JOB], PortFilterJob)
 
 

@@ -279,3 +279,10 @@ def test_output_to_a_full_disk_gets_an_error_of_one_line(words):
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, env=environment, text=True, check=False)
     error = "Error: cannot write: No space left on device. Free some space, and run the command again\n"
     assert (done.returncode, done.stderr) == (1, error)
+
+
+def test_the_command_of_a_broken_plugin_gives_the_reason(install: Any) -> None:
+    install("acme-lazy", "import no_such_library", command="look - Look up.")
+    result = CliRunner().invoke(kairos, ["look"])
+    assert result.exit_code == 2
+    assert "its plugin acme-lazy cannot be loaded: ModuleNotFoundError" in result.stderr

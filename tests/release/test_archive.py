@@ -185,12 +185,14 @@ def test_a_plugin_written_for_the_last_release_survives_an_archive_upgrade(
     refused = {
         "is bundled with Kairos": wheel(tmp_path, "kairos_names"),
         "needs kairos-missing": wheel(tmp_path, "lonely", requires=("kairos-missing",)),
+        "No module named 'missing'": wheel(tmp_path, "acme", "import missing"),
         "pip install failed": wheel(tmp_path, "outdated", requires=("click<8",)),
     }
     for reason, file in refused.items():
         assert reason in output(command, "plugins", "install", file, check=False)
     assert "p2p.plugins.disabled" in output(command, "plugins", "remove", "kairos-names", check=False)
-    output(command, "plugins", "install", wheel(tmp_path, "broken", "import missing"))
+    output(command, "plugins", "install", wheel(tmp_path, "broken"))
+    next(home.glob("plugins/lib/*/site-packages/broken.py")).write_text("import missing")
     assert "the plugin broken of broken cannot be loaded" in activate("newer", check=False)
     assert (home / "current").resolve().name == "new"
     output(command, "plugins", "remove", "broken", "acme")

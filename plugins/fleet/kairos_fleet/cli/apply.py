@@ -164,7 +164,7 @@ def _listing(layers: Sequence[Layer], machines: Sequence[Machine]) -> str:
 
 def _read(file: Path, machines: Sequence[Machine], *, allow_missing_plugins: bool = False) -> Values:
     engine = next((each.engine for each in machines if each.is_master and each.engine), "")
-    values, warnings = read_partial_config(file, engine=engine)
+    values, warnings = read_partial_config(file, engine=engine, allow_missing_plugins=allow_missing_plugins)
     if any(key[:2] == ("p2p", "plugins") and not is_protected(".".join(key)) for key in values):
         warnings += _check_plugins(file, engine, allow_missing_plugins=allow_missing_plugins)
     if own := [key for key in values if is_protected(".".join(key))]:
