@@ -75,23 +75,15 @@ def load_credential(cluster: Cluster) -> dict[str, Any] | None:
 
 
 def save_credential(cluster: Cluster, kubeconfig: str) -> dict[str, Any]:
-    """Save the client certificate and key of a kubeconfig for this user only, and return them. Raises KairosError."""
-    from cryptography.x509 import load_pem_x509_certificate
-
+    """Save the credential of a kubeconfig for this user only, and return it. Raises KairosError."""
     from kairos_app.kubeconfig.rewrite import NotAKubeconfig, of_the_engine, parse
     from kairos_core.host.files import write_whole
 
     with of_the_engine():
         try:
-            user = parse(kubeconfig)["users"][0]["user"]
-            pem, key = (b64decode(user[f"client-{part}-data"]).decode() for part in ("certificate", "key"))
-            certificate = load_pem_x509_certificate(pem.encode())
+            saved = _credential_of(parse(kubeconfig)["users"][0]["user"])
         except (LookupError, TypeError, ValueError):
             raise NotAKubeconfig("it has no valid client certificate") from None
-    start = certificate.not_valid_before_utc.timestamp()
-    end = certificate.not_valid_after_utc.timestamp()
-    renew_at = min(max(end - (end - start) / 3, time.time() + RETRY_RENEWAL), end)
-    saved = {"status": {"clientCertificateData": pem, "clientKeyData": key}, "renew_at": renew_at}
     file = _file(cluster)
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -99,3 +91,16 @@ def save_credential(cluster: Cluster, kubeconfig: str) -> dict[str, Any]:
     except OSError as error:
         raise ConfigError(f"cannot write {file}: {error.strerror}. Check its directory's owner.") from None
     return saved
+
+
+def _credential_of(user: dict[str, Any]) -> dict[str, Any]:
+    from cryptography.x509 import load_pem_x509_certificate
+
+    if "token" in user:  # its lifetime is unknown, so ask for the current one each time
+        return {"status": {"token": user["token"]}, "renew_at": 0.0}
+    pem, key = (b64decode(user[f"client-{part}-data"]).decode() for part in ("certificate", "key"))
+    certificate = load_pem_x509_certificate(pem.encode())
+    start = certificate.not_valid_before_utc.timestamp()
+    end = certificate.not_valid_after_utc.timestamp()
+    renew_at = min(max(end - (end - start) / 3, time.time() + RETRY_RENEWAL), end)
+    return {"status": {"clientCertificateData": pem, "clientKeyData": key}, "renew_at": renew_at}

@@ -1,4 +1,4 @@
-"""Builds a new kubeconfig from the server address, the CA, the certificate and the key in another machine's kubeconfig.
+"""Builds a new kubeconfig from the server address, the CA and the embedded credentials in another machine's kubeconfig.
 
 Nothing else is copied, because a kubeconfig can make kubectl run a program (`exec`, `auth-provider`), send a local
 file (`tokenFile`), or use a proxy. Source: kubernetes.io, "Organizing Cluster Access Using kubeconfig Files".
@@ -30,6 +30,9 @@ _SERVER = re.compile(r"https://([\w.-]{1,253}|\[[0-9a-fA-F:.]{2,45}\])(:\d{1,5})
 
 _NAME = re.compile(r"[!-~]{1,253}")
 """A context's name that is safe to print."""
+
+_TOKEN = re.compile(r"[!-~]+")
+"""A bearer token that is safe in an HTTP header, and on a terminal."""
 
 
 class NotAKubeconfig(Exception):
@@ -91,7 +94,7 @@ def rewrite_kubeconfig(text: str, server: str, name: str, *, masters: Collection
 
     Only a loopback address or one of the hosts in `masters` is replaced: any other is the administrator's choice, such
     as an external load balancer. `server` is an https URL; if it has no port, the original port is kept. Raises
-    EngineError if `text` is not a kubeconfig with an embedded CA, certificate and key (the message never quotes it,
+    EngineError if `text` is not a kubeconfig with an embedded CA and credentials (the message never quotes it,
     since it is secret), and ConfigError if `server` or `name` is invalid.
     """
     target = _target(server)
@@ -118,7 +121,6 @@ def _build(name: str, server: object, cluster: dict[str, Any], user: dict[str, A
     if not isinstance(server, str) or not _SERVER.fullmatch(server):
         raise NotAKubeconfig("the server of its cluster is not an https URL without a login")
     authority = _embedded(cluster, "certificate-authority-data")
-    client = {key: _embedded(user, key) for key in ("client-certificate-data", "client-key-data")}
     config = {
         "apiVersion": "v1",
         "clusters": [{"cluster": {"certificate-authority-data": authority, "server": server}, "name": name}],
@@ -126,9 +128,20 @@ def _build(name: str, server: object, cluster: dict[str, Any], user: dict[str, A
         "current-context": name,
         "kind": "Config",
         "preferences": {},
-        "users": [{"name": name, "user": client}],
+        "users": [{"name": name, "user": _credentials(user)}],
     }
     return format_yaml(config)
+
+
+def _credentials(user: dict[str, Any]) -> dict[str, str]:
+    """Return a user's certificate and key or, if it has neither, its bearer token. Raises NotAKubeconfig."""
+    keys = ("client-certificate-data", "client-key-data")
+    token = user.get("token")
+    if not token or any(user.get(key) for key in keys):
+        return {key: _embedded(user, key) for key in keys}
+    if not isinstance(token, str) or not _TOKEN.fullmatch(token):
+        raise NotAKubeconfig("its token is not a string of printable ASCII characters without spaces")
+    return {"token": token}
 
 
 def _embedded(entry: dict[str, Any], key: str) -> str:
@@ -137,7 +150,7 @@ def _embedded(entry: dict[str, Any], key: str) -> str:
     with suppress(ValueError):
         if isinstance(value, str) and (data := b64decode("".join(value.split()), validate=True)):
             return b64encode(data).decode()
-    raise NotAKubeconfig(f"it has no valid {key}, and Kairos accepts only embedded certificates")
+    raise NotAKubeconfig(f"it has no valid {key}, and Kairos accepts only embedded certificates and tokens")
 
 
 def format_yaml(config: dict[str, Any]) -> str:

@@ -1,10 +1,12 @@
 import contextlib
+from types import SimpleNamespace
 
 import pytest
 import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kairos_app.cli.exec_entry import load_credential, save_credential
 from kairos_app.kubeconfig.rewrite import MAX_KUBECONFIG, rebuild_kubeconfig, rewrite_kubeconfig, server_address
 from kairos_core.errors import ConfigError, EngineError
 
@@ -208,3 +210,27 @@ def test_rewriting_arbitrary_text_succeeds_or_is_refused_cleanly(text: str) -> N
 
 def _server(text: str) -> object:
     return yaml.safe_load(text)["clusters"][0]["cluster"]["server"]
+
+
+def with_user(**user: object) -> str:
+    return yaml.safe_dump({**yaml.safe_load(K3S), "users": [{"name": "default", "user": user}]})
+
+
+def test_an_embedded_token_is_kept_without_programs_and_paths() -> None:
+    text = with_user(token="abc.123", tokenFile="/root/key", exec={"command": "/bin/true"})
+    rebuilt = rebuild_kubeconfig(rewrite_kubeconfig(text, SERVER, "home"))
+    assert yaml.safe_load(rebuilt)["users"] == [{"name": "home", "user": {"token": "abc.123"}}]
+
+
+@pytest.mark.parametrize("token", ["hush\r\nHost: other", "hush\x1b[2J", ["hush"]])
+def test_an_invalid_token_is_refused_and_not_shown(token: object) -> None:
+    with pytest.raises(EngineError, match="its token") as caught:
+        rebuild_kubeconfig(with_user(token=token))
+    assert "hush" not in str(caught.value)
+
+
+def test_a_token_is_saved_for_the_exec_entry(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    cluster = SimpleNamespace(name="home", network=lambda: ("0123456789", "kairos"))
+    save_credential(cluster, with_user(token="abc.123"))
+    assert load_credential(cluster)["status"] == {"token": "abc.123"}
