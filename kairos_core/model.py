@@ -445,7 +445,7 @@ class EngineStatus:
     worker_token: SecretStr | None = field(default=None)
     kubeconfig: SecretStr | None = field(default=None)
     nodes: tuple[str, ...] = ()
-    port: int = API_PORT  # the API server port for joining nodes
+    port: int = API_PORT  # of the API server, as in `kubeconfig`; kubectl and `Join.server` use it
     pods: PodNetworks | None = None
 
 

@@ -401,7 +401,8 @@ def _why_held(decision: Decision, role: Role, durable: DurableState) -> str:
 def _with_engine_phase(base: Actions) -> Actions:
     engine = base.local.engine
     phase = Phase.STARTING if engine.state is EngineState.ABSENT else Phase(engine.state.value)
-    return replace(base, phase=phase, message=engine.message or "Kubernetes is starting")
+    default = "Kubernetes has failed" if engine.state is EngineState.FAILED else f"Kubernetes is {phase.value}"
+    return replace(base, phase=phase, message=engine.message or default)
 
 
 def _manual(view: View, spec: Spec, local: LocalState) -> Actions:

@@ -18,6 +18,7 @@ from kairos_core.errors import ProtocolError
 from kairos_core.interfaces import Discovery, DiscoveryHost, RendezvousNames
 from kairos_core.interfaces.discovery_host import Receive, Send
 from kairos_core.model import Address, PeerId
+from kairos_core.registry.builtin_names import USUAL_PORT
 
 HOST = "192.0.2.1"
 """The address of all nodes in a test, each with its own port. It is reserved for documentation (RFC 5737)."""
@@ -130,12 +131,15 @@ class FakeDiscoveryHost(DiscoveryHost):
     async def until_found(self, *others: FakeDiscoveryHost, within: float = 10.0) -> None:
         """Wait until the given nodes are found. Raises AssertionError after `within` seconds."""
         wanted = {other.port for other in others}
+        await self._until(lambda _: wanted <= self.ports, within)
+        assert wanted <= self.ports, f"{self.port} found {self.ports or 'no node'} in {within} s, not {wanted}"
+
+    async def _until(self, is_complete: Callable[[set[Address]], bool], within: float) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(within):
-                while not wanted <= self.ports:
+                while not is_complete(self.addresses):
                     self._found.clear()
                     await self._found.wait()
-        assert wanted <= self.ports, f"{self.port} found {self.ports or 'no node'} in {within} s, not {wanted}"
 
 
 async def check_discovery(make: Callable[[], Discovery], *, within: float = 10.0, wire: Wire | None = None) -> None:
@@ -143,7 +147,8 @@ async def check_discovery(make: Callable[[], Discovery], *, within: float = 10.0
 
     `make` is called for each of seven nodes in this process. Nodes must find those of their own network and no others,
     and announce new names. Cancellation must withdraw the announcement and leave no task running. `within` is the
-    timeout of each step in seconds. Pass `wire` if the discovery uses the node's socket.
+    timeout of each step in seconds. Pass `wire` if the discovery uses the node's socket. For a discovery that
+    announces nothing, use `check_read_only_discovery`.
     """
     before = asyncio.all_tasks()
     beacon = partial(FakeDiscoveryHost, wire=wire)
@@ -159,6 +164,29 @@ async def check_discovery(make: Callable[[], Discovery], *, within: float = 10.0
         await stop_first()
         await _check_withdrawn(make, first, second, within)
     _check_apart(ours, theirs)
+    _check_no_new_tasks(before)
+
+
+async def check_read_only_discovery(
+    make: Callable[[], Discovery], listed: Collection[Address], *, within: float = 10.0
+) -> None:
+    """Check a discovery that reads a list which others keep, such as DNS records. Raises AssertionError.
+
+    It must find exactly the `listed` addresses, run until it is cancelled, leave no task, and be able to run again.
+    The node's own port is 7373.
+    """
+    assert listed, "the check needs at least one address to find"
+    before = asyncio.all_tasks()
+    discovery = make()
+    for _ in range(2):
+        beacon = FakeDiscoveryHost("ours", USUAL_PORT)
+        async with _running(discovery, beacon, within):
+            await beacon._until(lambda found: found.issuperset(listed), within)
+        assert beacon.addresses == set(listed), f"found {beacon.addresses or 'no node'} in {within} s, not {listed}"
+    _check_no_new_tasks(before)
+
+
+def _check_no_new_tasks(before: set[asyncio.Task[object]]) -> None:
     left = {task.get_name() for task in asyncio.all_tasks() - before}
     assert not left, f"tasks are left behind after cancellation: {left}"
 

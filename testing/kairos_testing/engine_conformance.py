@@ -86,7 +86,7 @@ class Conformance:
         status = await self._until(engine, lambda status: status.state is EngineState.READY)
         assert status.kubeconfig is not None, f"the engine must be ready again after a restart: {status.message}"
         kubeconfig = status.kubeconfig.get_secret_value()
-        self._check_ports(engine, status)
+        self._check_ports(engine, status, kubeconfig)
         await self._check_loopback_certificate(kubeconfig)
         await self._check_pod_networks(engine)
         await self._check_cluster_settings(engine)
@@ -97,7 +97,9 @@ class Conformance:
         await self._check_deleted_node(kubeconfig)
         await replace(self, plan=plan)._check_lost_data(engine)
 
-    def _check_ports(self, engine: Engine, status: EngineStatus) -> None:
+    def _check_ports(self, engine: Engine, status: EngineStatus, kubeconfig: str) -> None:
+        port = parse_kubeconfig(kubeconfig).port
+        assert status.port == port, f"kubectl uses EngineStatus.port, so it must be the API's {port}, not {status.port}"
         inbound = engine.preview(self.plan).inbound
         assert f"{status.port}/tcp" in inbound.ports, f"firewall advice must have the API server's port: {inbound}"
         assert inbound.networks, "firewall advice must have the networks of pods and services"

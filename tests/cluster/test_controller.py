@@ -401,3 +401,12 @@ def test_malformed_ledger_entries_do_not_crash_the_controller(rows: list[tuple[s
     entries = [Entry(bucket, key, pack(value), A, 1) for bucket, key, value in rows]
     seen = read_view(entries, B, frozenset((A,)), "kairos")
     reconcile(seen, spec(), local(), MOMENT)
+
+
+@pytest.mark.parametrize(
+    ("state", "words"),
+    [(EngineState.ABSENT, "is starting"), (EngineState.READY, "is ready"), (EngineState.FAILED, "has failed")],
+)
+def test_an_engine_without_a_message_is_described_by_its_state(state: EngineState, words: str) -> None:
+    actions = reconcile(view(A), spec(), replace(serving(DECISION), engine=EngineStatus(state)), MOMENT)
+    assert actions.message == f"Kubernetes {words}"

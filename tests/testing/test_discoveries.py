@@ -8,7 +8,7 @@ from typing import ClassVar
 import pytest
 
 from kairos_core import Address, Discovery, DiscoveryHost
-from kairos_testing.discoveries import FakeDiscoveryHost, check_discovery, rendezvous_name
+from kairos_testing.discoveries import FakeDiscoveryHost, check_discovery, check_read_only_discovery, rendezvous_name
 
 
 class Board(Discovery):
@@ -139,3 +139,10 @@ async def test_the_fake_discovery_host_notifies_the_plugin_of_a_new_key_epoch() 
     assert beacon.names().announce == (rendezvous_name("ours", 2),)
     assert rendezvous_name("ours", 1) in beacon.names().accept
     assert len(rendezvous_name("ours", 2)) == 26
+
+
+async def test_a_read_only_discovery_must_find_the_listed_addresses() -> None:
+    listed = [Address("192.0.2.1", 7373)]
+    await check_read_only_discovery(lambda: Board([], []), listed)
+    with pytest.raises(AssertionError, match="found no node"):
+        await check_read_only_discovery(lambda: Blind([], []), listed, within=0.01)

@@ -86,6 +86,7 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
         "K3S_AGENT_TOKEN": "the join secret for workers only; it is the same on all masters",
         "K3S_URL": _ARGUMENTS["server"],
         "K3S_DATASTORE_ENDPOINT": _SHARED,
+        "KAIROS_INTERFACE": "changes when the network interface is created again, so that k3s restarts",
     }
     for name in launch.environment:
         if name in secrets:
