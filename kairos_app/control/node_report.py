@@ -23,6 +23,7 @@ from kairos_app.health.port_forwarding import PortForward, examine_forward
 from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, left_out
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
+from kairos_core.cluster.address_pool import UNKNOWN_SUBNET
 from kairos_core.cluster.election import guarantee, largest_needed_to_start
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.gossip.wire import Life
@@ -191,6 +192,8 @@ class NodeReport:
         among += tuple(examine_cordons(reported))
         if node.listed.describe() and (unreached := examine_listed(node.listed, time.monotonic(), self._forward())):
             among += (unreached,)
+        if node.kind == "node" and node.job_host.vpn_subnet is None and node.job_host.me.is_in_vpn:
+            among += (UNKNOWN_SUBNET,)
         rotation = node.enrollment.examine() if node.enrollment else ()
         disks = self._of_disks(situation.name_of(view.me)) if node.kind == "node" else ()
         return (*rotation, *among, *around, *disks, *([quota] if quota else ()), *node.leases.examine())

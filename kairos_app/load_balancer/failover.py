@@ -350,7 +350,9 @@ def failover_of(node: Node) -> Failover:
 def _find_forward(node: Node, server: ApiServer) -> Forward | None:
     """Return a port forward to an API server in the VPN. Only `kairos bridge` without a VPN tunnel gets one."""
     run_client = getattr(node.parts.peer_services.get(FORWARD_SERVICE), "run_client", None)
-    if node.kind != "operator" or node.parts.networks or run_client is None:
+    # A laptop may have an overlay's plugin without being in that overlay.
+    has_tunnel = node.parts.networks and node.reconciler.attachments.error is None
+    if node.kind != "operator" or has_tunnel or run_client is None:
         return None
     is_leased = any(each.is_in_vpn and each.address == server.endpoint for each in node.job_host.members())
     # The subnet also decides, because the entry with a master's lease may arrive after the one with its API server.

@@ -261,6 +261,8 @@ class Node:
             lan=self.lan,
             external_address=lambda: self._outside,
             listed=self.listed,
+            overlays=assembly.overlays_of(self.parts, self.plugins),
+            vpn_subnet=assembly.network_block(self.config).vpn_subnet,
             is_bridge=self.kind == "operator",
         )
 

@@ -178,6 +178,13 @@ def _require_firewall(plugins: PluginRegistry) -> None:
     )
 
 
+def overlays_of(parts: Parts, plugins: PluginRegistry) -> list[Network]:
+    """Return those networks of a node that have the feature `overlay`."""
+    overlays = {name for name, offer in plugins.offers(Kind.NETWORK).items() if feature_of(offer) == "overlay"}
+    chosen = zip(parts.chosen.get(Kind.NETWORK.value, ()), parts.networks, strict=True)
+    return [network for name, (network, _) in chosen if name in overlays]
+
+
 def make_networks(config: Config | None, plugins: PluginRegistry) -> tuple[Network, ...]:
     """Create all installed network plugins, so they can remove leftover interfaces and files. Raises PluginError."""
     settings = config.settings if config is not None else None

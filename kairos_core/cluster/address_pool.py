@@ -10,6 +10,14 @@ from kairos_core.net.vpn_settings import DEFAULT_SUBNET
 WARN_AT = 0.8
 """The used share of the pool from which the status warns."""
 
+UNKNOWN_SUBNET = Finding(
+    "address pool",
+    Severity.NOTE,
+    "the overlay's address range is unknown, so LoadBalancer Services and shared Services get no addresses from Kairos",
+    "set p2p.vpn.subnet to that range on every node (for Tailscale: 100.64.0.0/10), and restart the agents",
+    code="vpn-subnet-unknown",
+)
+
 _DEFAULT_POD_NETWORKS = 256
 """Nodes that fit the default pod network of every engine: a /16, of which each node gets a /24."""
 

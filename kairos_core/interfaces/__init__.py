@@ -249,6 +249,7 @@ class Network(ABC):
         """Return a context manager that brings the network up on entry, maintains it, and takes it down on exit.
 
         If `host.is_needed` is true on exit, the network may stay up for the next agent, until `remove` is called.
+        A network with the feature `overlay` need not call `host.lease`: the node leases its IPv4 `node_ip` for it.
         Raises NetworkError on entry if the network cannot be brought up.
         """
 
@@ -335,6 +336,9 @@ class Engine(ABC):
 
     needs_storage_class: bool = False
     """True if the distribution brings no StorageClass. The plugin `volumes` then provides one."""
+
+    coredns_config_map: str = "coredns"
+    """The ConfigMap in kube-system that has CoreDNS' Corefile. The plugin `names` adds the .kairos names to it."""
 
     @abstractmethod
     async def installed(self) -> str | None:

@@ -48,7 +48,7 @@ MAX_REMEMBERED = 8192
 COPIES = 2
 """Nodes that publish each reservation. The others only remember it, so the ledger grows slowly with the network."""
 
-_EVERYWHERE = IPv4Network("0.0.0.0/0")
+ALL_ADDRESSES = IPv4Network("0.0.0.0/0")
 
 
 class Leases:
@@ -89,7 +89,7 @@ class Leases:
             self._undisputed = {}
         return list(self._claims)
 
-    def holders(self, pool: IPv4Network = _EVERYWHERE) -> dict[IPv4Address, PeerId]:
+    def holders(self, pool: IPv4Network = ALL_ADDRESSES) -> dict[IPv4Address, PeerId]:
         """Return the holder of each claimed address of the pool."""
         claims = self.claims()
         if pool in self._undisputed:
@@ -119,7 +119,7 @@ class Leases:
 
     def last_address(self, peer: PeerId) -> IPv4Address | None:
         """Return the VPN address that is reserved for an offline machine, apart from those of its guests."""
-        return leases.held_by(peer, self.reserved(_EVERYWHERE))
+        return leases.held_by(peer, self.reserved(ALL_ADDRESSES))
 
     def abandoned(self, pool: IPv4Network) -> list[IPv4Address]:
         """Return the VPN addresses of `kairos bridge` peers that stopped without releasing their address."""
@@ -271,7 +271,7 @@ class Leases:
         for address, rivals in ours.items():
             mine = next(claim for claim in rivals if claim.peer == self._driver.me)
             heavier = {claim.holding for claim in rivals if claim.weight > mine.weight}
-            if heavier - self._outweighed and leases.holders(rivals, _EVERYWHERE, standings)[address] == mine.peer:
+            if heavier - self._outweighed and leases.holders(rivals, ALL_ADDRESSES, standings)[address] == mine.peer:
                 self._outweighed |= heavier
                 self.outweigh(mine, rivals)
 

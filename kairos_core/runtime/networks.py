@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 from kairos_core.crypto.keyring import Keyring
@@ -38,6 +39,8 @@ class Attachments:
     changed: Callable[[], None] = field(default=lambda: None)
     settle: Callable[[], None] = field(default=lambda: None)
     """Chooses the LAN address again, based on the peers found. Call it before Kubernetes gets the address."""
+    subnet: IPv4Network | None = field(default=None, kw_only=True)
+    """The range of the VPN that `address` is in, if it is known."""
 
 
 class NetworkRunner:
@@ -115,11 +118,26 @@ class NetworkRunner:
         address = None
         for network, is_used in self._networks:
             attachment = await stack.enter_async_context(network.attach(host))
-            address = address or attachment.node_ip
+            if address is None and attachment.node_ip:
+                address = attachment.node_ip
+                self.attachments.subnet = self._join_vpn(host, network, address)
             used = used.merged(attachment) if is_used else used
         lan = await self._lan()
         self._given = used, address
         self._complete(lan)
+
+    def _join_vpn(self, host: NodeNetworkHost, network: Network, node_ip: str) -> IPv4Network | None:
+        """Give an overlay's address a lease if the plugin has taken none. Return the VPN's subnet, if it is known."""
+        try:
+            address = IPv4Address(node_ip)
+        except ValueError:  # only IPv4 addresses have leases
+            return None
+        if pool := host.pool_of(address):
+            return pool
+        if network not in self._callbacks.overlays:
+            return None
+        host.announce(address)
+        return _subnet_of(address, self._callbacks.vpn_subnet)
 
     def _complete(self, lan: Attachment) -> None:
         """Combine the node's LAN address with the addresses from its network plugins, and store the result."""
@@ -160,3 +178,12 @@ class NetworkRunner:
         self.attachments.address = address
         self.attachments.error = error
         self.attachments.changed()
+
+
+def _subnet_of(address: IPv4Address, configured: IPv4Network | None) -> IPv4Network | None:
+    """Return the larger of the configured subnet and the interface's. Some overlays, like Tailscale, assign a /32."""
+    own = (each for each in netlink.interface_addresses() if each.own.ip == address and not each.is_lone)
+    subnets = [IPv4Network(each.own.network) for each in own]
+    if configured is not None and address in configured:
+        subnets.append(configured)
+    return max(subnets, key=lambda subnet: subnet.num_addresses, default=None)

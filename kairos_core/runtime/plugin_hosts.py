@@ -19,6 +19,7 @@ from kairos_core.errors import NetworkError, ProtocolError
 from kairos_core.interfaces import (
     Discovery,
     DiscoveryHost,
+    Network,
     NetworkHost,
     PeerLink,
     RendezvousNames,
@@ -34,7 +35,7 @@ from kairos_core.node.replica import INTRODUCTION
 from kairos_core.runtime.clock import wait_until_set
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.last_lease import LastLease
-from kairos_core.runtime.leases import Leases
+from kairos_core.runtime.leases import ALL_ADDRESSES, Leases
 from kairos_core.runtime.local_networks import LocalNetworks
 
 if TYPE_CHECKING:
@@ -99,6 +100,10 @@ class NodeCallbacks:
     listed: ListedMembers | None = field(default=None, kw_only=True)
     external_address: Callable[[], Address | None] = field(default=lambda: None, kw_only=True)
     is_bridge: bool = field(default=False, kw_only=True)
+    overlays: Collection[Network] = field(default=(), kw_only=True)
+    """The network plugins with the feature `overlay`."""
+    vpn_subnet: IPv4Network | None = field(default=None, kw_only=True)
+    """The setting `p2p.vpn.subnet`."""
 
 
 BARE = NodeCallbacks()
@@ -310,6 +315,7 @@ class NodeNetworkHost(NetworkHost):
         self._last_lease = LastLease(state_directory, driver.me)
         self._leases = around.leases or Leases(driver)
         self._leased: list[tuple[IPv4Network, IPv4Address]] = []
+        self._announced: IPv4Address | None = None
         self._callbacks = around
         self._is_lost = False
         self._is_static = False
@@ -383,6 +389,22 @@ class NodeNetworkHost(NetworkHost):
                 self._release_others(pool, address, guest)
                 return address
 
+    def pool_of(self, address: IPv4Address) -> IPv4Network | None:
+        """Return the pool from which a network has leased this address, or None if none has."""
+        return next((pool for pool, leased in self._leased if leased == address), None)
+
+    def announce(self, address: IPv4Address) -> None:
+        """Claim the lease of an address that another program has assigned, so that peers see this node in the VPN.
+
+        Unlike `lease`, this neither waits nor gives way to a rival, because the node cannot choose another address.
+        The rival is usually the same machine before it was reinstalled.
+        """
+        self._announced = address
+        with contextlib.suppress(ValueError):  # the ledger is full, which the status reports; `guard` tries again
+            self._claim(ALL_ADDRESSES, address, "")
+            if not self._leased:
+                self._release_others(ALL_ADDRESSES, address, "")
+
     def release(self, pool: IPv4Network, guest: str) -> None:
         self._release_others(pool, None, guest)
 
@@ -409,6 +431,8 @@ class NodeNetworkHost(NetworkHost):
             ):
                 self._is_lost = True
                 return
+            if self._announced is not None:
+                self.announce(self._announced)
 
     @property
     def must_move(self) -> bool:

@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Iterable
 from dataclasses import replace
+from ipaddress import ip_network
 from pathlib import Path
 
 from kairos_core.agent.plan_preview import closed_ports_of
@@ -39,13 +40,14 @@ def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[t
 
 
 def with_interfaces(ports: PortFilter) -> PortFilter:
-    """Add what only the kernel knows: the VPN's IPv6 subnet, and the hardware that has no address yet."""
+    """Add what only the kernel knows: the subnets of the VPN's interface, and the hardware without an address."""
+    known = [ip_network(each) for each in ports.vpn_networks]
     subnets = []
     waiting = []
     for interface in interfaces():
         own = [each.own for each in interface.addresses if not each.own.is_link_local]
         if interface.name == ports.interface:
-            subnets = [str(each.network) for each in own if each.version == 6]
+            subnets = [str(each.network) for each in own if not any(each.ip in network for network in known)]
         elif not own and is_hardware(interface.name):
             waiting.append(interface.name)
     return replace(ports, vpn_networks=(*ports.vpn_networks, *subnets), waiting_interfaces=tuple(waiting))

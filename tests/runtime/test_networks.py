@@ -14,6 +14,7 @@ from kairos_core.runtime import networks as networks_module
 from kairos_core.runtime import node_ip as node_address_module
 from kairos_core.runtime import plugin_hosts as hosts_module
 from kairos_core.runtime.networks import NetworkRunner
+from kairos_core.runtime.plugin_hosts import NodeCallbacks
 from kairos_testing.transports import token_for_test
 
 POOL = IPv4Network("10.1.0.0/24")
@@ -50,9 +51,9 @@ async def run(world, tmp_path):
     """Return a function that runs networks on a node, and returns the peer and its attachments."""
     tasks = []
 
-    async def start(*networks: tuple[Network, bool]):
+    async def start(*networks: tuple[Network, bool], **callbacks):
         peer = await world.peer("one")
-        runner = NetworkRunner(peer.driver, Keyring(token_for_test()), networks, tmp_path)
+        runner = NetworkRunner(peer.driver, Keyring(token_for_test()), networks, tmp_path, NodeCallbacks(**callbacks))
         tasks.append(asyncio.create_task(runner.run()))
         return peer, runner.attachments
 
@@ -118,3 +119,38 @@ async def test_a_node_without_a_lan_address_waits_and_reports_it(run, monkeypatc
     await peer.until(lambda: attachments.error)
     assert "plug in a cable" in attachments.error
     assert attachments.used is None
+
+
+def claims(peer) -> list[str]:
+    return [entry.key.partition("/")[0] for entry in peer.driver.entries(LEASES) if entry.author == peer.id]
+
+
+@pytest.mark.parametrize(
+    ("address", "is_overlay", "is_leased", "subnet"),
+    [
+        pytest.param("127.0.0.1", True, True, IPv4Network("127.0.0.0/8"), id="the interface's subnet"),
+        pytest.param("10.1.0.9", True, True, POOL, id="the configured subnet"),
+        pytest.param("198.51.100.9", True, True, None, id="an unknown subnet"),
+        pytest.param("2001:db8::9", True, False, None, id="IPv6"),
+        pytest.param("10.1.0.9", False, False, None, id="not an overlay"),
+    ],
+)
+async def test_the_node_leases_the_address_of_an_overlay(run, address, is_overlay, is_leased, subnet):
+    network = FakeNetwork("other", [], attachment=Attachment("over0", address))
+    peer, attachments = await run((network, True), overlays=[network] if is_overlay else [], vpn_subnet=POOL)
+    await peer.until(lambda: attachments.used)
+    assert claims(peer) == ([address] if is_leased else [])
+    assert attachments.subnet == subnet
+
+
+async def test_an_overlay_keeps_a_disputed_address_and_releases_its_former_one(run, world):
+    log: list[str] = []
+    network = FakeNetwork("overlay", log, attachment=Attachment("over0", "10.1.0.9"))
+    peer, attachments = await run((network, True), overlays=[network])
+    former = await world.peer("former")
+    former.driver.publish(LEASES, f"10.1.0.9/{former.id}", {"renewals": 9})
+    await world.meet(peer, former)
+    await peer.until(lambda: peer.driver.get(LEASES, f"10.1.0.9/{former.id}"))
+    peer.driver.publish(LEASES, f"10.1.0.3/{peer.id}", {"renewals": 0})
+    await peer.until(lambda: claims(peer) == ["10.1.0.9"])
+    assert (attachments.address, log) == ("10.1.0.9", ["overlay up"])

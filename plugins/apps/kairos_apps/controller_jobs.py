@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from kairos_core import Finding, Job, JobHost, VpnSettings
@@ -20,11 +21,16 @@ class LoadBalancersJob(Job):
         self._controller: Controller | None = None
 
     async def run(self, host: JobHost) -> None:
-        await host.wait_until(lambda: host.kubeconfig and host.me.is_in_vpn)
+        await host.wait_until(lambda: host.kubeconfig and self._is_in_pool(host))
         from kairos_apps.load_balancers import LoadBalancers
 
-        self._controller = LoadBalancers(host, self._pool)
+        self._controller = LoadBalancers(host, host.vpn_subnet or self._pool)
         await self._controller.run()
+
+    def _is_in_pool(self, host: JobHost) -> bool:
+        """An address outside the pool would look like another controller's, and would never be withdrawn."""
+        me = host.me
+        return me.is_in_vpn and ip_address(str(me.address)) in (host.vpn_subnet or self._pool)
 
     def examine(self) -> Sequence[Finding]:
         return self._controller.findings if self._controller else ()
@@ -39,10 +45,11 @@ class ServicePortsJob(Job):
         self._controller: Controller | None = None
 
     async def run(self, host: JobHost) -> None:
-        await host.wait_until(lambda: host.kubeconfig)
+        await host.wait_until(lambda: host.kubeconfig and host.me.address)
         from kairos_apps.service_ports import ServicePorts
 
-        self._controller = ServicePorts(host, self._pool)
+        pool = (host.vpn_subnet or self._pool) if self._pool else None
+        self._controller = ServicePorts(host, pool)
         await self._controller.run()
 
     def examine(self) -> Sequence[Finding]:

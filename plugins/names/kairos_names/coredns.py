@@ -18,6 +18,7 @@ from kairos_sdk.kubernetes.mirrors import Scope, mirrored
 
 OWNER = "kairos-names"
 _NAMESPACE = "kube-system"
+_MAIN = "coredns"
 _CUSTOM = "coredns-custom"
 _KEY = "kairos-names.server"
 _IMPORT = re.compile(r"^[ \t]*import /etc/coredns/custom/\*\.server", re.MULTILINE)
@@ -44,15 +45,15 @@ class CoreDns:
     def __init__(self) -> None:
         self._checked: object = None
 
-    async def update(self, kubeconfig: str, block: Sequence[str]) -> None:
+    async def update(self, kubeconfig: str, block: Sequence[str], config_map: str = _MAIN) -> None:
         """Call `configure`, unless the block and the ConfigMaps are as at its last success. Raises EngineError."""
         cluster = ClusterObjects(kubeconfig, OWNER)
-        scopes = (Scope("ConfigMap", _NAMESPACE, fields=f"metadata.name={name}") for name in ("coredns", _CUSTOM))
+        scopes = (Scope("ConfigMap", _NAMESPACE, fields=f"metadata.name={name}") for name in (config_map, _CUSTOM))
         versions = [mirrored(kubeconfig, scope, _version) for scope in scopes]
         state = (kubeconfig, block, versions)
         if None in versions or state != self._checked:
             self._checked = None
-            await configure(cluster, block)
+            await configure(cluster, block, config_map)
             self._checked = state
 
 
@@ -60,14 +61,14 @@ def _version(config_map: Mapping[str, Any]) -> object:
     return config_map["metadata"]["resourceVersion"], _files(config_map)  # a restore can repeat a version
 
 
-async def configure(cluster: ClusterObjects, block: Sequence[str]) -> None:
+async def configure(cluster: ClusterObjects, block: Sequence[str], config_map: str = _MAIN) -> None:
     """Write a server block into CoreDNS' configuration, or remove it if the block is empty. Raises EngineError."""
-    main, custom = [await cluster.get("ConfigMap", _NAMESPACE, name) for name in ("coredns", _CUSTOM)]
+    main, custom = [await cluster.get("ConfigMap", _NAMESPACE, name) for name in (config_map, _CUSTOM)]
     corefile = _files(main).get("Corefile", "")
     files = _files(custom)
     if main is None or not corefile:
         if block:
-            raise EngineError(f"the cluster has no ConfigMap {_NAMESPACE}/coredns with a Corefile")
+            raise EngineError(f"the cluster has no ConfigMap {_NAMESPACE}/{config_map} with a Corefile")
         return
     foreign = (with_block(corefile, ()), *(text for key, text in files.items() if key != _KEY))
     if any(_ZONE.search(text) for text in foreign):  # the administrator already configured this zone

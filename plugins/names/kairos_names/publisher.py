@@ -16,6 +16,7 @@ from pathlib import Path
 from kairos_core import (
     Address,
     ClusterObjects,
+    Engine,
     Finding,
     JobHost,
     KairosError,
@@ -30,7 +31,7 @@ from kairos_names.coredns import OWNER, CoreDns, configure, server_block
 from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError
 from kairos_names.patterns import PATTERNS, Patterns
 from kairos_names.redirect import PortRedirect, remove_tables
-from kairos_names.resolved import routing_domain
+from kairos_names.resolved import has_other_dns, routing_domain
 from kairos_names.server import DnsServer
 from kairos_names.settings import DNS_PORT, NamesSettings
 from kairos_names.upstream import find_upstream
@@ -63,6 +64,7 @@ class Publisher:
         self._findings = findings
         self._hosts = HostsFile(root)
         self._coredns = CoreDns()
+        self._config_map = (host.engine or Engine).coredns_config_map
         self._zone = Zone()
         self._patterns = Patterns()
         self._servers: list[Address] = []
@@ -104,7 +106,7 @@ class Publisher:
         self._host.publish(TOPIC, None)
         async for _ in self._host.changes():
             if cluster := self._cluster():
-                await configure(cluster, ())
+                await configure(cluster, (), self._config_map)
                 return
             if (role := self._host.me.role) and not role.is_master:
                 return
@@ -198,7 +200,10 @@ class Publisher:
                 await self._listening.aclose()
                 if wanted is not None:
                     await self._listening.enter_async_context(DnsServer(self._answer).listening(wanted[0]))
-                    await self._listening.enter_async_context(routing_domain(self._root, interface, wanted[0]))
+                    if await has_other_dns(self._root, interface):
+                        logger.warning("%s has other DNS servers, so wildcard names do not resolve here", interface)
+                    else:
+                        await self._listening.enter_async_context(routing_domain(self._root, interface, wanted[0]))
                 self._bound = wanted
                 self._interface = interface
                 self._notify()
@@ -232,7 +237,8 @@ class Publisher:
 
     async def _configure_pods(self) -> None:
         if kubeconfig := self._host.kubeconfig:
-            await self._coredns.update(kubeconfig.get_secret_value(), server_block(self._zone, self._servers))
+            block = server_block(self._zone, self._servers)
+            await self._coredns.update(kubeconfig.get_secret_value(), block, self._config_map)
 
     def _cluster(self) -> ClusterObjects | None:
         kubeconfig = self._host.kubeconfig

@@ -87,3 +87,11 @@ async def test_coredns_is_read_only_after_a_change_and_then_repaired(
 async def test_configuring_coredns_fails_if_the_cluster_has_no_coredns(kubeconfig: str) -> None:
     with pytest.raises(EngineError, match="no ConfigMap kube-system/coredns"):
         await configure(ClusterObjects(kubeconfig, OWNER), block("10.1.0.5"))
+
+
+async def test_the_block_goes_into_the_config_map_that_the_engine_names(kubeconfig: str) -> None:
+    cluster = ClusterObjects(kubeconfig, "them")
+    metadata = {"namespace": "kube-system", "name": "other-dns"}
+    await cluster.apply({"kind": "ConfigMap", "metadata": metadata, "data": {"Corefile": PLAIN}})
+    await CoreDns().update(kubeconfig, block("10.1.0.5"), "other-dns")
+    assert "10.1.0.5 db.kairos" in (await files(cluster))["other-dns"]["Corefile"]

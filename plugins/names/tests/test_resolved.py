@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from kairos_names.resolved import routing_domain
+from kairos_names.resolved import has_other_dns, routing_domain
 
 from kairos_core import Address
 
@@ -94,3 +94,15 @@ async def test_port_53_is_used_if_resolvectl_rejects_another_port(machine: Machi
     machine.install("dns")
     async with routing_domain(machine.root, "kairos0", Address(SERVER.host, 7353)):
         assert machine.calls == [DOMAIN, f"{DNS}:7353", DNS]
+
+
+@pytest.mark.parametrize(
+    ("servers", "domains", "is_other"),
+    [("", "", False), ("10.1.0.2:7353", "~kairos", False), ("100.100.100.100", "example.ts.net ~.", True)],
+)
+async def test_the_dns_servers_of_another_program_are_recognized(
+    machine: Machine, servers: str, domains: str, is_other: bool
+) -> None:
+    script = f'[ "$1" = dns ] && echo "Link 5 ($2): {servers}" || echo "Link 5 ($2): {domains}"'
+    (machine.root / "resolvectl").write_text(f"#!/bin/sh\n{script}\n")
+    assert await has_other_dns(machine.root, "over0") is is_other

@@ -92,7 +92,8 @@ class ShareSync:
         labelled = await self._labelled(cluster)
         me = self._host.me
         members = self._host.members()
-        shares = read_shares(self._host.published(TOPIC), members, me.cluster, self._pool) if me.is_in_vpn else []
+        pool = self._host.vpn_subnet or self._pool
+        shares = read_shares(self._host.published(TOPIC), members, me.cluster, pool) if me.is_in_vpn else []
         obstacles = _obstacles(me) if labelled else []
         exported = () if obstacles else labelled
         listening = self._listen(members)
