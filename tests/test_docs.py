@@ -83,7 +83,13 @@ def prose(page: Path) -> str:
 
 
 ALL_FENCES = [fence for page in PAGES for fence in fences(page)]
-YAML = [fence for fence in ALL_FENCES if fence.language == "yaml" and not fence.text.startswith("apiVersion:")]
+YAML = [
+    fence
+    for fence in ALL_FENCES
+    if fence.language == "yaml"
+    and not fence.text.startswith("apiVersion:")
+    and not fence.page.is_relative_to(ROOT / "examples")  # test_examples.py validates these, with their plugins
+]
 
 
 # -- links ------------------------------------------------------------------------------------------------------
@@ -277,7 +283,7 @@ def _documented_keys() -> set[str]:
     old |= {".".join((*path, "enabled")) for path in words.ENABLE} | {
         ".".join((*path, "enable")) for path in words.ENABLED
     }
-    of_examples = {"p2p.directory_discovery", "p2p.space"}
+    of_examples = {"p2p.space"}
     return paths | environment | old | of_examples
 
 

@@ -21,6 +21,7 @@ CORE = sorted(path for name in ("kairos_core", "kairos_sdk", "kairos_app") for p
 BUILT_IN = sorted(ROOT.glob("kairos_app/builtin/*/*.py"))
 KIT = sorted((ROOT / "testing/kairos_testing").rglob("*.py"))
 PLUGINS = sorted(path for path in ROOT.glob("plugins/*/kairos_*/**/*.py"))
+EXAMPLES = sorted(ROOT.glob("examples/*/kairos_*/**/*.py"))
 PACKAGES = [path.parent for path in (*CORE, *KIT, *PLUGINS) if path.match("kairos_*/__init__.py")]
 """The top package of each distribution."""
 PLUGIN_PACKAGES = sorted({path.parent for path in PLUGINS})
@@ -241,7 +242,7 @@ def test_the_demo_is_the_only_core_module_that_imports_the_test_kit() -> None:
     assert users == {"kairos_app/cli/demo.py"}
 
 
-@pytest.mark.parametrize("path", PLUGINS, ids=relative)
+@pytest.mark.parametrize("path", [*PLUGINS, *EXAMPLES], ids=relative)
 def test_plugins_import_public_names_only_and_no_other_plugin(path: Path) -> None:
     own = path.relative_to(ROOT).parts[2]
     for name, line in imports(path):

@@ -23,7 +23,6 @@ from kairos_testing.served import served_node
 ROOT = Path(__file__).parents[1]
 README = (ROOT / "README.md").read_text()
 PLUGIN = (ROOT / "docs/how-to/write-a-plugin.md").read_text()
-BACKEND = (ROOT / "docs/how-to/write-a-backend.md").read_text()
 
 
 def examples(page: str) -> list[str]:
@@ -46,17 +45,6 @@ def test_the_complete_example_passes_the_tests_that_are_printed_with_it(tmp_path
     [test] = project.glob("tests/test_*.py")
     test.write_text(examples(PLUGIN)[1])
     assert "4 passed" in run_project_tests(project)
-
-
-@pytest.mark.integration
-def test_the_discovery_example_passes_the_generated_test(tmp_path, run_project_tests) -> None:
-    assert "1 passed" in run_project_tests(create_project(BACKEND, tmp_path))
-
-
-def test_the_engine_in_the_manual_is_the_generated_one(tmp_path) -> None:
-    assert CliRunner().invoke(kairos, ["plugins", "new", "engine", "owl", str(tmp_path)]).exit_code == 0
-    [source] = tmp_path.glob("*/__init__.py")
-    assert examples((ROOT / "docs/how-to/write-an-engine.md").read_text()) == [source.read_text()]
 
 
 def test_the_checks_on_the_page_about_omitting_plugins_work_as_printed(tmp_path, monkeypatch) -> None:
