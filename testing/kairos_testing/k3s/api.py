@@ -139,9 +139,11 @@ class Api:
     def delete_node(self, name: str) -> None:
         """Delete a node. k3s also removes its etcd member (pkg/etcd/member_controller.go); k0s does not.
 
-        Raises ErrorAnswer if etcd refuses. The Node then stays, as it does behind the finalizer of k3s.
+        Raises ErrorAnswer if etcd refuses. The Node then stays, as it does behind the finalizer of k3s. The Node of
+        the only member goes without that member, as it does once the conformance check has removed the finalizer.
         """
-        if self.members_are_nodes:
+        is_only_member = self.store.kind == "etcd" and list(self.store.members()) == [name]
+        if self.members_are_nodes and not is_only_member:
             self.remove_member(name)
         self.store.forget(name)
 
