@@ -101,14 +101,16 @@ async def test_the_cluster_test_passes_over_nebula_and_pods_reconnect_after_nebu
         assert report["passed"]
         assert [(each["network"], each["mtu"]) for each in report["nodes"].values()] == [("passed", "passed")] * 2
 
-        await kubectl.run("create", "service", "loadbalancer", "balanced", "--tcp=8081")
-        await eventually(lambda: require_overlay_addresses(kubectl), 120)
-
         # The kernel deletes flannel's interface together with the overlay's.
         [worker] = (node for node, status in zip(nodes, seen, strict=True) if status["me"]["role"] == "worker")
         await daemons[worker.name].kill()
         await start_nebula(worker)
         await workload.until_answering(list(daemons), TIMEOUT)
+
+        if isinstance(distribution, K3sRelease):  # without this ConfigMap, Kairos leaves load balancers to the engine
+            await kubectl.run("create", "configmap", "kube-proxy", "--namespace=kube-system")
+        await kubectl.run("create", "service", "loadbalancer", "balanced", "--tcp=8081")
+        await eventually(lambda: require_overlay_addresses(kubectl), 120)
 
 
 async def require_overlay_addresses(kubectl):
