@@ -8,8 +8,8 @@ from kairos_core import Address, Settings, setting
 class DnsSettings(Settings):
     """The section `p2p.dns_discovery`."""
 
-    domain: str = setting("", description="The domain with the records. Without one, nothing is looked up.")
-    server: str = setting("", description="A DNS server as IP:PORT. The default is the machine's.")
+    domain: str = setting(default="", description="The domain with the records. Without one, nothing is looked up.")
+    server: str = setting(default="", description="A DNS server as IP:PORT. The default is the machine's.")
 
     def __post_init__(self) -> None:
         if not self.server:

@@ -29,7 +29,7 @@ REMEDY = "Start the overlay's program, or correct p2p.overlay.interface"
 class InterfaceSettings(Settings):
     """The section `p2p.overlay`."""
 
-    interface: str = setting("tailscale0", pattern=r"^[\w.-]{1,15}$", description="The overlay's interface.")
+    interface: str = setting(default="tailscale0", pattern=r"^[\w.-]{1,15}$", description="The overlay's interface.")
 
 
 class InterfaceNetwork(Network):
