@@ -24,7 +24,7 @@ PARTS |= dict.fromkeys(
 """Packages that come with another distribution, which is declared instead."""
 
 OPTIONAL = {
-    "kairos-core": {"kairos-testing"},
+    "kairos-core": {"kairos-testing", "minio"},
     "kairos-testing": {"py-rattler", "greenlet", "libtorrent", "kairos-engine-k3s"},
 }
 """The dependencies that only one feature needs. test_layers.py says which modules may import them."""
@@ -57,6 +57,8 @@ def modules(package: Path) -> Iterator[str]:
                 yield from (alias.name.partition(".")[0] for alias in node.names)
             elif node.module and not node.level:
                 yield node.module.partition(".")[0]
+                if node.module == "kairos_sdk.offsite.store":  # the core leaves its large library to its users
+                    yield "minio"
 
 
 @pytest.fixture(scope="module")
@@ -85,8 +87,10 @@ def test_declared_dependencies_match_the_imports(project: Path, offered: Mapping
 
 
 def test_the_test_kit_needs_no_library_that_the_core_lacks() -> None:
-    """Virtual machines get the kit as a copy, without an installer."""
-    assert declared(ROOT / "testing/pyproject.toml") - declared(ROOT / "pyproject.toml") == {"kairos-core"}
+    """Virtual machines get the kit as a copy, without an installer. They do not run the S3 server."""
+    assert declared(ROOT / "testing/pyproject.toml") - declared(ROOT / "pyproject.toml") == {"kairos-core", "minio"}
+    users = [path.name for path in ROOT.glob("testing/kairos_testing/**/*.py") if "from minio" in path.read_text()]
+    assert users == ["seaweedfs.py"]
 
 
 def test_every_dependency_has_a_minimum_version() -> None:
