@@ -61,7 +61,8 @@ class KairosSupply:
                 if not added:
                     raise
                 # A plugin that crashes Python leaves no name.
-                failed = [name for name in added if name in map(canonicalize_name, error.distributions)] or added
+                named: set[str] = set(map(canonicalize_name, error.distributions))
+                failed = [name for name in added if name in named] or added
                 machine.say(f"warning: leaving out {', '.join(failed)}, because the self-test fails: {error.reason}")
             skipped.update(failed)
             original = self._originals[arch].path
