@@ -15,8 +15,18 @@ from kairos_core.errors import ProtocolError
 from kairos_core.gossip.republisher import Republisher
 from kairos_core.gossip.state_machine import Event, Gossip, PeerAlive, SyncWanted
 from kairos_core.ledger.bucket_index import BucketIndex
-from kairos_core.ledger.buckets import CARRIED, LEASES, ORDERS, VPN_PEERS, Policy, policy_of
-from kairos_core.ledger.entry import Entry, decode_entry, pack
+from kairos_core.ledger.buckets import (
+    ASSIGNMENTS,
+    CARRIED,
+    CLUSTERS,
+    LEASES,
+    ORDERS,
+    SECRETS,
+    VPN_PEERS,
+    Policy,
+    policy_of,
+)
+from kairos_core.ledger.entry import Entry, decode_entry, is_authentic, pack
 from kairos_core.ledger.ledger import Change, draft, is_visible
 from kairos_core.model import Address, PeerId
 from kairos_core.node.dialer import Dialer, SyncRequest
@@ -41,6 +51,9 @@ STALL = 2 * HOUSEKEEPING
 
 _PLANNED = (CARRIED, LEASES, ORDERS)
 """Buckets whose expired entries are not simply signed again: another node may have taken over meanwhile."""
+
+_NEEDED_TO_START = (ASSIGNMENTS, CLUSTERS, SECRETS)
+"""Buckets with the list of masters, their addresses and the join token. Only the first master starts without them."""
 
 
 class Replica:
@@ -279,15 +292,23 @@ class Replica:
         corrupted = self.gossip.restore(raws, self.now, self.unix_now)
         self._late = {}
         if len(self.ledger) - before < len(raws):
-            self._late = dict(self._expired(raws))
+            expired = list(self._expired(raws))
+            self._late = {(entry.bucket, entry.key): entry.raw for entry in expired}
+            for entry in filter(self._is_needed_to_start, expired):
+                self._sign_again(entry)
         return corrupted
 
-    def _expired(self, raws: list[bytes]) -> Iterator[tuple[Place, bytes]]:
+    def _is_needed_to_start(self, entry: Entry) -> bool:
+        """Return True for a saved entry of this master that the cluster needs after all machines were off for days."""
+        is_own = entry.author == self.me and not entry.is_deleted
+        return is_own and entry.bucket in _NEEDED_TO_START and is_authentic(entry, self.ledger.network)
+
+    def _expired(self, raws: list[bytes]) -> Iterator[Entry]:
         for raw in raws:
             with suppress(ProtocolError):  # counted by the ledger
                 entry = decode_entry(raw, self.ledger.network)
                 if entry.expires_at <= self.unix_now and not self.ledger.archive.keeps(entry):
-                    yield (entry.bucket, entry.key), raw
+                    yield entry
 
     def snapshot(self) -> dict[Place, bytes]:
         """Return all ledger entries that must be saved on disk."""

@@ -51,6 +51,7 @@ def test_a_life_keeps_the_invariants(runner, seed):
         ),
         pytest.param(1009, "lasting-partition:862 revoke:885", id="the revocation of a machine with an open problem"),
         pytest.param(3036, "lasting-full-disk:0 revoke:0 upgrade-kairos:852", id="a restart after such a revocation"),
+        pytest.param(3048, "grow:116 replace:823 blackout:3", id="two days without power and the first master"),
     ],
 )
 def test_a_life_that_once_failed_keeps_the_invariants(runner, seed, life):
