@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kairos_app.install.init_system import installed_init, running_init
 from kairos_app.install.installer import Installation
-from kairos_app.install.plugin_choice import inherit_plugins
+from kairos_app.install.plugin_choice import inherit_plugins, package_warnings
 from kairos_app.install.versions import Versions
 from kairos_core.errors import ServiceError
 
@@ -41,6 +41,7 @@ def activate(versions: Versions, source: Path, *, test: bool, restart: bool) -> 
                 inherit_plugins(versions, tree)
             if is_new and test:
                 run_self_test(tree)
+            yield from package_warnings(versions, tree)
             versions.link()
             if is_new:
                 for service in ours:

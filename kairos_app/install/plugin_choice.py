@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from pathlib import Path
 
 from kairos_app.install.bundled_plugins import (
@@ -85,6 +85,18 @@ def inherit_plugins(versions: Versions, tree: Path) -> None:
     write_whole(tree / OMITTED, "".join(f"{name}\n" for name in sorted(omitted)).encode())
     (tree / OMITTED).chmod(0o644)
     sync_file_system(tree)
+
+
+def package_warnings(versions: Versions, tree: Path) -> Iterator[str]:
+    """Yield what changes if a .deb or .rpm replaces an archive. Only the package manager may change its files."""
+    current = versions.target("current")
+    if current is None or (current / PACKAGED).exists() or not (tree / PACKAGED).exists():
+        return
+    offered = bundled_plugins(tree).keys()
+    if added := ", ".join(sorted(omitted_plugins(current) & offered)):
+        yield f"Warning: the package adds the omitted plugins {added}. To turn them off, use p2p.plugins.disabled."
+    if lost := ", ".join(sorted(bundled_plugins(current).keys() - offered)):
+        yield f"Warning: the package lacks the plugins {lost}. To get them back, run: kairos plugins install SOURCE"
 
 
 def _check_losses(current: Path, missing: Set[str], dropped: Set[str]) -> None:

@@ -13,6 +13,7 @@ from importlib.metadata import Distribution, distributions
 from importlib.util import find_spec
 from pathlib import Path
 
+from kairos_app.install.bundled_plugins import KEPT_PACKAGES, PACKAGES
 from kairos_app.install.plugin_changes import checked_change
 from kairos_app.install.versions import home_of, running_tree
 from kairos_core.errors import PluginError
@@ -34,7 +35,7 @@ class PluginDirectory:
         If the result does not work, the change is undone. Upper bounds on `kairos-*` are ignored.
         """
         _refuse_bare_names(sources)
-        bundled = _versions([self._tree / "lib/python3/dist-packages"])
+        bundled = _versions([self._tree / PACKAGES, self._tree / KEPT_PACKAGES])
         with tempfile.TemporaryDirectory() as work:
             self._pip("wheel", "--no-deps", "--wheel-dir", work, "--", *sources)
             wheels = sorted(map(str, Path(work).glob("*.whl")))

@@ -176,3 +176,12 @@ def test_the_self_test_changes_only_a_version_that_is_being_installed(versions, 
         monkeypatch.setattr(plugin_choice, "running_tree", lambda tree=tree: tree)
         plugin_choice.prepare_running_tree()
         assert (DHT in bundled_plugins(tree)) == has_dht
+
+
+def test_a_package_that_replaces_an_archive_names_the_plugins_that_change(versions):
+    activate(versions, unpacked(versions, "a", "acme"))
+    package = versions.add(unpacked(versions, "b", DHT))
+    (package / "PACKAGED").touch()
+    added, lost, _ = activation.activate(versions, package, test=False, restart=False)
+    assert DHT in added
+    assert "acme" in lost

@@ -121,10 +121,8 @@ class Deployment:
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
             changing = [machine for machine in self._machines if self._needs_change(machine, config)]
-            if has_cluster:
-                self._cluster_plugins = ClusterPlugins.parse(
-                    await bridge.get("rollouts"), await bridge.get("inventory")
-                )
+            if has_cluster and not all(map(_is_installed, changing)):
+                self._cluster_plugins = await ClusterPlugins.read(bridge)
             await self._stage(changing, config, has_cluster=has_cluster)
         except KairosError:
             if is_new:  # no machine has this token, and the next run may have other hosts or options
@@ -188,7 +186,8 @@ class Deployment:
         if choices.engine in (None, "k3s"):
             choices = replace(choices, k3s_version=await choose_version(self._machines, choices, None))
         routes = [route for machine in self._machines for route in machine.facts.routes]
-        config = new_config(self._options.path, choices, await find_seeds(self._machines), routes)
+        seeds = await find_seeds(self._machines)
+        config = new_config(self._options.path, choices, seeds, routes, has_release=self._options.release is not None)
         config.save()
         click.echo(f"Wrote {config.path}. You need this file to reach the cluster and to add machines.")
         return config

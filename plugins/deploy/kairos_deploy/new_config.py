@@ -15,6 +15,7 @@ import click
 from kairos_app.cli.options import cluster_option
 from kairos_app.cli.token import new_cloud_config
 from kairos_core import ConfigError, load_yaml
+from kairos_core.registry.registry import Kind, load_plugins
 from kairos_deploy.config_file import RELEASE, START_ALONE, ConfigFile
 from kairos_deploy.processes import DeployError, run_kairos
 from kairos_sdk.engine.release_names import release_name
@@ -153,18 +154,37 @@ async def resolve_k3s_version(wanted: str, channel_url: str | None) -> str:
 
 
 def new_config(
-    path: Path, choices: Choices, peers: Sequence[str] = (), avoid: Sequence[IPv4Network] = ()
+    path: Path,
+    choices: Choices,
+    peers: Sequence[str] = (),
+    avoid: Sequence[IPv4Network] = (),
+    *,
+    has_release: bool = False,
 ) -> ConfigFile:
     """Return a new, unsaved configuration with a new token. Creates a missing operator key. Raises KairosError.
 
     `choices.k3s_version` must be a version or None. The VPN's subnet overlaps none of the networks in `avoid`.
+    With `has_release`, the machines get the plugins of a release instead of this computer's.
     """
     base = load_yaml(new_cloud_config(choices.nodes or 1, avoid))
-    lines = (*_network_lines(base["p2p"], choices, peers), *_engine_lines(base.get("k3s", {}).get("args", ()), choices))
+    missing = set() if has_release else _missing_features()
+    lines = (
+        *_network_lines(base["p2p"], choices, peers, missing),
+        *_engine_lines(base.get("k3s", {}).get("args", ()), choices),
+    )
     return ConfigFile.parse(path, "\n".join(lines))
 
 
-def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str]) -> Iterator[str]:
+def _missing_features() -> set[str]:
+    """Return the features that a new file turns off, so that no machine with more plugins starts to use them."""
+    plugins = load_plugins()
+    if any(record.state in ("failed", "refused") for record in plugins.records):  # it may work on the machines
+        return set()
+    offers = [*plugins.offers(Kind.DISCOVERY).values(), *plugins.offers(Kind.NETWORK).values()]
+    return {"global-discovery", "overlay"}.difference(offer.feature for offer in offers)
+
+
+def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str], missing: set[str]) -> Iterator[str]:
     yield "#cloud-config"
     yield "# Every machine gets this file as /etc/kairos/kairos.yaml. After an edit: kairos deploy --update HOST..."
     yield "# To list all settings with their defaults: kairos config --all FILE\n"
@@ -180,14 +200,17 @@ def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str]) 
     yield f"  dns: {json.dumps(choices.dns is not False)}"
     yield "  # Machines find each other by mDNS, by BitTorrent's public DHT, and at these addresses."
     yield f"  peers: {json.dumps(list(peers))}"
-    yield "  disable_dht: false"
+    yield f"  disable_dht: {json.dumps('global-discovery' in missing)}"
     yield "  vpn:"
+    if "overlay" in missing:
+        yield "    # No VPN plugin was installed, so the machines use their LAN addresses."
+        yield "    create: false"
     yield "    # Addresses of the machines in the VPN. No machine may use this network for anything else."
     yield f"    subnet: {p2p['vpn']['subnet']}"
     yield "    # The VPN's UDP port. Phones connect only if a machine's firewall admits it."
     yield f"    port: {p2p['vpn']['port']}"
     yield "    # Close Kubernetes' ports to everything but the VPN. Needs nftables."
-    yield "    firewall: true"
+    yield f"    firewall: {json.dumps('overlay' not in missing)}"
     yield "  # Masters in addition to the first. With 2, the cluster survives the loss of one."
     masters = choices.masters or 1
     lines = ("auto:", "  ha:", f"    master_nodes: {masters - 1 or 2}")

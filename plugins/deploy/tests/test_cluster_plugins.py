@@ -1,0 +1,39 @@
+"""New machines and new files follow the choice of plugins."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+from kairos_deploy import new_config
+from kairos_deploy.cluster_plugins import ClusterPlugins
+
+from kairos_core.registry.registry import load_plugins
+
+
+def test_a_new_machine_omits_what_all_masters_omit():
+    first = {"plugins": ["a", "b"], "omitted_plugins": ["c", "d"]}
+    second = {"plugins": ["a", "c"], "omitted_plugins": ["d"]}
+    found = ClusterPlugins.parse([first, second, {"agent": "0.5.0"}])
+    assert (found.installed, found.omitted) == ({"a"}, {"d"})
+
+
+@pytest.mark.parametrize("value", [None, 7, "text", {"a": 1}, [[], 7, "", "a\nb", "../a", "\x1b[0m", "a" * 200]])
+def test_an_invalid_inventory_names_no_plugin(value):
+    assert ClusterPlugins.parse([value, {"plugins": value, "omitted_plugins": value}]) == ClusterPlugins()
+
+
+@pytest.mark.parametrize(
+    ("missing", "has_release", "expected"),
+    [
+        (["discovery_dht", "net_vpn", "net_wireguard"], False, (True, False)),
+        (["discovery_dht", "net_vpn", "net_wireguard"], True, (False, True)),
+        (["net_vpn"], False, (False, True)),
+    ],
+)
+def test_a_new_file_turns_off_the_features_that_no_plugin_offers(monkeypatch, tmp_path, missing, has_release, expected):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(new_config, "load_plugins", lambda: load_plugins(missing))
+    config = new_config.new_config(Path("new"), new_config.Choices(nodes=3), has_release=has_release)
+    p2p = yaml.safe_load(config.text)["p2p"]
+    assert (p2p["disable_dht"], p2p["vpn"].get("create", True)) == expected
+    assert not config.summary.warnings
