@@ -19,7 +19,7 @@ from kairos_core.crypto.token import Token, format_token, new_token
 from kairos_core.errors import PluginError, TransportError
 from kairos_core.interfaces import Stream, Transport, TransportHost
 from kairos_core.model import Address
-from kairos_core.registry.builtin_names import DEFAULT_OFFERS
+from kairos_core.registry.builtin_names import DEFAULT_OFFERS, OWN_PLUGINS
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 
@@ -53,7 +53,9 @@ def _import_all(tree: Path) -> int:
     """Import all bundled Kairos modules and Python's compiled modules. An agent imports these only on demand."""
     names = [module.name for module in pkgutil.iter_modules(map(str, tree.glob("lib/*/lib-dynload")))]
     site = tree / "lib/python3/dist-packages"
-    for file in sorted(site.glob("kairos_*/**/*.py")):
+    # A third party's package may contain tests, or modules for optional libraries.
+    packages = (site / f"kairos_{name}" for name in ("core", "sdk", "app", *OWN_PLUGINS))
+    for file in sorted(file for package in packages for file in package.rglob("*.py")):
         names.append(".".join(file.relative_to(site).with_suffix("").parts).removesuffix(".__init__"))
     names = [name for name in names if not any(part in name for part in _NOT_IMPORTED)]
     omitted = {name.replace("-", "_") for name in read_names(tree / OMITTED)}
