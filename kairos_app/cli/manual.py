@@ -10,7 +10,7 @@ from click.shell_completion import ShellComplete, get_completion_class
 
 from kairos_app.cli import kairos
 from kairos_app.cli.plugin_commands import find_plugin_command, plugin_command_names
-from kairos_app.install.added_plugins import is_official
+from kairos_app.install.added_plugins import is_own
 from kairos_app.install.versions import COMPLETIONS, MAN_PAGE
 from kairos_core.version import __version__
 
@@ -59,7 +59,7 @@ def _is_third_party(parent: click.Context, name: str) -> bool:
     if name not in plugin_command_names(".".join(group)):
         return False
     offer = find_plugin_command(".".join([*group, name]))
-    return offer is None or not is_official(offer.distribution)
+    return offer is None or not is_own(offer.distribution)
 
 
 def _paragraphs(text: str) -> Iterator[str]:

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from importlib.metadata import Distribution, entry_points
 
-from kairos_app.install.bundled_plugins import OFFICIAL
+from kairos_core.registry.builtin_names import is_own
 from kairos_core.registry.loader import GROUP, Record, origin, plain
 from kairos_core.registry.providers import FOR_COMMANDS, Kind
 from kairos_core.registry.registry import load_plugins
 from kairos_core.version import __version__
 
-__all__ = ["AddedPlugin", "added_plugins", "is_official"]
+__all__ = ["AddedPlugin", "added_plugins", "is_own"]
 
 _FOR_LAPTOPS = {kind.value for kind in (*FOR_COMMANDS, Kind.ACTIONS)}
 
@@ -32,17 +32,12 @@ class AddedPlugin:
     failure: str
 
 
-def is_official(distribution: str) -> bool:
-    """Return True for the name of kairos-core, or of one of Kairos' own plugins."""
-    return plain(distribution) in {"kairos-core", *OFFICIAL}
-
-
 def added_plugins() -> list[AddedPlugin]:
     """Return the added plugins, sorted by name. If there are any, this imports all plugins."""
     added: dict[str, Distribution] = {}
     for point in entry_points(group=GROUP):
         name, version, _ = origin(point)
-        if point.dist and not (is_official(name) and version == __version__):
+        if point.dist and not (is_own(name) and version == __version__):
             added[name] = point.dist
     records = load_plugins().records if added else ()
     return [_describe(added[name], [each for each in records if each.distribution == name]) for name in sorted(added)]

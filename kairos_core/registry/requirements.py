@@ -11,6 +11,8 @@ from packaging.version import Version
 
 from kairos_core.version import __version__
 
+__all__ = ["is_too_old"]
+
 
 def requirements_of(distribution: Distribution) -> Iterator[Requirement]:
     """Yield the valid requirements that apply to this machine, without those of extras."""

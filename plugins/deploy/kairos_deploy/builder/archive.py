@@ -8,7 +8,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from kairos_app.cli.manual import manuals
-from kairos_app.install.added_plugins import is_official
+from kairos_app.install.added_plugins import is_own
 from kairos_core.version import __version__, commit
 from kairos_deploy.archives import archive_name, sha256_of
 from kairos_deploy.builder.bytecode import CAN_COMPILE, with_bytecode
@@ -46,7 +46,7 @@ def build_archive(arch: str) -> Path:
 
 def _distributions() -> list[Distribution]:
     """Return the core and the plugins of its release that are installed here."""
-    ours = (each for each in distributions() if each.version == __version__ and is_official(each.name))
+    ours = (each for each in distributions() if each.version == __version__ and is_own(each.name))
     return list({each.name: each for each in ours}.values())
 
 

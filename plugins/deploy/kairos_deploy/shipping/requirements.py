@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from packaging.requirements import Requirement
-from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
-from kairos_app.install.added_plugins import is_official
+from kairos_app.install.added_plugins import is_own
+from kairos_core.registry.requirements import is_too_old
 from kairos_deploy.builder.wheels import node_environment
 from kairos_deploy.processes import DeployError
 from kairos_deploy.shipping.packages import Package, find_package
@@ -31,15 +31,15 @@ def with_libraries(
             found = present.get(name) or added.get(name)
             if found is None:
                 # Kairos' own names are on no index, so a package there would be a stranger's.
-                if name in barred or is_official(name) or name == "kairos-testing":
+                if name in barred or is_own(name) or name == "kairos-testing":
                     raise DeployError(f"{package.name} needs {name}, which the machines do not get")
                 found = find_package(requirement, arch)
                 added[name] = found
-            wanted = _lower_bounds(requirement.specifier) if is_official(name) else requirement.specifier
-            if not wanted.contains(found.version, prereleases=True):
+            if not _is_met(requirement, found.version):
+                wanted = requirement.specifier
                 raise DeployError(f"{package.name} needs {name}{wanted}, and the machines get {found.version}")
             for each in sorted({"", *requirement.extras}):
-                if (name, each) not in followed and not is_official(name) and (each or name in added):
+                if (name, each) not in followed and not is_own(name) and (each or name in added):
                     followed.add((name, each))
                     pending.append((found, each))
     return added
@@ -50,8 +50,8 @@ def _requirements(package: Package, extra: str, arch: str) -> list[Requirement]:
     return [each for each in map(Requirement, package.requires) if not each.marker or each.marker.evaluate(node)]
 
 
-def _lower_bounds(versions: SpecifierSet) -> SpecifierSet:
-    """Drop the upper bounds on Kairos: plugins for 0.1 declare `kairos-core<0.2`, but still work."""
-    bounds = [str(each) for each in versions if each.operator in (">", ">=")]
-    bounds += [f">={each.version.removesuffix('.*')}" for each in versions if each.operator in ("==", "~=")]
-    return SpecifierSet(",".join(bounds))
+def _is_met(requirement: Requirement, version: str) -> bool:
+    """Ignore upper bounds on Kairos: plugins for 0.1 declare `kairos-core<0.2`, but still work."""
+    if is_own(requirement.name):
+        return not is_too_old(version, requirement)
+    return requirement.specifier.contains(version, prereleases=True)
