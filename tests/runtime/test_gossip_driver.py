@@ -150,13 +150,13 @@ DAY = 24 * 3600.0
 async def test_entries_that_expired_while_the_agent_was_stopped_are_deleted_from_disk(world, monkeypatch):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("one", MemoryStore(disk)) as peer:
-        old, again = peer.write("clusters", "old"), ("reports", peer.write("reports", {"n": 1}))
+        old, again = peer.write("departures", "old"), ("reports", peer.write("reports", {"n": 1}))
     monkeypatch.setattr(driver_module, "HOUSEKEEPING", 0.01)
     later = SystemClock(lambda: time.time() + 2 * DAY)
     async with world.running("one", MemoryStore(disk), clock=later) as peer:
-        assert peer.reads("clusters", old) is None
+        assert peer.reads("departures", old) is None
         peer.write("reports", {"n": 2})  # the new entry must not be deleted with the expired one
-        await world.until(lambda: ("clusters", old) not in disk)
+        await world.until(lambda: ("departures", old) not in disk)
     assert set(disk) == {again}
     async with world.running("one", MemoryStore(disk), clock=later) as peer:
         assert peer.reads(*again) == {"n": 2}
@@ -165,14 +165,24 @@ async def test_entries_that_expired_while_the_agent_was_stopped_are_deleted_from
 async def test_entries_expired_by_a_wrong_clock_are_restored_after_the_time_is_corrected(world):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("one", MemoryStore(disk)) as peer:
-        key = peer.write("clusters", "kept")
+        key = peer.write("departures", "kept")
     wrong = SystemClock(lambda: time.time() + 2 * DAY)
     async with world.running("one", MemoryStore(disk), clock=wrong) as peer:
-        assert peer.reads("clusters", key) is None
+        assert peer.reads("departures", key) is None
         others = [await world.peer(name) for name in ("two", "three")]
         await world.meet(peer, *others)
-        await peer.until(lambda: peer.reads("clusters", key) == "kept")
-        await others[0].until(lambda: others[0].reads("clusters", key) == "kept")
+        await peer.until(lambda: peer.reads("departures", key) == "kept")
+        await others[0].until(lambda: others[0].reads("departures", key) == "kept")
+
+
+@pytest.mark.parametrize("bucket", ["assignments", "clusters", "secrets"])
+async def test_a_master_signs_the_expired_entries_again_that_its_cluster_needs_to_start(world, bucket):
+    disk: dict[tuple[str, str], bytes] = {}
+    async with world.running("one", MemoryStore(disk)) as peer:
+        key = peer.write(bucket, "needed")
+    later = SystemClock(lambda: time.time() + 2 * DAY)
+    async with world.running("one", MemoryStore(disk), clock=later) as peer:
+        assert peer.reads(bucket, key) == "needed"
 
 
 async def test_a_value_reaches_new_nodes_after_its_author_is_gone(world, monkeypatch):
