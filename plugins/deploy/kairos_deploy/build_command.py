@@ -45,7 +45,10 @@ def build_archive(arch: str, without: tuple[str, ...] = (), official: bool = Fal
 
 @click.command(hidden=True)
 def for_upgrade(machine: str, given: Path | None, without: tuple[str, ...]) -> tuple[Path, list[str]]:
-    """Return the archive for `kairos upgrade agent`, and the lines for its plan."""
+    """Return the archive for kairos upgrade agent.
+
+    The second result has the lines for its plan.
+    """
     arch = next((arch for arch, name in MACHINES.items() if name == machine), None)
     if arch is None:
         raise DeployError(f"there is no archive for the architecture {machine!r}, only for amd64 and arm64.")
