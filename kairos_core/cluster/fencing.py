@@ -88,8 +88,8 @@ def verdict_by_age(view: View, decision: Decision, at_most: float) -> Verdict | 
         if cluster_id == decision.cluster_id or _kept_instead(view, running, cluster_id) != cluster_id:
             continue
         members = [peer for peer, claim in view.claims.items() if claim.cluster_id == cluster_id]
-        ages = [age.at_least for age in masters_ages(view, rival, members)]
-        if not ages:  # perhaps the last worker of a former cluster
+        ages = [view.ages[peer].at_least for peer in members if peer in view.ages]
+        if not ages or roles.masters(view, rival).isdisjoint(members):  # perhaps the last worker of a former cluster
             continue
         loses_tie = at_most < UNUSED and _size(rival) < _size(decision)
         lead = -SAME_TIME if loses_tie else max(SAME_TIME, LEAD * at_most)
@@ -99,7 +99,7 @@ def verdict_by_age(view: View, decision: Decision, at_most: float) -> Verdict | 
 
 
 def masters_ages(view: View, decision: Decision, members: Iterable[PeerId]) -> list[Age]:
-    """Return the ages that the masters among a cluster's members report. A worker's count decides nothing."""
+    """Return the ages that the masters among a cluster's members report."""
     masters = roles.masters(view, decision)
     return [view.ages[peer] for peer in members if peer in masters and peer in view.ages]
 

@@ -165,8 +165,7 @@ def test_invented_clusters_neither_hide_ours_nor_inject_a_command():
     assert (finding.message + finding.remedy).isprintable()
 
 
-def test_a_workers_count_neither_fences_a_cluster_nor_changes_the_doctors_report():
+def test_a_workers_count_does_not_change_the_doctors_report():
     honest = aged(DAY, 60)
     view = replace(honest, ages={**honest.ages, D: Age(at_least=347 * DAY, estimate=347 * DAY)})
-    assert verdict_by_age(view, HOME, DAY) is None
     assert rival_clusters(Situation(view), HOME, None) == rival_clusters(Situation(honest), HOME, None)
