@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_core.cluster.election import Rules
@@ -71,3 +71,10 @@ class Actions:
     restore: Restore | None = field(default=None, kw_only=True)  # replace this machine's datastore
     is_held: bool = field(default=False, kw_only=True)  # it keeps an old control plane until `kairos cluster adopt`
     needed: int = field(default=0, kw_only=True)  # the number of nodes that it waits for before the election, or 0
+
+
+def with_durable(base: Actions, **changes: Any) -> Actions:
+    """Return the actions with these fields of the durable state changed, or the same object if none differs."""
+    if all(getattr(base.local.durable, name) == value for name, value in changes.items()):
+        return base
+    return replace(base, local=replace(base.local, durable=replace(base.local.durable, **changes)))

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import shlex
 from dataclasses import replace
-from typing import Any
 
 from kairos_core.cluster import continuation, master_departure, master_replacement, node_removal, roles, succession
-from kairos_core.cluster.actions import Actions, Publication, Spec
+from kairos_core.cluster.actions import Actions, Publication, Spec, with_durable
+from kairos_core.cluster.departure_steps import leave, remove_leaving_nodes, step_down, take_over
 from kairos_core.cluster.durable_state import (
     ClusterTokens,
     DurableState,
@@ -20,7 +20,6 @@ from kairos_core.cluster.durable_state import (
     fenced_off,
     in_generation,
     switched_to,
-    without_kubernetes,
 )
 from kairos_core.cluster.election import SETTLE, Candidacy, Moment, elect
 from kairos_core.cluster.engine_plan import first_tokens, with_plan
@@ -40,7 +39,7 @@ from kairos_core.cluster.role_authorization import (
     operators,
 )
 from kairos_core.cluster.secret_distribution import KUBECONFIG, tokens_to_share
-from kairos_core.cluster.view import Phase, Replacement, View
+from kairos_core.cluster.view import Phase, View
 from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger import buckets
 from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
@@ -56,7 +55,7 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
     """Return the actions that this node should take, given the cluster state, the node's own state and the time."""
     local = leaving_if_revoked(local, view)
     if not spec.automatic:
-        return _leave(Actions(local), view, spec, moment) if local.durable.leaving else _manual(view, spec, local)
+        return leave(Actions(local), view, spec, moment) if local.durable.leaving else _manual(view, spec, local)
     before = local.durable
     local = with_verdicts(with_uptime(_enter_generation(local, view), moment), view, moment)
     view = with_own_verdicts(view, local)
@@ -97,37 +96,12 @@ def _take_part(base: Actions, view: View, spec: Spec, decision: Decision, moment
     if is_outdated := continuation.is_outdated(decision, local.durable):
         base = replace(base, publish=(*base.publish, *continuation.withdrawn_secrets(view, decision)))
     if (is_outdated and view.me != decision.init) or master_replacement.is_replaced(view, decision, local.durable):
-        base = _step_down(base, view, decision)
+        base = step_down(base, view, decision)
     if base.phase != Phase.WAITING and (replacement := succession.pending(view, decision, base.local.durable)):
-        base = _take_over(base, view, spec, replacement, moment)
+        base = take_over(base, view, spec, replacement, moment)
     if base.phase in (Phase.WAITING, Phase.LEAVING):
         return base
     return _follow(base, view, spec, decision, moment)
-
-
-def _take_over(base: Actions, view: View, spec: Spec, replacement: Replacement, moment: Moment) -> Actions:
-    """Take the next step to replace a dead machine. The phase is "waiting" or "leaving" if the node must not run."""
-    decision = base.decision
-    durable = base.local.durable
-    assert decision is not None
-    done = succession.taken_over(durable, replacement, spec.name)
-    if succession.is_only_master(view, decision, view.me):
-        return replace(base, local=replace(base.local, durable=done))
-    is_deleted = succession.is_node_deleted(view, decision, replacement)
-    if durable.runs is not None:  # first the dead machine: if both are masters, etcd needs this one to remove it
-        if is_deleted and durable.runs == decision.cluster_id:
-            return _leave(base, view, spec, moment)
-        return base
-    base = _with_durable(base, node_name=None)
-    if not is_deleted:
-        step = "a master to delete its Node"
-    elif succession.is_in_use(view, replacement.node):  # even by this machine: masters do not delete such a Node
-        step = f"the node name {replacement.node}, which is still in use"
-    elif base.local.attachment is None:
-        step = "its address"
-    else:
-        return replace(base, local=replace(base.local, durable=replace(done, node_name=replacement.node or None)))
-    return replace(base, phase=Phase.WAITING, message=f"replacing {replacement.name}: waiting for {step}")
 
 
 def _leave_unless_needed(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
@@ -136,10 +110,10 @@ def _leave_unless_needed(base: Actions, view: View, spec: Spec, moment: Moment) 
     durable = base.local.durable
     may_stay = spec.has_engine and not base.local.is_dismissed and durable.leaving is not Leaving.AT_ONCE
     if decision is None or durable.served != decision.cluster_id or not may_stay:
-        return _leave(base, view, spec, moment)
+        return leave(base, view, spec, moment)
     obstacle = master_departure.reason_to_stay(view, decision, has_etcd=spec.datastore is None)
     if obstacle is None:
-        return _leave(base, view, spec, moment)
+        return leave(base, view, spec, moment)
     withdrawn = tuple(Publication(*entry) for entry in node_removal.withdrawn(view))
     base = replace(base, publish=(*base.publish, *withdrawn))
     base = _take_part(base, master_departure.as_staying(view, {view.me}), spec, decision, moment)
@@ -150,51 +124,6 @@ def _leave_unless_needed(base: Actions, view: View, spec: Spec, moment: Moment) 
     can_cancel = view.me in view.overrides and not durable.leaving
     advice = f". To cancel: kairos role set {view.me.short} auto" if can_cancel else ""
     return replace(base, message=f"asked to leave, but stays a master for now: {reason}{advice}")
-
-
-def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
-    """Request this node's removal from its cluster, then uninstall Kubernetes, then run without a role."""
-    durable = base.local.durable
-    is_dismissed = base.local.is_dismissed or not spec.has_engine
-    if is_dismissed and durable.runs is not None and node_removal.is_over(view, base.decision, durable):
-        durable = without_kubernetes(durable, moment.draw)
-    base = replace(base, role=Role.NONE, local=replace(base.local, durable=durable))
-    if is_dismissed or not node_removal.is_postponed(view, base.decision, durable):
-        asked = tuple(Publication(*entry) for entry in node_removal.request(view, durable, stopped=is_dismissed))
-        base = replace(base, publish=(*base.publish, *asked))
-    if durable.runs is None and (spec.automatic or is_dismissed):
-        if durable.leaving:
-            return replace(base, phase=Phase.LEFT, message="has left the network")
-        if spec.has_engine and view.overrides.get(view.me) is Role.WORKER:
-            return replace(base, phase=Phase.WAITING, message="has left the cluster, and joins again as a worker")
-        why = "its role is set to none" if spec.has_engine else "no Kubernetes engine is installed"
-        return replace(base, phase=Phase.READY, message=f"takes no role: {why}")
-    if is_dismissed or not node_removal.is_out(view, base.decision, durable):
-        message = node_removal.leave_status_message(view, base.decision, durable, stopped=is_dismissed)
-        return replace(base, phase=Phase.LEAVING, message=message)
-    engine = base.local.engine
-    problem = f": {engine.message}" if engine.state is EngineState.FAILED else ""
-    return replace(base, dismiss=True, phase=Phase.LEAVING, message=f"leaving: Kubernetes is being removed{problem}")
-
-
-def _step_down(base: Actions, view: View, decision: Decision) -> Actions:
-    """Stop this replaced master and request its removal from the cluster, so that it can rejoin as a worker."""
-    is_outdated = continuation.is_outdated(decision, base.local.durable)
-    if base.local.is_stopped and is_outdated and succession.has_lost_name(view, decision, base.local.durable):
-        return _with_durable(base, is_demoted=True, tokens=None, intent=None, serves=False, node_name=None)
-    if base.local.is_stopped and node_removal.is_over(view, decision, base.local.durable):
-        if is_outdated:
-            base = _with_durable(base, is_demoted=True, tokens=None, intent=None)
-        return _with_durable(base, serves=False)
-    message = "this master was replaced while it was unreachable: it joins again as a worker"
-    if is_outdated:
-        message = continuation.FENCED
-    base = replace(base, phase=Phase.WAITING, message=message)
-    if not base.local.is_stopped:
-        return replace(base, stop=True)
-    withdrawn = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", None)
-    request = Publication(*master_replacement.last_request(view, base.local.durable))
-    return replace(base, publish=(*base.publish, withdrawn, request))
 
 
 def _enter_generation(local: LocalState, view: View) -> LocalState:
@@ -321,12 +250,12 @@ def _restore(base: Actions, view: View, spec: Spec, decision: Decision) -> Actio
             message = continuation.WAITING if decision.origin else continuation.NO_DATA
             return replace(base, stop=bool(local.durable.served), phase=Phase.WAITING, message=message)
         if not local.durable.served and (name := succession.name_for_restore(view, decision, spec.name)):
-            base = _with_durable(base, node_name=name)
-        base = _with_durable(base, runs=cluster_id, serves=True, origin=continuation.RESTORING, is_demoted=False)
+            base = with_durable(base, node_name=name)
+        base = with_durable(base, runs=cluster_id, serves=True, origin=continuation.RESTORING, is_demoted=False)
     elif (done := local.restored) is not None and done.origin == decision.origin:
         masters = done.plan.cluster_token or spec.cluster_token(cluster_id)
         tokens = ClusterTokens(cluster_id, masters, done.plan.worker_token)
-        return _with_durable(base, origin=done.origin, intent=cluster_id, tokens=tokens)
+        return with_durable(base, origin=done.origin, intent=cluster_id, tokens=tokens)
     plan = with_plan(base, view, spec, decision, None).plan
     assert plan is not None
     request = Restore(decision.origin, replace(plan, cluster_token=None, worker_token=None, rejoin=None))
@@ -345,7 +274,7 @@ def _start(base: Actions, view: View, spec: Spec, decision: Decision, moment: Mo
         base = replace(base, local=replace(base.local, engine=EngineStatus(EngineState.STARTING)))
     join, missing = find_join(view, decision, base.local, role)
     if role is not Role.WORKER:
-        base = _remove_leaving_nodes(_share(base, view, spec, decision), view, decision)
+        base = remove_leaving_nodes(_share(base, view, spec, decision), view, decision)
     if not initialises and join is None:
         return replace(base, phase=Phase.WAITING, message=missing)
     if role is Role.HA and base.local.durable.served != decision.cluster_id and spec.datastore is None:
@@ -356,12 +285,12 @@ def _start(base: Actions, view: View, spec: Spec, decision: Decision, moment: Mo
         tokens = first_tokens(base.local, spec, decision)
         if tokens is None and decision.continues is not None:
             return replace(base, phase=Phase.WAITING, message="waiting for the cluster's join token")
-        base = _with_durable(base, intent=decision.cluster_id, tokens=tokens)
+        base = with_durable(base, intent=decision.cluster_id, tokens=tokens)
     if role is not Role.WORKER:
-        base = _with_durable(base, origin=decision.origin)
+        base = with_durable(base, origin=decision.origin)
     elif base.local.engine.state is EngineState.READY and not base.local.is_stopped:
-        base = _with_durable(base, is_demoted=False)
-    base = _with_durable(base, runs=decision.cluster_id, serves=role is not Role.WORKER)
+        base = with_durable(base, is_demoted=False)
+    base = with_durable(base, runs=decision.cluster_id, serves=role is not Role.WORKER)
     return _with_engine_phase(with_plan(base, view, spec, decision, None if initialises else join))
 
 
@@ -480,26 +409,12 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
     return replace(base, publish=(*base.publish, server), share=share)
 
 
-def _remove_leaving_nodes(base: Actions, view: View, decision: Decision) -> Actions:
-    """On a ready master, add actions that remove the nodes that have asked to leave the cluster."""
-    deletions = tuple(Publication(*entry) for entry in node_removal.forgotten(view, decision))
-    is_ready = base.local.engine.state is EngineState.READY
-    leaving = node_removal.nodes_to_remove(view, decision) if is_ready else ()
-    return replace(base, publish=(*base.publish, *deletions), expel=(*leaving, *base.expel))
-
-
 def _name_node(base: Actions, view: View, spec: Spec) -> Actions:
     """Choose the Kubernetes node name once and keep it, unless it is not valid in Kubernetes."""
     name = base.local.durable.node_name
     if name and kubernetes_name(name) == name:
         return base
-    return _with_durable(base, node_name=own_name(base.local.durable.name or spec.name, view))
-
-
-def _with_durable(base: Actions, **changes: Any) -> Actions:
-    if all(getattr(base.local.durable, name) == value for name, value in changes.items()):
-        return base
-    return replace(base, local=replace(base.local, durable=replace(base.local.durable, **changes)))
+    return with_durable(base, node_name=own_name(base.local.durable.name or spec.name, view))
 
 
 def _why_no_role(view: View, decision: Decision) -> str:
