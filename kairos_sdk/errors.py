@@ -3,13 +3,22 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from kairos_core.errors import ControlError, UnknownServiceError
+from kairos_core.errors import ControlError, TransportError, UnknownServiceError
 
-__all__ = ["OperationError", "UnknownServiceError", "disk_errors"]
+__all__ = ["OperationError", "OutageError", "UnknownServiceError", "disk_errors", "is_outage"]
 
 
 class OperationError(ControlError):
     """A file cannot be created, stored, fetched or opened, or a peer refuses a request."""
+
+
+class OutageError(OperationError):
+    """A transfer cannot reach its other end. What has arrived is kept, and a later attempt continues from there."""
+
+
+def is_outage(error: BaseException) -> bool:
+    """Return True if an error comes from a lost connection, so that the same request may succeed later."""
+    return isinstance(error, OutageError | TransportError) and not isinstance(error, UnknownServiceError)
 
 
 @contextmanager

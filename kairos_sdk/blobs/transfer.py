@@ -25,7 +25,7 @@ from weakref import WeakValueDictionary
 from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Stream, TransportError
 from kairos_core.cluster.machine_names import safe_name
 from kairos_sdk.blobs.store import Blob, BlobStore
-from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.errors import OperationError, OutageError, disk_errors, is_outage
 from kairos_sdk.peers.messages import Message, ServiceClient, number, receive_bytes, send
 
 __all__ = ["CHUNK", "Blobs", "Download", "LocalError", "MismatchError", "MissingError", "Proof"]
@@ -144,6 +144,8 @@ class Blobs:
         fetch it at the same time: only one of them per site fetches from another site, and the rest fetch from that
         one. `speed` is in bytes per second, and simultaneous downloads share it. Pin the file, or it is deleted later.
         A file that is here already is read and verified again; `store.has` is cheaper.
+
+        The error is an OutageError if a source was unreachable. To wait for it, call this through `retry_outages`.
         """
         await self.store.count()
         async with self._lock(blob):
@@ -274,6 +276,7 @@ class Blobs:
         queue = deque(sorted(known, key=lambda peer: (not members[peer].alive, peer not in near)))
         turn = SOURCE_TURN
         only_sender = None
+        has_outage = False
         while queue:
             peer = queue.popleft()
             before = self.store.received(blob)
@@ -292,9 +295,15 @@ class Blobs:
                     # an honest source can send the whole file alone.
                     turn *= 2
                     queue.appendleft(peer)
+                elif is_outage(error) and self.store.received(blob) > before:
+                    queue.append(peer)
                 else:
+                    has_outage = has_outage or is_outage(error)
                     problems.append(f"{safe_name(members[peer].name, peer)}: {error}")
-        raise OperationError(f"cannot fetch the file {blob.digest[:8]}: {'; '.join(problems) or 'no member has it'}")
+        message = f"cannot fetch the file {blob.digest[:8]}: {'; '.join(problems) or 'no member has it'}"
+        if has_outage:
+            raise OutageError(message)
+        raise OperationError(message)
 
     async def _fetch_through(self, download: Download, peer: PeerId) -> bool:
         """Wait until a nearby peer has downloaded a file, then fetch it from that peer. Return False on failure."""

@@ -3,7 +3,8 @@
 {"request": NAME, …}    the caller
 {…} or {"error": TEXT}  the peer
 
-After a request with {"keep_open": true}, the caller may send another one.
+After a request with {"keep_open": true}, the caller may send another one. An error with {"outage": true} means that
+the peer could not reach a machine that it needs for the request.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeAlias
 
 from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Stream, TransportError
-from kairos_sdk.errors import OperationError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.text import clean
 
 __all__ = ["TIMEOUT", "Message", "ServiceClient", "answer", "number", "receive", "receive_bytes", "send"]
@@ -96,7 +97,10 @@ class ServiceClient:
             await send(stream, {**request, "keep_open": True} if keeps else request)
             reply = await receive(stream, timeout)
             if "error" in reply:
-                raise OperationError(clean(reply["error"], 500))
+                reason = clean(reply["error"], 500)
+                if reply.get("outage") is True:
+                    raise OutageError(reason)
+                raise OperationError(reason)
             yield reply, stream
         except BaseException:
             keeps = False
@@ -129,6 +133,8 @@ async def answer(stream: Stream, handle: Callable[[Message], Awaitable[Message |
             reply = await handle(request)
         except ProtocolError:
             raise
+        except OutageError as error:
+            reply = {"error": str(error), "outage": True}
         except KairosError as error:
             reply = {"error": str(error)}
         if reply is not None:

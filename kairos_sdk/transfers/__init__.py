@@ -1,0 +1,1 @@
+"""What all large transfers share: waiting during an outage, and describing progress."""
