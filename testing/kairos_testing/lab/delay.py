@@ -19,12 +19,18 @@ _IFF_TUN = 0x0001
 _IFF_NO_PI = 0x1000
 
 
+def open_tun(device: str) -> int:
+    """Create a TUN device, and return its non-blocking file descriptor."""
+    tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+    fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH22x", device.encode(), _IFF_TUN | _IFF_NO_PI))
+    return tun
+
+
 def main() -> None:
     """Create the device and forward its packets until killed."""
     device = sys.argv[1]
     seconds = float(sys.argv[2])
-    tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
-    fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH22x", device.encode(), _IFF_TUN | _IFF_NO_PI))
+    tun = open_tun(device)
     held: deque[tuple[float, bytes]] = deque()
     while True:
         wait = max(0.0, held[0][0] - time.monotonic()) if held else None

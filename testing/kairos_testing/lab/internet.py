@@ -15,14 +15,17 @@ import sys
 from collections.abc import Iterable
 from itertools import count
 
-from kairos_testing.lab import delay, dht
+from kairos_testing.lab import dht, lines
 from kairos_testing.lab.lab import Lab
+from kairos_testing.lab.lines import DSL, Line, Modem, shared_modems
 from kairos_testing.lab.machine import Machine
 from kairos_testing.lab.namespaces import must_run
 from kairos_testing.lab.site import Router, router_rules
 
 DELAY = 0.015
-"""Seconds that an IPv4 packet takes to cross the internet."""
+"""Seconds that a packet takes between two public machines. A site's line replaces one half of that."""
+
+_MODEMS = "/run/modems"
 
 _IPV6_FIREWALL = """
 table ip6 router {
@@ -38,20 +41,22 @@ class Internet:
         self.lab = lab
         self.backbone = backbone
         self._numbers = count(1)
+        self._modems = shared_modems(backbone.path(_MODEMS))
 
     @classmethod
     async def start(cls, lab: Lab) -> Internet:
         """Start the backbone router and the DHT."""
         backbone = await _add_unplugged(lab, "internet")
-        await backbone.start(sys.executable, "-I", delay.__file__, "slow", str(DELAY), log="delay")
+        await backbone.start(sys.executable, "-m", lines.__name__, "slow", _MODEMS, str(DELAY / 2), log="delay")
         await _run(
             backbone,
             "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv4.conf.all.rp_filter=0",
             "ip route add blackhole default",
             "ip -6 route add blackhole default",
-            "until ip link set slow up 2>/dev/null; do sleep 0.1; done",
+            "until ip link set slow txqueuelen 10000 up 2>/dev/null; do sleep 0.1; done",
             "sysctl -qw net.ipv4.conf.slow.rp_filter=0",
             "ip route add default dev slow table 100",
+            "ip -6 route add default dev slow table 100",
         )
         internet = cls(lab, backbone)
         machine = await internet.add_public("dht")
@@ -69,9 +74,18 @@ class Internet:
         return await self._add_public(name, next(self._numbers))
 
     async def add_site(
-        self, kind: Router = Router.USUAL, *, lan: str = "192.168.1", ipv6: bool = False, behind: Site | None = None
+        self,
+        kind: Router = Router.USUAL,
+        *,
+        lan: str = "192.168.1",
+        ipv6: bool = False,
+        behind: Site | None = None,
+        line: Line = DSL,
     ) -> Site:
-        """Start a router. `lan` has the first three bytes of its subnet. `behind` is a carrier's NAT in front of it."""
+        """Start a router. `lan` has the first three bytes of its subnet. `behind` is a carrier's NAT in front of it.
+
+        A site behind a carrier's NAT shares the carrier's line, and ignores `line`.
+        """
         number = next(self._numbers)
         name = f"router-{number}"
         router = await behind.add(name) if behind else await self._add_public(name, number)
@@ -86,11 +100,13 @@ class Internet:
             f"ip route add 2001:db8:{number}::/48 dev inside",
             "nft -f /run/router.nft",
         )
-        return Site(self.lab, router, lan, f"2001:db8:{number}" if ipv6 else "")
+        self._modems[number].use(line)
+        modem = behind.modem if behind else self._modems[number]
+        return Site(self.lab, router, lan, f"2001:db8:{number}" if ipv6 else "", modem=modem)
 
-    async def add_mobile_site(self) -> Site:
-        """Start a 4G router behind a carrier's symmetric NAT."""
-        return await self.add_site(behind=await self.add_site(Router.SYMMETRIC, lan="100.64.0"))
+    async def add_mobile_site(self, *, line: Line = DSL) -> Site:
+        """Start a 4G router behind a carrier's symmetric NAT. `line=MOBILE` adds the rate and the loss of 4G."""
+        return await self.add_site(behind=await self.add_site(Router.SYMMETRIC, lan="100.64.0", line=line))
 
     async def _add_public(self, name: str, number: int) -> Machine:
         machine = await _add_unplugged(self.lab, name)
@@ -105,6 +121,7 @@ class Internet:
             f"ip address add 2001:db8:{number}::1/64 dev {port} nodad",
             f"ip route add 2001:db8:{number}::/48 via {machine.ipv6}",
             f"ip rule add iif {port} lookup 100",
+            f"ip -6 rule add iif {port} lookup 100",
         )
         await _run(
             machine,
@@ -120,8 +137,9 @@ class Internet:
 class Site:
     """A router and its LAN. `router.ipv4` is its current external address. All methods raise LabError."""
 
-    def __init__(self, lab: Lab, router: Machine, lan: str, ipv6_range: str) -> None:
+    def __init__(self, lab: Lab, router: Machine, lan: str, ipv6_range: str, *, modem: Modem | None = None) -> None:
         self.router = router
+        self.modem = modem or Modem()
         self._lab = lab
         self._lan = lan
         self._ipv6_range = ipv6_range  # the first 48 bits; "" without IPv6
@@ -179,6 +197,14 @@ class Site:
         await self.disconnect()
         await asyncio.sleep(pause)
         await self.connect(new_address=new_address)
+
+    async def outage(self, seconds: float) -> None:
+        """Drop all packets on the site's line for some seconds. The router keeps its address."""
+        self.modem.cut()
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            self.modem.restore()
 
     async def change_ipv6_prefix(self) -> None:
         """Replace the IPv6 addresses of all machines with ones from a new prefix."""
