@@ -12,6 +12,7 @@ A plugin is named by its normalized distribution, such as kairos-net-vpn.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from importlib.metadata import PathDistribution
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from kairos_app.install.versions import build_of, running_tree
 from kairos_core.registry.builtin_names import EARLY_PLUGINS, OWN_PLUGINS
 from kairos_core.registry.loader import GROUP, plain
 
-__all__ = ["OFFICIAL", "WITH", "WITHOUT", "describe_plugins", "distribution_name"]
+__all__ = ["OFFICIAL", "WITH", "WITHOUT", "describe_plugins", "distribution_name", "third_party_versions"]
 
 PACKAGES = "lib/python3/dist-packages"
 OMITTED_PACKAGES = "lib/python3/omitted"
@@ -36,12 +37,23 @@ OFFICIAL = frozenset(plain(f"kairos-{name}") for name in OWN_PLUGINS)
 """The distributions of Kairos' own plugins."""
 
 
-def describe_plugins() -> tuple[list[str], list[str]]:
-    """Return the plugins of the running archive, and those that it omits. Both are empty without an archive."""
+def describe_plugins() -> dict[str, object]:
+    """Return the running archive's plugins as fields of the inventory. Without an archive, there are none."""
     tree = running_tree()
     if tree is None:
-        return [], []
-    return sorted(bundled_plugins(tree)), sorted(read_names(tree / OMITTED))
+        return {}
+    plugins = bundled_plugins(tree)
+    return {
+        "plugins": sorted(plugins),
+        "omitted_plugins": sorted(read_names(tree / OMITTED)),
+        "plugin_versions": third_party_versions(info.name for info in plugins.values()),
+    }
+
+
+def third_party_versions(dist_infos: Iterable[str]) -> dict[str, str]:
+    """Return the version of each third party's distribution, for the names of `.dist-info` directories."""
+    versions = {distribution_name(each): each.removesuffix(".dist-info").partition("-")[2] for each in dist_infos}
+    return {name: version for name, version in versions.items() if name not in OFFICIAL}
 
 
 def distribution_name(dist_info: str) -> str:

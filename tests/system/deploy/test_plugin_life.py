@@ -132,6 +132,13 @@ async def test_the_machines_have_the_chosen_plugins_after_each_step(release: Pat
     assert "Plugin acme-ups 2: goes to the machines" in (await site.sh("kairos upgrade agent --yes")).stdout
     await check("2")
 
+    # Undo that and repeat it. An older version on the laptop changes nothing.
+    await site.sh("kairos rollout undo agent --yes")
+    await check("1")
+    await site.sh("kairos upgrade agent --yes")
+    install_plugin(venv, "ups", "1")
+    assert "--with-plugin acme-ups" in (await site.sh("! kairos upgrade agent --yes 2>&1")).stdout
+
     # Survive a broken version of it.
     install_plugin(venv, "ups", "3", UNDECLARED)
     halted = await site.sh("kairos upgrade agent --yes 2>&1", check=False)

@@ -8,11 +8,11 @@ import tarfile
 import zlib
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from kairos_app.install.bundled_plugins import distribution_name
+from kairos_app.install.bundled_plugins import distribution_name, third_party_versions
 from kairos_core.registry.registry import GROUP
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
@@ -43,6 +43,7 @@ class Archive:
     build: str
     unpacked: int
     plugins: frozenset[str] = frozenset()  # the distributions; an order does not have them
+    plugin_versions: Mapping[str, str] = field(default_factory=dict, hash=False)  # only those of third parties
 
     def to_json(self) -> dict[str, Any]:
         """Return the archive's hash, sizes and build name as JSON. The CPU architecture is not included."""
@@ -93,16 +94,23 @@ def read_archive(path: Path, checksums: Collection[str]) -> Archive:
     arch = _MACHINES.get(int.from_bytes(heads["kairos/libexec/python"][18:20], "little"))
     if arch is None or not _BUILD.fullmatch(build):
         raise FleetError(f"{path} is not an archive of Kairos. Expected a file kairos-VERSION-linux-ARCH.tar.gz")
-    return Archive(blob=Blob(digest, size), arch=arch, build=build, unpacked=unpacked, plugins=frozenset(plugins))
+    return Archive(
+        blob=Blob(digest, size),
+        arch=arch,
+        build=build,
+        unpacked=unpacked,
+        plugins=frozenset(map(distribution_name, plugins)),
+        plugin_versions=third_party_versions(plugins),
+    )
 
 
 def _plugin_of(archive: tarfile.TarFile, entry: tarfile.TarInfo) -> str | None:
-    """Return a distribution's name if this entry declares it to be a plugin."""
+    """Return the name of a distribution's `.dist-info` if this entry declares it to be a plugin."""
     found = _ENTRY_POINTS.fullmatch(entry.name)
     if not found or not entry.isfile() or not (content := archive.extractfile(entry)):
         return None
-    name = distribution_name(found[1])
-    return name if name != "kairos-core" and f"[{GROUP}]".encode() in content.read(_MAX_ENTRY_POINTS) else None
+    is_plugin = f"[{GROUP}]".encode() in content.read(_MAX_ENTRY_POINTS)
+    return found[1] if is_plugin and distribution_name(found[1]) != "kairos-core" else None
 
 
 def _listed_checksums(path: Path) -> list[str]:

@@ -14,6 +14,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from packaging.version import InvalidVersion, Version
+
 from kairos_app.install.bundled_plugins import OFFICIAL, WITH, WITHOUT
 from kairos_fleet.agent.archive import LIMITS, Archive
 from kairos_fleet.errors import FleetError, disk_errors
@@ -40,6 +42,19 @@ class PluginChanges:
             raise FleetError(f"upgrades need the plugin {min(needed)}. Remove it from --without-plugin")
         if missing := self.added - archive.plugins:
             raise FleetError(f"the archive {archive.build} lacks the plugin {min(missing)}. Use an archive that has it")
+
+    def refuse_downgrade(self, archive: Archive, inventories: Collection[Mapping[str, Any]]) -> None:
+        """Raise FleetError if a machine would get an older version of a plugin that the user has not named."""
+        for name in sorted(archive.plugin_versions.keys() - self.added - self.dropped):
+            offered = archive.plugin_versions[name]
+            for inventory in inventories:
+                running = inventory.get("plugin_versions", {}).get(name, "")
+                if _is_older(offered, running):
+                    raise FleetError(
+                        f"nothing was changed, because {inventory['name']} has the plugin {name} {running}, and would "
+                        f"get {offered}. Upgrade the plugin on this computer, or in the archive. "
+                        f"To downgrade it, add: --with-plugin {name}"
+                    )
 
     def write(self, archive: Archive, source: Path, directory: Path) -> tuple[Archive, Path]:
         """Return an archive with the changes, and its file. Raises FleetError."""
@@ -91,6 +106,14 @@ def find_plugins(
         else:
             raise FleetError(f"no plugin is called {word!r}. Name one of these: {', '.join(sorted(matches or known))}")
     return frozenset(found)
+
+
+def _is_older(version: str, other: str) -> bool:
+    """Compare two versions by PEP 440. Local labels, such as a commit, have no order."""
+    try:
+        return Version(version.partition("+")[0]) < Version(other.partition("+")[0])
+    except InvalidVersion:
+        return False
 
 
 def _copy_archive(source: Path, target: Path, files: Mapping[str, list[str]]) -> None:

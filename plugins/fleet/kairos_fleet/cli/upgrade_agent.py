@@ -97,6 +97,8 @@ def _with_choice(
         added=find_plugins(added, known, inventories), dropped=find_plugins(dropped, known, inventories)
     )
     paths, brought = _with_local_plugins(paths, changes, inventories)
+    for each in paths:
+        changes.refuse_downgrade(each, inventories)
     offered = {name for each in paths for name in each.plugins}
     scratch = Path(click.get_current_context().with_resource(tempfile.TemporaryDirectory()))
     copies = dict(changes.write(archive, path, scratch) for archive, path in paths.items())

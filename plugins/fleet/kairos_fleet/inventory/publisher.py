@@ -161,7 +161,7 @@ class Inventory:
             "accepts": list(self._accepts),
             "os": _system_name(),
             **dict(zip(("install", "build"), describe_installation(), strict=True)),
-            **dict(zip(("plugins", "omitted_plugins"), describe_plugins(), strict=True)),
+            **describe_plugins(),
             "kernel": platform.release(),
             "arch": platform.machine(),
             "cpus": os.cpu_count(),
@@ -193,6 +193,7 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
         needs_reboot=needs_reboot,
         plugins=_plugin_names(entry.get("plugins")),
         omitted_plugins=_plugin_names(entry.get("omitted_plugins")),
+        plugin_versions=_plugin_versions(entry.get("plugin_versions")),
         details=details,
         **texts,
     )
@@ -201,6 +202,11 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
 def _plugin_names(value: object) -> tuple[str, ...]:
     names = value[:MAX_PLUGINS] if isinstance(value, list) else []
     return tuple(name for name in names if isinstance(name, str) and re.fullmatch(r"[a-z0-9][a-z0-9-]{0,99}", name))
+
+
+def _plugin_versions(value: object) -> dict[str, str]:
+    versions = value if isinstance(value, dict) else {}
+    return {name: clean(versions[name], 40) for name in _plugin_names(list(versions))}
 
 
 def _details(entry: Mapping[str, Any]) -> dict[str, str | int]:

@@ -49,6 +49,7 @@ class Machine:
     needs_reboot: bool = field(default=False, kw_only=True)
     plugins: tuple[str, ...] = field(default=(), kw_only=True)
     omitted_plugins: tuple[str, ...] = field(default=(), kw_only=True)
+    plugin_versions: Mapping[str, str] = field(default_factory=dict, kw_only=True, hash=False)
     details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)
 
 
