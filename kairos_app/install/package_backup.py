@@ -6,7 +6,9 @@ import csv
 import filecmp
 import os
 import shutil
+import signal
 import tempfile
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from importlib.metadata import Distribution
@@ -17,7 +19,7 @@ from kairos_sdk.host.trees import delete_tree
 
 @contextmanager
 def restored_on_error(packages: Callable[[], Iterable[Distribution]], directory: Path) -> Iterator[None]:
-    """Restore the files of Python packages if the block raises an exception. Raises OSError.
+    """Restore the files of Python packages if the block raises an exception, or is interrupted. Raises OSError.
 
     `packages` lists those that may change, and is called again afterwards. The backup is kept in `directory` if that is
     writable. On the same file system it takes no space: it has hard links, and installers never write into old files.
@@ -28,7 +30,8 @@ def restored_on_error(packages: Callable[[], Iterable[Distribution]], directory:
         for file, copy in copies.items():
             _link_or_copy(file, copy)
         try:
-            yield
+            with _interrupted_by("SIGTERM", "SIGHUP"):
+                yield
         except BaseException:
             for file in _files(packages()) - copies.keys():
                 _delete(file)
@@ -37,6 +40,21 @@ def restored_on_error(packages: Callable[[], Iterable[Distribution]], directory:
             raise
     finally:
         delete_tree(backup, ignore_errors=True)
+
+
+@contextmanager
+def _interrupted_by(*names: str) -> Iterator[None]:
+    """Treat these signals as Ctrl-C if they would kill the process, as when an SSH connection breaks."""
+    fatal = []
+    if threading.current_thread() is threading.main_thread():  # no other thread may set a handler
+        fatal = [each for each in signal.Signals if each.name in names and signal.getsignal(each) is signal.SIG_DFL]
+    for number in fatal:
+        signal.signal(number, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        for number in fatal:
+            signal.signal(number, signal.SIG_DFL)
 
 
 def _files(packages: Iterable[Distribution]) -> set[Path]:
