@@ -74,9 +74,14 @@ def _check() -> PluginState:
         command = (sys.executable, "-P", "-B", "-m", "kairos_app.cli.plugin_check", str(result))
         try:
             done = subprocess.run(command, input=b"", capture_output=True, timeout=TIMEOUT, check=False)
-        except subprocess.TimeoutExpired:
-            return PluginState(problems={_CRASH: f"the plugins did not load within {TIMEOUT:.0f} s"})
+        except subprocess.TimeoutExpired as error:
+            reason = _last_line(error.stderr or b"") or "no message"
+            return PluginState(problems={_CRASH: f"the plugins did not load within {TIMEOUT:.0f} s: {reason}"})
         if done.returncode == 0 and result.exists():
             return PluginState(**json.loads(result.read_text()))
-    reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.returncode}"
+    reason = _last_line(done.stderr) or f"exit code {done.returncode}"
     return PluginState(problems={_CRASH: f"Kairos would crash when it loads the plugins: {reason}"})
+
+
+def _last_line(output: bytes) -> str:
+    return output.decode(errors="replace").strip().rpartition("\n")[2]

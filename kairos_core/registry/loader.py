@@ -6,7 +6,10 @@ An error becomes the reason in the plugin's record, and none of that plugin's pr
 from __future__ import annotations
 
 import inspect
-from collections.abc import Collection, Sequence
+import logging
+import threading
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from email.parser import HeaderParser
 from functools import lru_cache
@@ -19,6 +22,11 @@ from kairos_core.errors import PluginError
 from kairos_core.registry.builtin_names import is_own
 from kairos_core.registry.failures import FailedPlugin, describe_failure
 from kairos_core.registry.providers import FOR_COMMANDS, Kind, Misuse, Provider, Registrar, can_join, sentence
+
+logger = logging.getLogger(__name__)
+
+SLOW_LOAD = 20.0
+"""Seconds after which a plugin that is still loading is named. A large library takes several on a small machine."""
 
 GROUP = "kairos.plugins"
 DISABLED = "named in p2p.plugins.disabled"
@@ -76,14 +84,16 @@ class Loader:
         kinds: list[Kind] = []
         try:
             _check_version(point)
-            plugin = point.load()
-            kinds += checked_hooks(plugin)
-            offers = self._offers_of(plugin, kinds, Registrar(distribution, version))
+            with _named_if_slow(distribution):
+                plugin = point.load()
+                kinds += checked_hooks(plugin)
+                offers = self._offers_of(plugin, kinds, Registrar(distribution, version))
         except (Exception, SystemExit) as error:
             state, reason = _outcome(error)
             failure = describe_failure(point, distribution, reason, has_refused=state == "refused")
             if failure.built_in_name and failure.built_in_name in self._disabled_providers:
-                state, reason = "disabled", DISABLED
+                state = "disabled"
+                reason = DISABLED
             else:
                 self.failures.append(replace(failure, kinds=frozenset(kinds) or failure.kinds))
             self.records.append(replace(record, kind=", ".join(kinds), state=state, reason=reason))
@@ -133,6 +143,19 @@ class Loader:
                         f"the section {section} of the configuration is already read by the "
                         f"{holder.kind.noun} {holder.name!r} of {holder.distribution}"
                     )
+
+
+@contextmanager
+def _named_if_slow(distribution: str) -> Iterator[None]:
+    """Log a warning if a third party's code hangs in the block. Python cannot safely interrupt it."""
+    message = "the plugin %s is still loading after %.0f s. If it hangs, upgrade or uninstall it"
+    timer = threading.Timer(SLOW_LOAD, logger.warning, (message, distribution, SLOW_LOAD))
+    if not is_own(distribution):
+        timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def _check_version(point: EntryPoint) -> None:
