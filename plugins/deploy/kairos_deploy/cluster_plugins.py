@@ -9,9 +9,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+import click
+
 from kairos_deploy.bridge import Bridge
 
-SYNC_TIME = 5.0
+SYNC_TIME = 15.0
 """Seconds in which a bridge that has just started must learn the inventory of a master."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,99}")
@@ -26,7 +28,7 @@ class ClusterPlugins:
 
     @classmethod
     async def read(cls, bridge: Bridge) -> ClusterPlugins:
-        """Read the masters' inventories. Without the plugin fleet, there are none."""
+        """Read the masters' inventories. Warn if there are none, as without the plugin fleet."""
         deadline = time.monotonic() + SYNC_TIME
         while time.monotonic() < deadline:
             machines = (await bridge.get("rollouts")).get("machines", ())
@@ -36,6 +38,11 @@ class ClusterPlugins:
             if known := masters & inventories.keys():
                 return cls.parse(inventories[peer] for peer in known)
             await asyncio.sleep(0.2)
+        click.echo(
+            "Warning: no master reports its plugins, so new machines also get those that the cluster may omit. "
+            "To keep one off, list it in p2p.plugins.disabled.",
+            err=True,
+        )
         return cls()
 
     @classmethod

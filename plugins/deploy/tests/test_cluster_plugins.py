@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from kairos_deploy import new_config
+from kairos_deploy import cluster_plugins, new_config
 from kairos_deploy.cluster_plugins import ClusterPlugins
 
 from kairos_core.registry.registry import load_plugins
@@ -15,6 +15,16 @@ def test_a_new_machine_omits_what_all_masters_omit():
     second = {"plugins": ["a", "c"], "omitted_plugins": ["d"]}
     found = ClusterPlugins.parse([first, second, {"agent": "0.5.0"}])
     assert (found.installed, found.omitted) == ({"a"}, {"d"})
+
+
+async def test_deploy_warns_if_no_master_reports_its_plugins(monkeypatch, capsys):
+    class SilentBridge:
+        async def get(self, name):
+            return {}
+
+    monkeypatch.setattr(cluster_plugins, "SYNC_TIME", 0.01)
+    assert await ClusterPlugins.read(SilentBridge()) == ClusterPlugins()
+    assert "no master reports its plugins" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("value", [None, 7, "text", {"a": 1}, [[], 7, "", "a\nb", "../a", "\x1b[0m", "a" * 200]])
