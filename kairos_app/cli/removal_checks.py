@@ -1,4 +1,4 @@
-"""What each command checks before it gives up a machine: whether the cluster needs it, and which volumes are on it.
+"""Checks a machine before a command removes it: whether the cluster needs it, and which volumes are on it.
 
 The agent decides the first (`cluster.master_departure`). `loss_handlers` covers the backups that a machine holds.
 """

@@ -18,7 +18,7 @@ _Machine = TypeVar("_Machine")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MachineNames:
-    """What a user may call a machine. Only `peer` is verified; the machine itself reports the rest."""
+    """The names that select a machine. Only `peer` is verified; the machine itself reports the rest."""
 
     peer: str
     name: str = ""

@@ -37,7 +37,7 @@ OWN_DISKS = (
 )
 """Only k3s writes to these, so a disk that is mounted there is emptied. Snapshots or images may be on a NAS."""
 UNPACKED = ("[0-9a-f]" * 64 + "*", ".lock", "cni", "current", "previous")
-"""What k3s puts into the subdirectory `data`. Source: `extract` in cmd/k3s/main.go."""
+"""The entries that k3s puts into the subdirectory `data`. Source: `extract` in cmd/k3s/main.go."""
 INTERFACES = ("cni0", "flannel.1", "flannel-v6.1", "flannel-wg", "flannel-wg-v6", "kube-ipvs0")
 CHAINS = ("KUBE-", "CNI-", "FLANNEL-")
 """The prefixes of the iptables chains that are deleted. They would keep sending host ports to the killed pods."""

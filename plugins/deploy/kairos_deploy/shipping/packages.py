@@ -78,7 +78,7 @@ def package_of(installed: Distribution, arch: str) -> Package:
         raise DeployError(f"{installed.name} needs Python {python}, and the machines get {PYTHON_VERSION}")
     if files := _installed_files(installed, arch):
         return Package(canonicalize_name(installed.name), installed.version, installed.requires or (), _recorded(files))
-    if _origin(installed):  # an index could have a stranger's code under this name
+    if _origin(installed):  # an index could have unrelated code under this name
         return _from_wheel(_neighbouring_wheel(installed, arch))
     return _downloaded(f"{installed.name}=={installed.version}", arch)
 

@@ -30,7 +30,7 @@ def with_libraries(
             name = canonicalize_name(requirement.name)
             found = present.get(name) or added.get(name)
             if found is None:
-                # Kairos' own names are on no index, so a package there would be a stranger's.
+                # Kairos' own names are on no index, so a package there would be untrusted.
                 if name in barred or is_own(name) or name == "kairos-testing":
                     raise DeployError(f"{package.name} needs {name}, which the machines do not get")
                 found = find_package(requirement, arch)
