@@ -388,12 +388,13 @@ class FailureDetector:
             self._relayed.ping(member, nonce)
             member.probe = (nonce, now + (PROBE_INTERVAL - DIRECT_TIMEOUT) * member.timeout_scale, True)
             if member.alive:
-                self.ping(member, nonce)
-                if member.last_source and member.last_source != member.address and not member.last_source.is_detour:
-                    self._ping(member, nonce, member.last_source)  # behind a NAT, no other address may work
+                self._ping_next_address(member, nonce)
+                answered = member.last_source
+                if answered and answered != member.probe_address and not answered.is_detour:
+                    self._ping(member, nonce, answered)  # behind a NAT, no other address may work
                 ask_for_help(member, nonce, self._send, self.some_living(HELPERS, without=(member.peer,)))
             elif self._has_room(now):
-                self.ping(member, nonce)
+                self._ping_next_address(member, nonce)
                 ask_for_help(member, nonce, self._send)
             return
         member.end_probe()
@@ -437,6 +438,10 @@ class FailureDetector:
         """Send a member a ping, if it has an address. The caller handles the answer."""
         if member.address is not None:
             self._ping(member, nonce, member.address)
+
+    def _ping_next_address(self, member: MemberState, nonce: int) -> None:
+        if member.probe_address is not None:
+            self._ping(member, nonce, member.probe_address)
 
     def _ping(self, member: MemberState, nonce: int, address: Address) -> None:
         piggybacked = self._queue.to_carry(_update_of(member))

@@ -103,7 +103,16 @@ class MemberState:
 
     @property
     def address(self) -> Address | None:
-        """The peer's address that answered most recently or, if none has, the first address to try."""
+        """The peer's address that answered most recently or, if none answers, the next address to try."""
+        if self.alive and self.last_source is not None:
+            is_relayed = self.last_source.is_detour and self.witness is None
+            if self.is_direct or is_relayed:
+                return self.last_source
+        return self.probe_address
+
+    @property
+    def probe_address(self) -> Address | None:
+        """The address to ping next. It changes whenever an answer is late, so it may be unreachable from here."""
         return self.candidates[0] if self.candidates else None
 
     @property
@@ -135,7 +144,7 @@ class MemberState:
         if self.is_direct:
             self.direct_at = now
         self.last_source = address
-        if self.address != address:
+        if self.probe_address != address:
             others = (known for known in self.candidates if known != address)
             self.candidates = [address, *others][:MAX_CANDIDATES]
 

@@ -31,20 +31,20 @@ class RelayedProber:
 
     def begin(self, member: MemberState) -> Address | None:
         """Start a probe and return the address to ping. If that address is relayed, also test a direct path."""
-        if member.address is None and (relayed := self._find(member.peer)) is not None:
+        if member.probe_address is None and (relayed := self._find(member.peer)) is not None:
             member.learn([relayed])
         self._search(member)
-        return member.address
+        return member.probe_address
 
     def ping(self, member: MemberState, nonce: int) -> None:
         """Also ping a member at its relayed address, if it has one, because its other addresses may be unreachable."""
         relayed = self._find(member.peer)
-        if relayed is not None and relayed != member.address:
+        if relayed is not None and relayed != member.probe_address:
             self._ping(member, nonce, relayed)
 
     def _search(self, member: MemberState) -> None:
         """Ping one direct address of a member that is now reached by relay. Each call tries a different address."""
-        if member.address is None or not member.address.is_detour:
+        if member.probe_address is None or not member.probe_address.is_detour:
             return
         ours = self._ours()  # machines behind two routers may have the same address
         direct = next((each for each in member.candidates if not each.is_detour and each not in ours), None)
@@ -55,7 +55,7 @@ class RelayedProber:
 
     def test(self, member: MemberState, address: Address) -> None:
         """Ping a direct address of a member, to test whether the member still needs a relay."""
-        if member.address is not None and member.address.is_detour and not address.is_detour:
+        if member.probe_address is not None and member.probe_address.is_detour and not address.is_detour:
             if member.search is None:  # kept until it is answered: a slow answer counts too
                 member.search = self._random.getrandbits(32)
             self._ping(member, member.search, address)

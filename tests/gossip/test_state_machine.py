@@ -147,3 +147,14 @@ def test_a_node_does_not_probe_itself_when_two_sites_share_a_private_address(
     assert told is not None
     one.take_entries([told.raw], 0.0, UNIX, sender=bob.peer_id)
     assert one.membership.members[bob.peer_id].candidates == [THERE, Address.parse(outer)]
+
+
+def test_while_an_answer_is_late_only_pings_go_to_other_addresses(pair: tuple[Gossip, Gossip], bob: Identity) -> None:
+    one, _ = pair
+    private = Address("192.168.1.2", 7373)
+    member = one.membership.members[bob.peer_id]
+    member.learn([private])
+    one.handle_timer(1.0, UNIX)
+    one.handle_timer(1.5, UNIX + 0.5)
+    assert private in {destination for _, destination in one.datagrams_to_send()}
+    assert member.address == THERE
