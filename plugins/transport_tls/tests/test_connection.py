@@ -76,6 +76,12 @@ def test_an_idle_connection_stays_open_with_few_keepalives():
     assert sum(path.sent) < 3600 / 10 * 4
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_an_idle_connection_lasts_an_hour_on_a_lossy_path(seed):
+    path = VirtualPath(Faults(loss=0.2, seed=seed))
+    assert not path.run(lambda: any(each.is_over for each in path.ends), 3600)
+
+
 def test_a_lossless_path_reaches_full_speed_without_retransmissions():
     path = VirtualPath(Faults(delay=0.05))
     size = 2_000_000

@@ -18,6 +18,9 @@ _KEEPALIVE = DEAD_AFTER / 2
 """Idle seconds before a keepalive PING is sent. Linux's NAT drops a mapping after 30 s (`nf_conntrack_udp_timeout`).
 Raising it sends less on idle streams."""
 
+_PING_AGAIN = 1.0
+"""Seconds between unanswered keepalives. Raising it lets fewer lost datagrams end an idle stream."""
+
 LINGER = 10.0
 """Seconds to deliver the remaining data after a connection is closed. Raising it lets a slow path finish, and holds
 memory longer for a dead peer."""
@@ -78,8 +81,7 @@ class UdpConnection:
         """Return the time at which `handle_timer` must be called, unless another event comes first."""
         if self.is_over:
             return math.inf
-        ping_at = max(self._received_at + _KEEPALIVE, self._pinged_at + _KEEPALIVE / 2)
-        return min(self._sender.next_timer(), ping_at, self._received_at + DEAD_AFTER, self._closes_at)
+        return min(self._sender.next_timer(), self._ping_at, self._received_at + DEAD_AFTER, self._closes_at)
 
     def handle_timer(self, now: float) -> None:
         self._sender.handle_timer(now)
@@ -92,7 +94,7 @@ class UdpConnection:
             yield self._heads[Type.ACK] + acknowledgement.encode()
         for segment in self._sender.segments_to_send(now):
             yield self._heads[Type.DATA] + segment.encode()
-        if self._must_ping(now):
+        if now >= self._ping_at or self._sender.is_asking:
             self._pinged_at = now
             yield self._heads[Type.PING] + encode_ping(self._sender.ping(now))
         is_closed = self._closes_at < math.inf and self._sender.is_done
@@ -100,6 +102,6 @@ class UdpConnection:
             self.is_over = True
             yield self._heads[Type.END]
 
-    def _must_ping(self, now: float) -> bool:
-        is_silent = now >= max(self._received_at + _KEEPALIVE, self._pinged_at + _KEEPALIVE / 2)
-        return is_silent or self._sender.is_asking
+    @property
+    def _ping_at(self) -> float:
+        return max(self._received_at + _KEEPALIVE, self._pinged_at + _PING_AGAIN)
