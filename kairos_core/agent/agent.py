@@ -454,6 +454,9 @@ class Node:
         }
         if nat := self.nat_traversal.reachability(self.port):
             value |= {"nat": str(nat)}
+        if mac := self.lan.router.mac:
+            # Public databases map the addresses of routers to streets.
+            value |= {"router": self._keyring.secret(f"router {mac}")[:6].hex()}
         if self.job_host.is_in_maintenance:
             value |= {"maintenance": "planned"}
         return value | self.clone_detection.marks

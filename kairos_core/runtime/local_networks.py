@@ -1,14 +1,16 @@
-"""Follows this machine's LAN addresses."""
+"""Follows this machine's LAN addresses, and its router."""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from contextlib import closing
 
 from kairos_core.gossip.membership import MemberState
 from kairos_core.host import netlink
 from kairos_core.host.lan_addresses import LanAddress, lan_addresses
+from kairos_core.host.router import Router
 from kairos_core.node.state_machine import LOOK_AT_ADDRESSES
 
 MIN_INTERVAL = 1.0
@@ -19,6 +21,7 @@ class LocalNetworks:
     """The LANs that this machine is in."""
 
     def __init__(self) -> None:
+        self.router = Router()
         self._addresses: list[LanAddress] | None = None
 
     @property
@@ -42,5 +45,6 @@ class LocalNetworks:
                 self._addresses = cache.get()
                 if self._addresses != before:
                     after_change()
+                self.router.update(time.monotonic())
                 after_read()
                 await monitor.wait(LOOK_AT_ADDRESSES - MIN_INTERVAL)

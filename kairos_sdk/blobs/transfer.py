@@ -263,7 +263,7 @@ class Blobs:
         blob = download.blob
         me = self._host.me
         members = {each.peer: each for each in self._host.members()}
-        near = {peer for peer, each in members.items() if each.site == me.site and each.alive}
+        near = {peer for peer, each in members.items() if each.location == me.location and each.alive}
         known = [peer for peer in dict.fromkeys(sources) if peer in members and peer != me.peer]
         if near.isdisjoint(known):
             first = min(

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 from kairos_fleet.backup.health import Health
-from kairos_fleet.backup.policy import DAY, WEEK, rank_holders, retained
+from kairos_fleet.backup.policy import DAY, WEEK, may_hold_offsite, rank_holders, retained
 from kairos_fleet.backup.record import Record
 from kairos_fleet.inventory.versions import Machine, examine_age, examine_skew, summarize
 
@@ -129,6 +129,18 @@ def test_masters_below_the_oldest_supported_version_give_one_finding(masters: li
 def test_the_version_summary_names_machines_that_run_an_uncommon_version() -> None:
     machines = [Machine(f"n{n}", "0.2.0", "v1.33.4" if n else "v1.32.1") for n in range(6)]
     assert summarize(machines) == "Kairos 0.2.0; Kubernetes v1.33.4 (5 machines), v1.32.1 (n0)"
+
+
+def test_without_sites_neighbours_hold_the_backups_and_another_router_the_daily_one() -> None:
+    me = Member(MASTER.peer_id, router="home")
+    near = Member(PeerId(b"a" * 32), router="home")
+    far = Member(PeerId(b"b" * 32), router="shop")
+    metered = Member(PeerId(b"c" * 32), router="boat", is_metered=True)
+    older = Member(PeerId(b"d" * 32))
+    named = Member(PeerId(b"e" * 32), router="home", site="garage")
+    assert rank_holders(me, [far, near], previous=[far.peer], masters=[]) == [near, far]
+    assert may_hold_offsite(me, [near, far, metered, older]) == [far]
+    assert may_hold_offsite(me, [far, named]) == [named]
 
 
 def test_a_machine_on_a_metered_link_is_the_last_choice_as_a_holder() -> None:

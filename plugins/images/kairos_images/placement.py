@@ -31,6 +31,8 @@ class Node:
     alive: bool
     held: frozenset[str]
     problems: Mapping[str, str]
+    router: str = ""
+    location: str = ""
 
 
 class Placement:
@@ -42,6 +44,8 @@ class Placement:
         self.online = [node for node in self.nodes if node.alive]
         self.full = [node for node in self.online if len(node.held) >= MAX_HELD]
         self._by_site: dict[str, list[Node]] = {}
+        self._by_location: dict[str, list[Node]] = {}
+        self._by_router: dict[str, dict[str, list[Node]]] = {}  # and then by site
         self._by_image: dict[str, list[Node]] = {}
         self._by_problem: dict[str, list[Node]] = {}
         for node in self.nodes:
@@ -49,6 +53,9 @@ class Placement:
                 self._by_image.setdefault(image_id, []).append(node)
         for node in self.online:
             self._by_site.setdefault(node.site, []).append(node)
+            self._by_location.setdefault(node.location, []).append(node)
+            if node.router:
+                self._by_router.setdefault(node.router, {}).setdefault(node.site, []).append(node)
             for push_id in node.problems:
                 self._by_problem.setdefault(push_id, []).append(node)
         self._last_listed = min((max(node.held) for node in self.full), default=None)
@@ -80,15 +87,18 @@ class Placement:
 
         Ties go to the lowest peer ID, whatever the image. So a new version finds its unchanged layers in place.
         During a push, a neighbour of the first node holds it too, so the command need not wait for the other site.
+        The pushing machine's router only breaks ties, so it moves no existing copy.
         """
         source = self.members.get(image.source)
         home = source.site if source else None
+        router = self._router_of_source(image)
         chosen = list[Node]()
         rest = self._candidates(image, home)
 
         def cost(node: Node) -> tuple[bool, ...]:
             shares_site = any(each.site == node.site for each in chosen)
-            return image.push_id in node.problems, shares_site, image.id not in node.held, node.site != home
+            distance = node.site != home, node.router != router
+            return image.push_id in node.problems, shares_site, image.id not in node.held, *distance
 
         while rest and len(chosen) < COPIES:
             chosen.append(min(rest, key=cost))
@@ -97,18 +107,25 @@ class Placement:
             chosen += sorted((node for node in rest if node.site == chosen[0].site), key=cost)[:1]
         return chosen
 
+    def _router_of_source(self, image: Image) -> str | None:
+        source = self.members.get(image.source)
+        return source.router if source and source.router and not source.site else None
+
     def _candidates(self, image: Image, home: str | None) -> list[Node]:
         """Return those online nodes that `chosen` could pick, sorted by peer ID.
 
         Nodes that neither hold the image nor have failed differ only in their site. So the first few of the first few
-        sites will do, besides those at `home` and next to the nodes that do differ.
+        sites will do, besides those at `home` or behind the pushing machine's router, and next to the nodes that
+        do differ.
         """
         special = [*self.holders(image), *self.failed(image)]
         few = len(special) + COPIES + 1
-        sites = {*islice(self._by_site, few), *(node.site for node in special)}
+        neighbours = self._by_router.get(self._router_of_source(image) or "", {})
+        sites = {*islice(self._by_site, few), *neighbours, *(node.site for node in special)}
         if home is not None:
             sites.add(home)
         ordinary = [node for site in sites for node in self._by_site.get(site, [])[:few]]
+        ordinary += [node for nodes in neighbours.values() for node in nodes[:few]]
         by_peer = {node.peer: node for node in (*special, *ordinary)}
         return [by_peer[peer] for peer in sorted(by_peer)]
 
@@ -130,7 +147,10 @@ class Placement:
         That is one node of its own site. That node asks the first holder, so each file enters a site once.
         """
         chosen = self.chosen(image)
-        neighbours = (*(node for node in chosen if node.site == me.site), *self._by_site.get(me.site, ()))
+        neighbours = (
+            *(node for node in chosen if node.location == me.location),
+            *self._by_location.get(me.location, ()),
+        )
         near = list(islice((node for node in neighbours if image.push_id not in node.problems), 1))
         return next((node.peer for node in (*near, *chosen[:1]) if node.peer != me.peer), None)
 
@@ -142,6 +162,8 @@ def _read(member: Member, entry: Mapping[str, Any]) -> Node:
         peer=member.peer,
         name=safe_name(member.name, member.peer),
         site=member.site,
+        router=member.router,
+        location=member.location,
         alive=member.alive,
         held=frozenset(map(clean, held if isinstance(held, list) else ())),
         problems={key: clean(text, 300) for key, text in problems.items()} if isinstance(problems, dict) else {},

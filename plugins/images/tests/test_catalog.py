@@ -97,6 +97,24 @@ def test_only_one_node_fetches_from_another_site():
     assert upstreams == ["office0", "shop0", "shop0", None, "office0", "office0"]
 
 
+def by_routers(**entries):
+    """Return the same machines without `p2p.site`."""
+    members = [replace(each, site="", router=each.site) for each in placement().members.values()]
+    return Placement(members, {each.peer: entries.get(each.name, {}) for each in members if each.peer != LAPTOP.peer})
+
+
+def test_without_sites_only_one_node_fetches_from_behind_another_router():
+    found = by_routers()
+    names = {node.peer: node.name for node in found.nodes}
+    upstreams = [names.get(found.upstream(IMAGE, found.members[peer])) for peer in names]
+    assert upstreams == ["office0", "shop0", "shop0", None, "office0", "office0"]
+
+
+def test_routers_place_a_new_image_and_move_no_copy():
+    assert keepers(by_routers()) == {"office0", "office1"}
+    assert keepers(by_routers(shop1=HELD, shop2=HELD)) == {"shop1", "shop2"}
+
+
 @seed(2)
 @given(VALUES, VALUES)
 def test_a_malformed_entry_of_a_node_changes_nothing(held, problems):
@@ -121,8 +139,10 @@ def test_the_holders_are_those_that_a_search_of_all_nodes_finds():
         kinds = chance.choices([{}, HELD, FULL, HELD | FULL], [chance.choice([3, 100]), 2, 2, 1], k=len(members))
         entries = {each.peer: entry for each, entry in zip(members, kinds, strict=True)}
         image = replace(IMAGE, state=chance.choice(STATES))
-        expected = Exhaustive([LAPTOP, *members], entries).chosen(image)
-        assert Placement([LAPTOP, *members], entries).chosen(image) == expected, number
+        members = [replace(each, router=chance.choice(["", *"abcdef"])) for each in members]
+        for laptop in (LAPTOP, replace(LAPTOP, site="", router="a")):
+            expected = Exhaustive([laptop, *members], entries).chosen(image)
+            assert Placement([laptop, *members], entries).chosen(image) == expected, number
 
 
 @pytest.mark.parametrize("sites", [1, 30, 1000])

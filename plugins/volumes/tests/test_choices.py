@@ -64,6 +64,20 @@ def test_earlier_holders_stay_and_only_online_nodes_of_the_cluster_count():
     assert (ranked[:2], len(ranked)) == (previous, len(able))
 
 
+def routers_of_holders(*previous, is_metered=False):
+    members = [member(number, router="home") for number in (2, 3, 4)]
+    members += [member(number, router="shop", is_metered=is_metered) for number in (5, 6, 7)]
+    routers = {each.peer: each.router for each in members}
+    ranked = rank_holders(member(1, router="home"), members, [member(number).peer for number in previous])
+    return sorted(routers[peer] for peer in ranked[:2])
+
+
+def test_without_sites_the_routers_fill_only_the_free_places():
+    assert routers_of_holders() == routers_of_holders(2) == routers_of_holders(5) == ["home", "shop"]
+    assert routers_of_holders(2, 3) == routers_of_holders(is_metered=True) == ["home", "home"]
+    assert routers_of_holders(5, 6) == ["shop", "shop"]
+
+
 def test_machines_on_metered_links_are_the_last_new_holders():
     metered = [member(number, is_metered=True) for number in range(2, 8)]
     assert rank_holders(member(1), [*metered, member(8)], ())[0] == member(8).peer

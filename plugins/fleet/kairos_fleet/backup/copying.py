@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from kairos_core import KairosError, Member, PeerId, TransportError, safe_name
 from kairos_fleet.backup.holdings import Holdings
-from kairos_fleet.backup.policy import COPIES, needs_offsite_copy, rank_holders
+from kairos_fleet.backup.policy import COPIES, may_hold_offsite, needs_offsite_copy, rank_holders
 from kairos_fleet.backup.record import MAX_HOLDERS, Record
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import TIMEOUT, ask
@@ -82,7 +82,7 @@ class Copier:
         previous = {peer for record in own for peer in record.holders}
         ranked = rank_holders(me, members, previous, cluster.masters if cluster else ())
         ranked.sort(key=lambda member: member.peer in self._unreliable)
-        offsite = [member for member in ranked if member.site != me.site]
+        offsite = may_hold_offsite(me, ranked)
         wanted = [(record, ranked) for record in lacking]
         if needs_offsite_copy(newest, own, {member.peer for member in offsite}):
             wanted.insert(int(newest in lacking), (newest, offsite))

@@ -75,9 +75,15 @@ def rank_holders(
 
     def rank(member: Member) -> tuple[bool, bool, bool, bool, bytes]:
         lot = hashlib.sha256(me.peer.public_key + member.peer.public_key).digest()
-        return member.site != me.site, member.is_metered, member.peer not in previous, member.peer in masters, lot
+        return not me.is_near(member), member.is_metered, member.peer not in previous, member.peer in masters, lot
 
     return sorted(candidates, key=rank)
+
+
+def may_hold_offsite(me: Member, ranked: Sequence[Member]) -> list[Member]:
+    """Return the machines at other sites. Without any, return those behind other routers, unless a link is metered."""
+    named = [each for each in ranked if each.site != me.site]
+    return named or [each for each in ranked if not (me.is_near(each) or me.is_metered or each.is_metered)]
 
 
 def needs_offsite_copy(newest: Record, records: Sequence[Record], offsite: Collection[PeerId]) -> bool:

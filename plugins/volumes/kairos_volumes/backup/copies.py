@@ -68,9 +68,22 @@ def rank_holders(me: Member, members: Iterable[Member], previous: Collection[Pee
     able = (
         each for each in members if each.alive and each.role and each.cluster == me.cluster and each.peer != me.peer
     )
-    ranked = sorted(able, key=rank)
+    ranked = _spread_over_routers(me, sorted(able, key=rank), previous)
     near, far = ([each for each in ranked if (each.site == me.site) is is_near] for is_near in (True, False))
     return [each.peer for each in dict.fromkeys((*near[:1], *far[:1], *ranked))]
+
+
+def _spread_over_routers(me: Member, ranked: Sequence[Member], previous: Collection[PeerId]) -> list[Member]:
+    """Give the free places to a neighbour, and to a machine behind another router.
+
+    Routers only suggest sites. So they displace no earlier holder, and send no volume over a metered link.
+    """
+    if me.site:
+        return list(ranked)
+    earlier = [each for each in ranked if each.peer in previous]
+    near = [each for each in ranked if me.is_near(each)]
+    far = [each for each in ranked if not (me.is_near(each) or me.is_metered or each.is_metered)]
+    return list(dict.fromkeys((*earlier, *near[:1], *far[:1], *near, *ranked)))
 
 
 def other_machines(me: Member, members: Iterable[Member]) -> list[Member]:

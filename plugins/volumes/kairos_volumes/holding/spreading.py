@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from kairos_core import KairosError, Member, PeerId
 from kairos_volumes.backup.copies import COPIES, rank_holders
@@ -57,7 +57,7 @@ def candidates(parts: SharedParts, claim: str, volume: Owned | None, known: Coll
     owner = next((each for each in members if volume and str(each.peer) == volume.owner), None)
     nobody = PeerId(hashlib.sha256(claim.encode()).digest())
     current = {each.peer for each in members if volume and each.peer.short in volume.holders}
-    place = Member(owner.peer if owner else nobody, cluster=parts.host.me.cluster, site=owner.site if owner else "")
+    place = replace(owner or Member(nobody), cluster=parts.host.me.cluster)
     ranked = rank_holders(place, members, {*current, *known})
     return sorted(ranked, key=lambda peer: (peer not in current, peer not in known))
 

@@ -128,7 +128,7 @@ class Supply:
 
     async def _ask_members(self, arch: str) -> None:
         host = self._parts.host
-        members = sorted(host.members(), key=lambda each: each.site != host.me.site)
+        members = sorted(host.members(), key=lambda each: each.location != host.me.location)
         peers = [each.peer for each in members if each.peer != self._parts.me and host.is_online(each.peer)]
         for start in range(0, len(peers), AT_ONCE):
             asked = peers[start : start + AT_ONCE]
