@@ -21,6 +21,7 @@ from kairos_app.health.listed_members import examine_listed
 from kairos_app.health.peer_paths import examine_paths
 from kairos_app.health.port_forwarding import PortForward, examine_forward
 from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, left_out
+from kairos_app.health.unnamed_sites import examine_sites
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
 from kairos_core.cluster.address_pool import UNKNOWN_SUBNET
@@ -246,7 +247,8 @@ class NodeReport:
         paths = find_paths(self._node, map(self.state, self.networks))
         named = ((facts.view.nodes[peer].name, path) for peer, path in paths.items())
         ways = (*_findings_of(self._node.parts.discoveries), *examine_forward(self._forward()), *examine_paths(named))
-        return tuple(map(self._named, (verdict, *findings, *rest, *ways, *self._failover.examine())))
+        sites = examine_sites(self._node.job_host.me, self._node.job_host.members(), paths)
+        return tuple(map(self._named, (verdict, *findings, *rest, *ways, *sites, *self._failover.examine())))
 
     def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
         """Return the results of the network health checks. They are fast enough to run for every status request."""
