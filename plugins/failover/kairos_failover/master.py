@@ -37,4 +37,4 @@ class Master:
 
     def examine(self) -> Sequence[Finding]:
         """Return the findings of all parts."""
-        return self._monitor.examine()
+        return [*self._monitor.examine(), *self._spreader.examine()]

@@ -8,7 +8,8 @@ The pods only prefer workers. A requirement would leave the cluster without DNS 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, field
 
 from kairos_failover import spreading
 from kairos_sdk.kubernetes.client import Object
@@ -31,6 +32,8 @@ class Layout:
     places: set[str]
     cordoned: set[str]
     master: str
+    sites: dict[str, str] = field(default_factory=dict)
+    """The site of each node, if each site should have a pod."""
 
     @property
     def name(self) -> str:
@@ -53,6 +56,21 @@ class Layout:
     def fits_workers(self) -> bool:
         """True if each pod can have its own worker. Otherwise CoreDNS' own rules put one on the master."""
         return len(self.good_places) >= spreading.replicas_of(self.deployment)
+
+    @property
+    def open_sites(self) -> set[str]:
+        """The sites that can take a pod now."""
+        return {self.sites[node] for node in self.good_places if node in self.sites}
+
+    @property
+    def sites_without_pod(self) -> set[str]:
+        return self.open_sites - {self.sites.get(pod.node) for pod in self.pods}
+
+    @property
+    def site_count(self) -> int:
+        """The number of pods that the sites need. A site adds one once it is open, and keeps it during an outage."""
+        present = min(spreading.replicas_of(self.deployment), len(set(self.sites.values())))
+        return max(present, len(self.open_sites))
 
 
 def _preferences(deployment: Object) -> list[Object]:
@@ -118,7 +136,16 @@ def obstacle_to_moves(layout: Layout) -> str:
 def pod_to_move(layout: Layout) -> Pod | None:
     """Return the pod that would start in a better place after an eviction. All pods must be ready."""
     if layout.pod_on_master is None:
-        return spreading.pod_to_evict(layout.pods, layout.good_places)
+        return spreading.pod_to_evict(layout.pods, layout.good_places) or _pod_for_another_site(layout)
     if layout.fits_workers and len(layout.pods) > 1:
         return layout.pod_on_master
     return spreading.pod_to_evict(layout.pods, layout.places)
+
+
+def _pod_for_another_site(layout: Layout) -> Pod | None:
+    """Return a pod that no site needs, if a site has none. The scheduler prefers the zone with the fewest pods."""
+    if not layout.sites_without_pod or any(pod.node not in layout.places for pod in layout.pods):
+        return None
+    counts = Counter(layout.sites.get(pod.node) for pod in layout.pods)
+    spare = [pod for pod in layout.pods if pod.node not in layout.sites or counts[layout.sites[pod.node]] > 1]
+    return max(spare, key=lambda pod: (pod.unix_created, pod.name), default=None)

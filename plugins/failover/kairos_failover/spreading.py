@@ -77,8 +77,7 @@ def replicas_of(deployment: Object) -> int:
 
 def is_count_ours(deployment: Object) -> bool:
     """Return True if a Deployment has the count that Kairos has set, or the single replica of k3s."""
-    entries = deployment["metadata"].get("managedFields") or ()
-    managers = {each.get("manager", "") for each in entries if "f:replicas" in _spec_fields(each)}
+    managers = managers_of(deployment, "replicas")
     if not all(each == OWNER or _is_of_k3s(each) for each in managers):
         return False
     replicas = replicas_of(deployment)
@@ -86,6 +85,12 @@ def is_count_ours(deployment: Object) -> bool:
         return True
     # If the field has no manager, `kubectl scale` and autoscalers change it without becoming one.
     return replicas == 1 and bool(managers)
+
+
+def managers_of(item: Object, name: str) -> set[str]:
+    """Return the managers of a field in an object's spec."""
+    entries = item["metadata"].get("managedFields") or ()
+    return {each.get("manager", "") for each in entries if f"f:{name}" in _spec_fields(each)}
 
 
 def _spec_fields(entry: Object) -> Object:
@@ -98,15 +103,18 @@ def _is_of_k3s(manager: str) -> bool:
     return manager == "helm" or manager.startswith("deploy@")
 
 
-def wanted_replicas(deployment: Object, *, is_on: bool, nodes: int, places: int) -> int:
-    """Return the count for a Deployment. Of the cluster's `nodes`, `places` can take one of its pods now."""
+def wanted_replicas(deployment: Object, *, is_on: bool, nodes: int, places: int, sites: int = 0) -> int:
+    """Return the count for a Deployment. Of the cluster's `nodes`, `places` can take one of its pods now.
+
+    So many `sites` need a pod of their own.
+    """
     replicas = replicas_of(deployment)
     if not is_count_ours(deployment):
         return replicas
     if not is_on or nodes == 1 or objection_of_template(deployment):
         return 1
     # A drain or an outage ends, so it does not lower the count.
-    return 2 if places > 1 else replicas
+    return max(2, sites) if places > 1 else replicas
 
 
 def objection_of_template(deployment: Object) -> str:
