@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -12,21 +13,37 @@ from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.loss_handlers import plan_loss, save_before_loss, warn_of_losses
 from kairos_app.cli.options import api_option, json_option, state_option
 from kairos_app.cli.output import print_result, printable, text_beside_json
-from kairos_app.cli.progress import Progress, no_wait_option, timeout_option, yes_option
-from kairos_app.cli.removal_checks import confirm_on_terminal, find_removal, master_refusal, node_lines, warn_of_erasure
+from kairos_app.cli.progress import Progress, ignore_budgets_option, no_wait_option, timeout_option, yes_option
+from kairos_app.cli.removal_checks import (
+    Removal,
+    confirm_on_terminal,
+    find_drain,
+    find_removal,
+    master_refusal,
+    node_lines,
+    warn_of_erasure,
+)
 from kairos_core.errors import ControlError
 from kairos_core.interfaces.loss import Loss
 
 
 @click.command()
 @click.option("--force", is_flag=True, help="Leave immediately, without a drain, even if the cluster then stops.")
+@ignore_budgets_option()
 @yes_option()
 @timeout_option("5m", "How long to wait. The removal continues afterwards.")
 @no_wait_option("Return when the removal is requested.")
 @api_option
 @json_option
 def leave(  # noqa: PLR0913 - one parameter for each option
-    force: bool, timeout: float, api: str | None, as_json: bool, no_wait: bool = False, *, yes: bool = False
+    force: bool,
+    timeout: float,
+    api: str | None,
+    as_json: bool,
+    no_wait: bool = False,
+    *,
+    yes: bool = False,
+    ignore_budgets: bool = False,
 ) -> None:
     """Remove this machine from the cluster and the network.
 
@@ -35,6 +52,7 @@ def leave(  # noqa: PLR0913 - one parameter for each option
     out of the network, even after a reboot, until you run `kairos join`.
     """
     client = ApiClient(api)
+    drain = None
     with text_beside_json(as_json):
         if force:
             with suppress(ControlError):  # an agent that cannot report its status may still be able to leave
@@ -42,10 +60,15 @@ def leave(  # noqa: PLR0913 - one parameter for each option
             confirm_on_terminal("Erase Kubernetes, its data and the identity on this machine now?", yes=yes)
         else:
             loss = Loss(api=api, peer=client.get("status")["me"]["peer"], will_save=True, timeout=timeout)
-            _check_and_plan(client, loss)
+            removal = _checked_removal(client, loss.peer)
+            drain = find_drain(client, removal["node"] if removal else "", ignore_budgets=ignore_budgets)
+            _print_plan(client, loss, removal, drain.plan())
             confirm_on_terminal("Remove this machine?", yes=yes)
             save_before_loss(loss)
     answer = client.post({"force": force}, "leave")
+    if drain is not None:
+        drain.unblock(timeout)
+        timeout = drain.timeout("timeout", timeout)
     if no_wait:
         text = "This machine is leaving the network. To follow it: kairos status --watch"
     else:
@@ -60,15 +83,20 @@ def _warn(client: ApiClient, api: str | None) -> None:
     warn_of_erasure(client, find_removal(client, peer))
 
 
-def _check_and_plan(client: ApiClient, loss: Loss) -> None:
-    """Print what leaving does. Raises ControlError if the cluster would stop without this machine."""
-    removal = find_removal(client, loss.peer)
+def _checked_removal(client: ApiClient, peer: str) -> Removal | None:
+    """Return the plan of the removal. Raises ControlError if the cluster would stop without this machine."""
+    removal = find_removal(client, peer)
     if refusal := master_refusal(removal, "leave"):
         raise ControlError(f"{refusal}. To leave anyway, and stop the cluster: kairos leave --force")
+    return removal
+
+
+def _print_plan(client: ApiClient, loss: Loss, removal: Removal | None, obstacles: Sequence[str]) -> None:
     lines = (
         "The removal of this machine will:",
         *(node_lines(client, removal) if removal else ()),
         "  - erase Kubernetes, its data and the identity on the machine",
+        *obstacles,
     )
     click.echo("\n".join(map(printable, lines)), err=True)
     plan_loss(loss)

@@ -16,8 +16,8 @@ from kairos_app.cli.leave import wait_until_left
 from kairos_app.cli.loss_handlers import plan_loss, recover, save_before_loss
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, print_result, printable, text_beside_json
-from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
-from kairos_app.cli.removal_checks import Removal, volume_lines
+from kairos_app.cli.progress import Progress, confirm, ignore_budgets_option, no_wait_option, timeout_option, yes_option
+from kairos_app.cli.removal_checks import Removal, find_drain, volume_lines
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
 from kairos_core.errors import ControlError
@@ -42,6 +42,7 @@ def node() -> None:
 @yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @click.option("--force", is_flag=True, help="Do not first copy its backups, and do not stop for a volume's move.")
+@ignore_budgets_option()
 @timeout_option("5m", "How long to wait. The removal continues afterwards.", parameter="wait")
 @no_wait_option("Return when the removal is requested, and restore no volume.")
 @api_option
@@ -56,6 +57,7 @@ def remove(  # noqa: PLR0913 - one parameter for each option
     api: str | None,
     as_json: bool,
     no_wait: bool = False,
+    ignore_budgets: bool = False,
 ) -> None:
     """Remove an online or offline machine.
 
@@ -66,11 +68,12 @@ def remove(  # noqa: PLR0913 - one parameter for each option
     removal = client.get("machines", name, "removal")
     if removal["refusal"]:
         raise ControlError(removal["refusal"])
+    drain = find_drain(client, "" if removal["state"] == "removed" else removal["node"], ignore_budgets=ignore_budgets)
     if removal["state"] == "present":
         signer = None if removal["is_me"] else Signer.find(client, "remove a machine")
         loss = Loss(api=api, peer=removal["peer"], will_save=removal["alive"] and not force, timeout=wait)
         with text_beside_json(as_json):
-            click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal)))))
+            click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal), *drain.plan()))))
             plan_loss(loss)
         warn_of_activities(client, [removal["peer"]])
         if not dry_run:
@@ -82,12 +85,14 @@ def remove(  # noqa: PLR0913 - one parameter for each option
             removal = {**removal, "state": "removing"}
     elif dry_run:
         click.echo(f"The removal of {_label(removal)} is already requested.", err=as_json)
+    if not dry_run:
+        drain.unblock(wait)
     if no_wait and not dry_run:
         text = f"The removal of {_label(removal)} is requested. To follow it: kairos status --watch"
         print_result(removal, text, as_json=as_json)
         return
     if not dry_run:
-        removal = {**removal, **_wait(client, removal, Progress(wait))}
+        removal = {**removal, **_wait(client, removal, Progress(drain.timeout("wait", wait)))}
     if as_json:
         print_json(removal)
     elif not dry_run:
@@ -177,6 +182,7 @@ def _outcome(removal: Removal) -> str:
 @click.option("--with", "successor", default="", metavar="MACHINE", help="The new machine.  [default: the namesake]")
 @yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@ignore_budgets_option()
 @timeout_option("10m", "How long to wait. The replacement continues afterwards.", parameter="wait")
 @no_wait_option("Return when the replacement is requested, and restore no volume.")
 @api_option
@@ -191,6 +197,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     api: str | None,
     as_json: bool,
     no_wait: bool = False,
+    ignore_budgets: bool = False,
 ) -> None:
     """Let a blank machine take over from a dead one.
 
@@ -199,10 +206,11 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     """
     client = ApiClient(api)
     plan = json.loads(client.text("machines", name, "replacement", query={"with": successor}))
+    drain = find_drain(client, *_drained_nodes(client, plan), ignore_budgets=ignore_budgets)
     if plan["state"] == "present":
         signer = Signer.find(client, "replace a machine")
         with text_beside_json(as_json):
-            click.echo("\n".join(map(printable, _replacement_plan(client, plan))))
+            click.echo("\n".join(map(printable, (*_replacement_plan(client, plan), *drain.plan()))))
             plan_loss(Loss(api=api, peer=plan["peer"]))
         warn_of_activities(client, [plan["peer"], plan["successor"]])
         if not dry_run:
@@ -211,18 +219,30 @@ def replace(  # noqa: PLR0913 - one parameter for each option
             plan = {**plan, "state": "replacing"}
     elif dry_run:
         click.echo(f"The replacement of {_label(plan)} is already requested.", err=as_json)
+    if not dry_run:
+        drain.unblock(wait)
     if no_wait and not dry_run:
         text = f"The replacement of {_label(plan)} is requested. To follow it: kairos node replace {plan['peer'][-8:]}"
         print_result(plan, text, as_json=as_json)
         return
     if not dry_run:
-        plan = {**plan, **_wait_until_replaced(client, plan, Progress(wait))}
+        plan = {**plan, **_wait_until_replaced(client, plan, Progress(drain.timeout("wait", wait)))}
     if as_json:
         print_json(plan)
     elif not dry_run:
         click.echo(f"{_label(plan)} is replaced, and is ready.")
     if not dry_run:
         _recover(api, yes=yes, as_json=as_json)
+
+
+def _drained_nodes(client: ApiClient, plan: Removal) -> Iterator[str]:
+    """Yield the Nodes that a replacement still has to drain: that of the dead machine, and the successor's own."""
+    own = plan["successor_node"]
+    if plan["state"] == "replaced" or own == plan["request"]["node"]:  # the successor has taken the name
+        return
+    yield plan["request"]["node"]
+    if not plan["is_in_place"]:
+        yield own
 
 
 def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:

@@ -23,6 +23,7 @@ __all__ = [
     "confirm",
     "duration_option",
     "has_time_unit",
+    "ignore_budgets_option",
     "no_wait_option",
     "timeout_option",
     "wait_option",
@@ -44,6 +45,13 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 def yes_option(help: str = "Do not ask for confirmation.") -> Callable[[_F], _F]:
     """Return the option `--yes`, or `-y`. The command passes its parameter `yes` to `confirm`."""
     return click.option("--yes", "-y", is_flag=True, help=help)
+
+
+def ignore_budgets_option() -> Callable[[_F], _F]:
+    """Return the option `--ignore-budgets`, which every command that drains a node has."""
+    return click.option(
+        "--ignore-budgets", is_flag=True, help="In a drain, stop pods despite their disruption budgets."
+    )
 
 
 def confirm(question: str, *, yes: bool, advice: str = "To skip the confirmation, use --yes.") -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Mapping
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
@@ -17,6 +17,9 @@ from kairos_app.cli.plugin_commands import plugin_command_names
 from kairos_app.cli.progress import confirm
 from kairos_app.control.refusals import TWO_STEPS
 from kairos_core.errors import ControlError, KairosError
+
+if TYPE_CHECKING:
+    from kairos_app.cli.drains import Drain
 
 Removal = Mapping[str, Any]
 """The plan and the progress of a removal, as `api.node_removal.RemovalShape` describes them."""
@@ -73,6 +76,13 @@ def node_lines(client: ApiClient, removal: Removal, volumes: str = "leave its lo
         if removal["is_etcd_member"]:
             yield "  - remove its etcd member"
         yield from volume_lines(client, removal["node"], volumes, is_online=removal["alive"])
+
+
+def find_drain(client: ApiClient, *nodes: str, ignore_budgets: bool) -> Drain:
+    """Return the drain of these Nodes. Empty names are left out. Raises ControlError."""
+    from kairos_app.cli.drains import Drain
+
+    return Drain(client, nodes, ignore_budgets=ignore_budgets)
 
 
 def warn_of_erasure(client: ApiClient, removal: Removal | None) -> None:

@@ -12,8 +12,15 @@ from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, checked_network, complete_nodes, json_option, network_option
 from kairos_app.cli.output import format_columns, print_json, print_result, printable
-from kairos_app.cli.progress import yes_option
-from kairos_app.cli.removal_checks import Removal, confirm_on_terminal, find_removal, master_refusal, node_lines
+from kairos_app.cli.progress import ignore_budgets_option, yes_option
+from kairos_app.cli.removal_checks import (
+    Removal,
+    confirm_on_terminal,
+    find_drain,
+    find_removal,
+    master_refusal,
+    node_lines,
+)
 from kairos_app.cli.status_text import machine_names
 from kairos_app.health.words import machine_words
 from kairos_core.cluster.machine_lookup import other_cluster_message
@@ -53,6 +60,7 @@ def list_roles(network_id: str | None, api: str | None, as_json: bool) -> None:
 @role.command("set")
 @click.argument("node", shell_complete=complete_nodes)
 @click.argument("wish", metavar="ROLE", type=click.Choice([*map(str, Role), "auto"]))
+@ignore_budgets_option()
 @yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @network_option
@@ -67,6 +75,7 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
     *,
     yes: bool = False,
     dry_run: bool = False,
+    ignore_budgets: bool = False,
 ) -> None:
     """Set the role of NODE. NODE is a machine name, a peer id, or the last eight characters of a peer id.
 
@@ -88,8 +97,9 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
         if wish != "auto" and Role(wish).is_master:
             _refuse_second_master(client, peer)  # the agent refuses too, but only after the order has taken effect
     removal = find_removal(client, peer)
+    drain = find_drain(client, _drained_node(removal, wish), ignore_budgets=ignore_budgets)
     if removal and _deletes_node(removal, wish):
-        _check_and_plan(client, removal, wish)
+        _check_and_plan(client, removal, wish, drain.plan())
         confirm_on_terminal(f"Set the role of {node} to {wish}?", yes=yes or dry_run)
     if dry_run:
         peer = peer if signer else client.get("machines", node, "removal")["peer"]  # reports an unknown name
@@ -104,6 +114,14 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
     print_result(answer, text, as_json=as_json)
     if removal and (step := _remaining_step(removal, wish)):
         click.echo(f"{step}. To follow it: kairos status --watch", err=True)
+    drain.unblock()
+
+
+def _drained_node(removal: Removal | None, wish: str) -> str:
+    """Return the Node that a master drains now, or "". An offline machine is drained only after it returns."""
+    if removal and removal["alive"] and (_deletes_node(removal, wish) or removal.get("is_leaving")):
+        return str(removal["node"])
+    return ""
 
 
 def _deletes_node(removal: Removal, wish: str) -> bool:
@@ -112,7 +130,7 @@ def _deletes_node(removal: Removal, wish: str) -> bool:
     return wish == Role.NONE and bool(removal["node"])
 
 
-def _check_and_plan(client: ApiClient, removal: Removal, wish: str) -> None:
+def _check_and_plan(client: ApiClient, removal: Removal, wish: str, obstacles: Sequence[str]) -> None:
     """Print what a role that deletes the machine's Node does. Raises ControlError if the cluster needs the machine."""
     if refusal := master_refusal(removal, "leave" if wish == Role.NONE else "demote"):
         raise ControlError(refusal)
@@ -123,7 +141,7 @@ def _check_and_plan(client: ApiClient, removal: Removal, wish: str) -> None:
     else:
         lines += node_lines(client, removal, "make its local volumes unavailable until it is a worker")
         lines.append("  - erase Kubernetes on the machine, which then joins as a worker with a new Node")
-    click.echo("\n".join(map(printable, lines)), err=True)
+    click.echo("\n".join(map(printable, (*lines, *obstacles))), err=True)
     warn_of_activities(client, [removal["peer"]])
 
 

@@ -8,18 +8,25 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_core.cluster.node_name import NODE_NAME
 from kairos_core.errors import EngineError
+from kairos_core.kubernetes.objects import Object
+from kairos_sdk.kubernetes.drain_obstacles import is_drained, is_stopping
+from kairos_sdk.kubernetes.tables import key_of
 from kairos_sdk.service.supervisor import complete_program
 
 __all__ = ["ClusterNode", "Kubectl"]
 
 DRAIN_TIMEOUT = 120
-"""Seconds to wait for pods to be evicted. After that, the obstacle is reported and the drain starts again."""
+"""Seconds that one run of `kubectl drain` may take. It is repeated while a pod stops within its grace period."""
+
+RETRY_PAUSE = 5.0
+"""Seconds between two such runs. A run fails at once while the API server is down."""
 
 LOOK_FOR_SILENCE = 5.0
 """Seconds between checks, during a drain, of whether the node has become unreachable. Each check runs kubectl."""
@@ -48,10 +55,22 @@ class ClusterNode:
 
 
 @dataclass(frozen=True, slots=True)
+class _Failure:
+    """Why a run of `kubectl drain` has failed."""
+
+    reason: str
+    is_budget: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Kubectl:
-    """Runs kubectl as the cluster administrator. `command` is the command line before the subcommand."""
+    """Runs kubectl as the cluster administrator. `command` is the command line before the subcommand.
+
+    With `ignore_budgets`, a drain deletes pods instead of evicting them. They still get their grace period.
+    """
 
     command: tuple[str, ...]
+    ignore_budgets: bool = field(default=False, kw_only=True)
 
     async def node(self, name: str) -> ClusterNode | None:
         """Return the node of this name, or None if there is none. Raises EngineError.
@@ -72,8 +91,31 @@ class Kubectl:
         except (ValueError, KeyError, TypeError, AttributeError):
             raise EngineError(f"cannot get the node {name}: the response is not a Node") from None
 
+    async def pods_on(self, node_name: str) -> list[Object]:
+        """Return the pods that a drain of this node stops. Raises EngineError."""
+        pods = await self._list("pods", f"--field-selector=spec.nodeName={node_name}")
+        try:
+            return list(filter(is_drained, pods))
+        except (KeyError, TypeError, AttributeError):
+            raise EngineError(f"cannot list the pods of {node_name}: the response is not a list of pods") from None
+
+    async def budgets(self) -> list[Object]:
+        """Return all PodDisruptionBudgets. Raises EngineError."""
+        return await self._list("poddisruptionbudgets")
+
+    async def _list(self, resource: str, *flags: str) -> list[Object]:
+        code, output, errors = await self._run("get", resource, "--all-namespaces", *flags, "--output=json")
+        if code:
+            raise EngineError(f"cannot list the {resource}: {complaint(errors)}")
+        try:
+            return list(json.loads(output)["items"])
+        except (ValueError, KeyError, TypeError):
+            raise EngineError(f"cannot list the {resource}: the response is not a list") from None
+
     async def drain(self, node: ClusterNode) -> None:
         """Cordon a node, and wait until its pods are gone. Raises EngineError if some remain.
+
+        The caller repeats it until it succeeds, so a pod with a long grace period holds up no other node's removal.
 
         Evictions respect disruption budgets, also on an unreachable node; its pods are not ready, and so need no budget
         (kubernetes#94381). But they never finish terminating, because the kubelet must confirm that. So we do not wait
@@ -99,15 +141,51 @@ class Kubectl:
     async def drain_labelled(self, name: str, label: str) -> None:
         """Drain a node for maintenance, and add the given label unless the node was already cordoned.
 
-        Raises EngineError.
+        It waits for as long as the grace periods of the pods require. Raises EngineError.
         """
         node = await self.node(name)
         if node is None:
             return
         if not node.is_cordoned:
             await self._patch(node.name, {"metadata": {"labels": {label: "true"}}, "spec": {"unschedulable": True}})
-        if reason := await self._evict(node):
-            raise EngineError(f"{node.name} cannot be drained: {reason}. See: kubectl get pdb -A")
+        if failure := await self._evict_and_wait(node):
+            advice = f"See: kubectl get pods -A --field-selector spec.nodeName={node.name}"
+            if failure.is_budget:
+                advice = "To stop such pods anyway: kairos rollout resume --ignore-budgets"
+            raise EngineError(f"{node.name} cannot be drained: {failure.reason}. {advice}")
+
+    async def _evict_and_wait(self, node: ClusterNode) -> _Failure | None:
+        """Run `kubectl drain`, and give the remaining pods their grace periods. Return None on success."""
+        if (failure := await self._evict(node)) is None:
+            return None
+        try:
+            pods = await self.pods_on(node.name)
+        except EngineError:
+            return failure
+        if not pods:  # the last one has only just gone, or no pod was the cause
+            return await self._evict(node)
+        return await self._wait_for(pods, node, failure)
+
+    async def _wait_for(self, pods: list[Object], node: ClusterNode, failure: _Failure | None) -> _Failure | None:
+        """Repeat a failed drain while one of these pods is stopping, and once more after one has gone.
+
+        That further run lets a budget allow the next eviction, once the replacement is ready. Newer pods do not count,
+        because a pod that tolerates the cordon comes back each time.
+        """
+        has_progress = False
+        while has_progress or any(is_stopping(pod, time.time()) for pod in pods):
+            if await self._is_silent(node.name):
+                return _Failure("its kubelet has stopped reporting")
+            await asyncio.sleep(RETRY_PAUSE)
+            if (failure := await self._evict(node)) is None:
+                return None
+            awaited = {pod["metadata"]["uid"] for pod in pods}
+            with suppress(EngineError):  # the known grace periods still limit the wait
+                pods = [pod for pod in await self.pods_on(node.name) if pod["metadata"]["uid"] in awaited]
+            if not pods:
+                return None
+            has_progress = len(pods) < len(awaited)
+        return failure
 
     async def labelled_nodes(self, label: str) -> list[str]:
         """Return the names of the nodes that have the given label. Raises EngineError."""
@@ -126,20 +204,36 @@ class Kubectl:
             raise EngineError(f"cannot cordon or uncordon the node {name}: {complaint(errors)}")
 
     async def _drain(self, node: ClusterNode) -> None:
-        if reason := await self._evict(node):
-            raise EngineError(
-                f"{node.name} cannot be drained: {reason}. Fix it (kubectl get pdb -A), or on that "
-                "machine: kairos leave --force"
-            )
+        if (failure := await self._evict(node)) is None:
+            return
+        if not failure.is_budget and (pod := await self._stopping_pod(node)):
+            end = pod["metadata"]["deletionTimestamp"]
+            raise EngineError(f"waiting for the pod {key_of(pod)} to stop; its grace period ends at {end}")
+        advice = "Repeat with --ignore-budgets" if failure.is_budget else "Fix that"
+        raise EngineError(
+            f"{node.name} cannot be drained: {failure.reason}. {advice}, or on that machine: kairos leave --force"
+        )
 
-    async def _evict(self, node: ClusterNode) -> str:
-        """Run `kubectl drain`. Return the error message, or "" on success."""
+    async def _stopping_pod(self, node: ClusterNode) -> Object | None:
+        with suppress(EngineError):  # the drain itself reports cluster errors
+            return next((pod for pod in await self.pods_on(node.name) if is_stopping(pod, time.time())), None)
+        return None
+
+    async def _evict(self, node: ClusterNode) -> _Failure | None:
+        """Run `kubectl drain` once. Return None on success."""
         flags = ["--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT}s"]
         if node.is_silent:
             # Both are needed: the time to skip counts from the end of the grace period. Source: cluster-api#10706.
             flags += ["--grace-period=1", "--skip-wait-for-delete-timeout=1"]
-        code, _, errors = await self._run("drain", node.name, *flags, timeout=DRAIN_TIMEOUT + ANSWER_TIMEOUT)
-        return complaint(errors) if code and "(NotFound)" not in errors else ""
+        if self.ignore_budgets:
+            flags.append("--disable-eviction")
+        try:
+            code, _, errors = await self._run("drain", node.name, *flags, timeout=DRAIN_TIMEOUT + ANSWER_TIMEOUT)
+        except EngineError as error:  # kubectl's own timeout starts late on a busy master
+            return _Failure(complaint(str(error)))
+        if code == 0 or "(NotFound)" in errors:
+            return None
+        return _Failure(complaint(errors), is_budget="disruption budget" in errors or "DisruptionBudget" in errors)
 
     async def delete(self, name: str, *, kind: str = "node") -> None:
         """Delete an object and wait until it is gone. A missing object or kind is not an error. Raises EngineError."""

@@ -197,14 +197,14 @@ class Scheduler:
         selector = term.get("namespaceSelector")
         if not listed and selector is None:
             listed = (owner.namespace,)
-        if other.namespace not in listed and not _matches_labels(selector, self._namespaces.get(other.namespace, {})):
+        if other.namespace not in listed and not matches_labels(selector, self._namespaces.get(other.namespace, {})):
             return False
         # The API server has merged these keys into the selector of a pod, but not of a template.
         for field, is_equal in (("matchLabelKeys", True), ("mismatchLabelKeys", False)):
             keys = [key for key in term.get(field) or () if key in owner.labels]
             if any((other.labels.get(key) == owner.labels[key]) != is_equal for key in keys):
                 return False
-        return _matches_labels(term.get("labelSelector"), other.labels)
+        return matches_labels(term.get("labelSelector"), other.labels)
 
 
 def _rules(spec: Object, kind: str) -> Any:
@@ -227,8 +227,8 @@ def _format(resource: str, thousandths: int) -> str:
     return f"{thousandths // 1000 >> 20}Mi" if is_bytes else str(thousandths // 1000)
 
 
-def _matches_labels(selector: Object | None, labels: Mapping[str, str]) -> bool:
-    """An empty selector matches everything, and a missing one nothing."""
+def matches_labels(selector: Object | None, labels: Mapping[str, str]) -> bool:
+    """Return True if labels match a selector. An empty selector matches everything, and a missing one nothing."""
     return (
         selector is not None
         and (selector.get("matchLabels") or {}).items() <= labels.items()

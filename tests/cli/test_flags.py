@@ -96,6 +96,12 @@ def test_a_flag_has_its_companion_in_every_command(contexts, flag, companion):
     assert [name for name, options in having.items() if companion not in options] == []
 
 
+def test_every_command_that_drains_can_ignore_budgets(contexts):
+    removals = {"leave", "node remove", "node replace", "role set"}
+    having = {name for name, each in contexts.items() if "--ignore-budgets" in options_of(each)}
+    assert having == {*removals, *ROLLOUTS, "restore"} - {"upgrade agent"}
+
+
 def test_every_released_command_argument_and_flag_keeps_its_type_and_default(script, contexts, released):
     assert "--wait" in released["upgrade kubernetes"]
     for name, old in released.items():

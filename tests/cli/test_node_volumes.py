@@ -7,7 +7,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from kairos_app.cli import kubeconfig, node, plugin_commands, role
+from kairos_app.cli import drains, kubeconfig, node, plugin_commands, role
 from kairos_core import ControlError
 from kairos_sdk.kubernetes import local_volumes
 
@@ -16,6 +16,7 @@ from kairos_sdk.kubernetes import local_volumes
 def removal(monkeypatch):
     removal = dict.fromkeys(("refusal", "is_me", "is_master", "is_etcd_member", "stays_in_network"), False)
     removal |= {"state": "present", "name": "two", "node": "two", "peer": "peer", "successor": "new", "alive": True}
+    removal |= {"successor_node": "new", "request": {"node": "two"}, "is_in_place": False}
 
     async def volumes(*_):
         return ["pv-1 (shop/db)"]
@@ -32,6 +33,7 @@ def removal(monkeypatch):
     monkeypatch.setattr(node, "_wait", lambda *_: {"state": "removed"})
     monkeypatch.setattr(kubeconfig, "fetch_kubeconfig", lambda _: "")
     monkeypatch.setattr(local_volumes, "local_volumes", volumes)
+    monkeypatch.setattr(drains, "fetch_kubeconfig", lambda _: "")
     offers = {"after-loss.volumes": SimpleNamespace(create=lambda: recover)}
     monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
     monkeypatch.setattr(plugin_commands, "undeclared_commands", lambda: offers)
@@ -56,7 +58,7 @@ def test_the_plan_names_the_volumes_and_advises_a_move_only_if_the_machine_is_on
 
 def test_the_plan_promises_no_restore_without_the_plugin(removal, monkeypatch):
     monkeypatch.setattr("kairos_app.cli.removal_checks.plugin_command_names", dict)
-    assert remove("--dry-run").splitlines()[-1].endswith("pv-1 (shop/db)")
+    assert remove("--dry-run").endswith(f"pv-1 (shop/db)\n{drains.UNKNOWN_BUDGETS}\n")
 
 
 def test_the_role_none_names_the_volumes_and_uses_the_refusal_of_an_older_agent(removal, monkeypatch):

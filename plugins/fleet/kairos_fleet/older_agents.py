@@ -1,4 +1,4 @@
-"""Reads from the sentences of Kairos 0.3.0 what later versions send as fields. No I/O.
+"""Reads from the sentences of older agents what later versions send as fields. No I/O.
 
 This is the only module of the plugin that may depend on the wording of our messages.
 """
@@ -15,3 +15,8 @@ def needs_release(message: str) -> bool:
 def is_waiting(message: str) -> bool:
     """Return True if a running rollout's message says that it waits for a master or a backup."""
     return message.startswith(("waiting for a", "waiting until", "taking"))
+
+
+def is_failed_drain(message: str) -> bool:
+    """Return True if a rollout has halted in a drain by a master up to 0.5.0, which cannot ignore budgets."""
+    return message.endswith("See: kubectl get pdb -A")

@@ -139,6 +139,8 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:  # noqa:
             label = line.flags.get("selector")
             nodes["items"] = [node for node in nodes["items"] if not label or label in node["metadata"]["labels"]]
             _print_nodes(nodes, line.flags.get("output", ""))
+        case ["get", "poddisruptionbudgets"] if line.is_on("all-namespaces"):
+            print(cluster.ask("GET", path_of("policy/v1/PodDisruptionBudget")))
         case ["patch", kind, name] if kind in NODES and line.flags.get("type") == "merge":
             cluster.ask("PATCH", f"/api/v1/nodes/{name}", json.loads(line.flags["patch"]))
         case ["get", kind, name] if kind in NODES:
@@ -225,7 +227,7 @@ def _drain(line: _Line, cluster: Cluster, name: str) -> None:
 def _simulated_pods() -> list[dict[str, Any]]:
     def pod(namespace: str, name: str, controller: str = "") -> dict[str, Any]:
         owners = [{"kind": controller, "controller": True}] if controller else []
-        metadata = {"namespace": namespace, "name": name, "ownerReferences": owners}
+        metadata = {"namespace": namespace, "name": name, "uid": name, "ownerReferences": owners}
         return {"metadata": metadata, "spec": {"volumes": [{"name": "tmp", "emptyDir": {}}] if controller else []}}
 
     return [

@@ -25,14 +25,14 @@ from kairos_testing.k3s.lists import Collection
 from kairos_testing.k3s.store import Store
 
 _PATH = re.compile(
-    r"/(?:api|apis/(?:apps|autoscaling|batch|helm\.cattle\.io"
+    r"/(?:api|apis/(?:apps|autoscaling|batch|policy|helm\.cattle\.io"
     r"|(?:admissionregistration|apiextensions|discovery|gateway\.networking|networking"
     r"|coordination|rbac\.authorization|storage)\.k8s\.io))/v1"
     r"(?:/namespaces/([^/]+))?"
     r"/(clusterrolebindings|configmaps|cronjobs|customresourcedefinitions|daemonsets|deployments|endpointslices|events"
     r"|gateways|httproutes|ingressclasses|ingresses|jobs|namespaces|persistentvolumeclaims|persistentvolumes|pods"
     r"|replicasets|rolebindings|secrets|serviceaccounts|services|controllerrevisions|statefulsets|storageclasses"
-    r"|helmchartconfigs|helmcharts|horizontalpodautoscalers"
+    r"|helmchartconfigs|helmcharts|horizontalpodautoscalers|poddisruptionbudgets"
     r"|leases|validatingadmissionpolicies|validatingadmissionpolicybindings)"
     r"(?:/([^/]+)(/eviction|/token|/status)?)?"
 )
@@ -79,7 +79,7 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
         if subresource == "/token":
             objects.act("GET", f"serviceaccounts/{namespace}/{name}", {})
             return _token(body["spec"]["expirationSeconds"])
-        if subresource == "/eviction":  # there are no disruption budgets
+        if subresource == "/eviction":  # disruption budgets have no effect
             objects.act("DELETE", f"pods/{namespace}/{name}", body.get("deleteOptions", {}))
             return {"kind": "Status", "status": "Success"}
         if name:

@@ -12,6 +12,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable
+from kairos_app.cli.progress import ignore_budgets_option
 from kairos_app.cli.signing import Signer
 from kairos_app.doctor.partial_config import check_partial_plugins, read_partial_config
 from kairos_fleet.apply.layers import (
@@ -28,10 +29,9 @@ from kairos_fleet.apply.layers import (
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply_effect import check_effect
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
-from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
 from kairos_fleet.client.settings import SettingsFile, open_layers, selects
 from kairos_fleet.definition.differences import REPAIR
-from kairos_fleet.definition.kubernetes_target import minor_of
 from kairos_fleet.definition.record import KUBERNETES, Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
@@ -61,6 +61,7 @@ _EXAMPLES = examples(
     help="Accept names of plugins that look misspelt. Each machine still checks them.",
 )
 @click.option("--reset", is_flag=True, help="First remove all applied settings from all machines.")
+@ignore_budgets_option()
 @rollout_options
 @api_option
 def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | None, **options: Any) -> None:
@@ -275,7 +276,7 @@ def _repair_versions(client: RolloutClient, options: Options) -> None:
         target=target,
         previous=last.previous if last.target == target else None,
         details=[f"{each.name}: {problem}" for each, problem in machines.items()],
-        drained=[each for each in machines if minor_of(each.kubernetes) not in (None, minor_of(target["version"]))],
+        drained=drained_for(target["version"], machines),
         is_lasting=True,
         masters_first=True,
     )

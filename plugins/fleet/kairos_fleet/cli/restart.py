@@ -8,6 +8,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
+from kairos_app.cli.progress import ignore_budgets_option
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.order import key_of
@@ -24,6 +25,7 @@ _PLANS = {
 @click.option("--engine", is_flag=True, help="Restart Kubernetes instead of the agent.")
 @click.option("--reboot", is_flag=True, help="Drain each machine, and reboot it.")
 @click.option("--needed", is_flag=True, help="With --reboot: only where updates ask for it. NODE is optional.")
+@ignore_budgets_option()
 @rollout_options
 @api_option
 def restart(nodes: tuple[str, ...], engine: bool, reboot: bool, api: str | None, **options: Any) -> None:
@@ -36,6 +38,8 @@ def restart(nodes: tuple[str, ...], engine: bool, reboot: bool, api: str | None,
     is_needed_only = options.pop("needed")
     if is_needed_only and not reboot:
         raise click.UsageError("--needed applies only to reboots. Add --reboot")
+    if options.get("ignore_budgets") and not reboot:
+        raise click.UsageError("--ignore-budgets applies only to reboots, because other restarts drain no node.")
     if not nodes and not is_needed_only:
         raise click.UsageError("name at least one NODE, or use --reboot --needed")
     client = RolloutClient(ApiClient(api))

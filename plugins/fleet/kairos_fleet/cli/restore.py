@@ -11,7 +11,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
 from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.options import api_option, complete_nodes
-from kairos_app.cli.progress import no_wait_option, timeout_option, yes_option
+from kairos_app.cli.progress import ignore_budgets_option, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, keep_old_names
 from kairos_fleet.cli.backup_mirror import continue_copy
 from kairos_fleet.client.rollouts import Options
@@ -58,6 +58,7 @@ _EXAMPLES = examples(
 @click.option("--drill", is_flag=True, help="Rehearse a rebuild: write no copy, and send no notifications.")
 @service_options
 @from_option
+@ignore_budgets_option()
 @yes_option()
 @_timeout_option
 @api_option
@@ -71,11 +72,12 @@ def restore(yes: bool, dry_run: bool, api: str | None, timeout: float = START, *
     wanted = choice.pop("wanted", None)
     service = {name: choice.pop(name, "") for name in ("endpoint", "region", "ca")}
     is_drill = choice.pop("drill", False)
+    ignore_budgets = choice.pop("ignore_budgets", False)
     request = Request(
         api=api,
         client=ApiClient(api),
         choice=Choice(**choice),
-        options=Options(yes=yes, dry_run=dry_run, timeout=timeout),
+        options=Options(yes=yes, dry_run=dry_run, timeout=timeout, ignore_budgets=ignore_budgets),
         is_drill=is_drill,
         set_up_copy=continue_copy,
     )

@@ -13,6 +13,7 @@ from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.progress import ignore_budgets_option
 from kairos_fleet.client.rollout_waiting import RolloutCommand, rollout_timeout_option, waiting_options
 from kairos_fleet.client.rollouts import PRIORITY, Options, RolloutClient, rollout_options
 from kairos_fleet.errors import FleetError
@@ -92,9 +93,18 @@ def abort(kind: str | None, api: str | None) -> None:
 @click.option(
     "--skip", multiple=True, metavar="NODE", help="Leave this machine out, also during its turn; may be repeated."
 )
+@ignore_budgets_option()
 @waiting_options
 @api_option
-def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None, timeout: float | None = None) -> None:
+def resume(  # noqa: PLR0913 - one parameter for each option
+    kind: str | None,
+    skip: tuple[str, ...],
+    wait: bool,
+    api: str | None,
+    timeout: float | None = None,
+    *,
+    ignore_budgets: bool = False,
+) -> None:
     """Continue a paused or halted rollout. Machines that have failed try again."""
     client = RolloutClient(ApiClient(api))
     order, summary = _select(client, kind)
@@ -108,6 +118,8 @@ def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None,
     absent = [each for each in machines if each.is_master and not each.is_alive]  # its turn must become void
     attempt = order.attempt + (has_failed or order.mode is Mode.ABORTED or bool(absent))
     resumed = replace(order, mode=Mode.RUNNING, attempt=attempt, skipped=skipped)
+    if ignore_budgets:
+        resumed = replace(resumed, ignore_budgets=True)
     if absent:
         _require_only_workers(client, resumed, summary, absent[0].name)
     planned = [each.peer for each in client.machines() if resumed.is_planned(each.peer)]
@@ -119,6 +131,7 @@ def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None,
 
 @group.command(cls=RolloutCommand, epilog=_KIND_HELP)
 @_kind_argument
+@ignore_budgets_option()
 @rollout_options
 @api_option
 def undo(kind: str | None, api: str | None, **options: Any) -> None:

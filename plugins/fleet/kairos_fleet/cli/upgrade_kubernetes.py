@@ -11,16 +11,16 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
+from kairos_app.cli.progress import ignore_budgets_option
 from kairos_core import Upgrader, keep_old_names, load_engine
 from kairos_fleet.client.kubernetes_release import ReleaseSource
 from kairos_fleet.client.release_upload import architectures_of, describe_release, get_release, upload_release
 from kairos_fleet.client.rollout_waiting import RolloutCommand
-from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
 from kairos_fleet.definition.kubernetes_target import (
     KIND,
     Target,
     cluster_problems,
-    minor_of,
     sort_key,
 )
 from kairos_fleet.errors import FleetError
@@ -34,6 +34,7 @@ from kairos_fleet.rollout.planning import Machine
     "--images", is_flag=True, help="Also send the container images of k3s or k0s, for sites without internet."
 )
 @click.option("--backup/--no-backup", default=True, show_default=True, help="Take a backup first.")
+@ignore_budgets_option()
 @rollout_options
 @api_option
 def kubernetes(version: str, place: str | None, images: bool, backup: bool, api: str | None, **options: Any) -> None:
@@ -55,7 +56,7 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
             target=target.to_json(),
             previous=previous,
             details=tuple(describe_release(machines, version, files)),
-            drained=[each for each in machines if minor_of(each.kubernetes) not in (None, minor_of(version))],
+            drained=drained_for(version, machines),
             upload=lambda: upload_release(client.api, files),
             is_lasting=True,
             masters_first=True,

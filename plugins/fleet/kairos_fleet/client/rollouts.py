@@ -6,7 +6,7 @@ import secrets
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from functools import cached_property
 from math import ceil
 from typing import Any, TypeVar
@@ -22,11 +22,14 @@ from kairos_core import ControlError, KairosError, PeerId
 from kairos_core.cluster.machine_lookup import MachineNames, find_machine
 from kairos_fleet import older_agents
 from kairos_fleet.client.rollout_waiting import waiting_options
+from kairos_fleet.definition.kubernetes_target import KIND as KUBERNETES
+from kairos_fleet.definition.kubernetes_target import minor_of
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
 from kairos_fleet.rollout.order import KEY_LENGTH, MAX_SIZE, Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
+from kairos_sdk.kubernetes.drain_obstacles import IGNORING_BUDGETS, UNKNOWN_BUDGETS
 
 POLL = 0.5
 """Seconds between two requests while a command shows the progress."""
@@ -55,6 +58,7 @@ class Options:
     wait: bool = True
     timeout: float | None = None
     batch_size: int | None = None
+    ignore_budgets: bool = False
 
 
 def rollout_options(command: _Command) -> _Command:
@@ -161,14 +165,17 @@ class RolloutClient:
         batches = plan_batches(self._followers(proposal), canary=proposal.canary, size=options.batch_size)
         order_for(proposal, batches)  # refuses too many machines before the question and the upload
         drained = [each for batch in batches for each in batch if each in proposal.drained]
-        _print_plan(proposal, batches, self._drain_losses(drained) if drained else ())
+        drain_lines = list(self._drain_losses(drained)) if drained else []
+        if drained and options.ignore_budgets:
+            drain_lines.append(IGNORING_BUDGETS)
+        _print_plan(proposal, batches, drain_lines)
         warn_of_activities(self.api, (each.peer for batch in batches for each in batch))
         if signer is None:
             return
         confirm("Start this rollout?", yes=options.yes)
         source = str(proposal.upload()) if proposal.upload else ""
         self._require_idle()
-        order = order_for(proposal, batches, source)
+        order = replace(order_for(proposal, batches, source), ignore_budgets=options.ignore_budgets)
         if is_undo:
             self.amend(order, UNDO_PRIORITY)
         elif Signer.signed_values(self.api, self._prefix).get(order.kind) == replaced:
@@ -184,10 +191,12 @@ class RolloutClient:
         if order.previous is None:
             raise FleetError(f"the rollout '{order.title}' cannot be undone. To stop it: kairos rollout abort")
         skipped = [each.name for each in self.machines() if order.is_skipped(each.peer)]
+        machines = [each for each in self.machines() if order.applies_to(each.peer)]
         proposal = Proposal(
             kind=order.kind,
             title=f"Undo: {order.title}"[:200],
-            machines=[each for each in self.machines() if order.applies_to(each.peer)],
+            machines=machines,
+            drained=drained_for(order.previous["version"], machines) if order.kind == KUBERNETES else (),
             target=order.previous,
             previous=self.current_target(order.kind),  # never a target that has not completed
             details=[f"Skipped, as before: {', '.join(skipped)}"] if skipped else (),
@@ -253,7 +262,9 @@ class RolloutClient:
                     f"the rollout is not complete yet: {summary.message}. It continues. To follow it: "
                     f"kairos rollout status {order.kind} --watch"
                 )
-            if time.monotonic() - changed > LONGEST_STANDSTILL:
+            # The master ends a drain when the grace periods of its pods are over, however long they are.
+            is_draining = not summary.is_waiting and any(row["step"] == "draining" for row in summary.machines)
+            if time.monotonic() - changed > LONGEST_STANDSTILL and not is_draining:
                 raise FleetError(
                     f"the rollout has made no progress for {LONGEST_STANDSTILL / 60:.0f} min: {summary.message}. "
                     f"It continues when it can. To give up: kairos rollout abort {order.kind}"
@@ -265,13 +276,13 @@ class RolloutClient:
         self._reminder.remind(f"Still {activity}")
 
     def _drain_losses(self, machines: Sequence[Machine]) -> Sequence[str]:
-        """Return the lines of a plan that say what draining these machines deletes for ever."""
+        """Return the lines of a plan that say what draining these machines deletes, and what can block it."""
         body = {"operation": secrets.token_hex(8), "peers": [str(each.peer) for each in machines[: MAX_MACHINES + 1]]}
         with suppress(KairosError):  # an older agent does not have the route
             while not (answer := self.api.post(body, "rollouts", "drain-plan"))["done"]:
                 self._remind("waiting for a master to list the pods")
             return list(answer["result"])
-        return [general_warning()]
+        return [general_warning(), UNKNOWN_BUDGETS]
 
     def _poll(self, order: Order) -> Summary:
         """Return a rollout's summary. The agent omits it while it knows none of the rollout's machines."""
@@ -319,6 +330,11 @@ class RolloutClient:
         if not followers:
             raise FleetError("no machine would change")
         return followers
+
+
+def drained_for(version: str, machines: Sequence[Machine]) -> list[Machine]:
+    """Return the machines that are drained for this version of Kubernetes, because they run another minor version."""
+    return [each for each in machines if minor_of(each.kubernetes) not in (None, minor_of(version))]
 
 
 def order_for(proposal: Proposal, batches: Sequence[Sequence[Machine]], source: str = "") -> Order:
@@ -378,6 +394,8 @@ def _summary(rollout: Mapping[str, Any], waiting: Collection[str] | None) -> Sum
 def _require_complete(summary: Summary) -> None:
     if summary.status is Status.HALTED:
         advice = f"Fix the cause, then run: kairos rollout resume {summary.kind}. {exit_advice(summary)}"
+        if older_agents.is_failed_drain(summary.message):
+            advice = f"The master's Kairos is too old for --ignore-budgets, and for long grace periods. {advice}"
         raise FleetError(f"the rollout has halted: {summary.message.rstrip('.')}. {advice}")
     if summary.status is not Status.COMPLETE:
         raise FleetError(f"the rollout is {summary.status}: {summary.message}")

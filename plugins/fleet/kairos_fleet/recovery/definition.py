@@ -26,6 +26,7 @@ from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches
 from kairos_fleet.rollout.summary import Status
+from kairos_sdk.kubernetes.drain_obstacles import IGNORING_BUDGETS, UNKNOWN_BUDGETS
 from kairos_sdk.offsite_settings import SECTION
 
 START = 25.0
@@ -55,6 +56,8 @@ class Rollback:
         self._place = place
         self.adapt_settings: Callable[[Sequence[Layer]], list[Layer]] | None = None
         """Changes the backup's settings for another network."""
+        self.ignore_budgets = False
+        """Whether the drains for another minor version stop pods despite their disruption budgets."""
         self._needs_version = needs_version or place is not None
         if place is not None and session.signer is None:
             raise ControlError("--from needs an operator key. Without one, install the version on the new master")
@@ -120,6 +123,7 @@ class Rollback:
             lines.append(f"- All machines return from Kubernetes {running.version} to {self._release.version}.")
             if minor_of(running.version) != minor_of(self._release.version) and len(self._client.machines()) > 1:
                 lines.append(f"- {general_warning('each worker')}")
+                lines.append(f"- {IGNORING_BUDGETS if self.ignore_budgets else UNKNOWN_BUDGETS}")
         if self._settings not in (None, self.current.settings):
             lines.append("- The settings from `kairos apply` return to those in the backup.")
             if self.adapt_settings is None:
@@ -236,6 +240,7 @@ class Rollback:
         machines = [replace(each, is_master=each.peer == master) for each in followers]
         proposal = replace(proposal, is_lasting=True, origin=origin)
         order = order_for(proposal, plan_batches(machines, canary=False), source)
+        order = replace(order, ignore_budgets=self.ignore_budgets)
         self._client.sign(order)
         self._orders.append(order)
 

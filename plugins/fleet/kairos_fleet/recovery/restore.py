@@ -145,6 +145,7 @@ def _restore_backup(session: Session, choice: Choice, target: Machine, options: 
         source = session.source(listed)
     newest = next(iter(backups.listing()), None)
     rollback = Rollback(session, source, needs_version=choice.needs_version, place=choice.place, ends_rollouts=True)
+    rollback.ignore_budgets = options.ignore_budgets
     if network := choice.new_network:
         rollback.adapt_settings = network.adapt_settings
     uid = rollback.current.uid or (newest.record.snapshot.cluster_uid if newest else "")
@@ -205,4 +206,6 @@ def _restore_survivor(
             source = session.final_backup(survivor)
         except ControlError as error:
             raise ControlError(f"{error}\nTo restore a backup instead, name one from: kairos backup list") from None
-        return hand_over(session, source, target, Rollback(session, source, place=place))
+        rollback = Rollback(session, source, place=place)
+        rollback.ignore_budgets = options.ignore_budgets
+        return hand_over(session, source, target, rollback)

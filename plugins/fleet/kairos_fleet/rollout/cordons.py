@@ -12,6 +12,7 @@ import asyncio
 import json
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from kairos_core import Drainer, JobHost, KairosError, PeerId, keep_old_names, safe_name
 from kairos_fleet.errors import FleetError
@@ -28,13 +29,16 @@ TRIES = 4
 PAUSE = 5.0
 """Seconds between two tries, in which such a pod can start again."""
 
+OTHER_DRAINER_TIMEOUT = 2100.0
+"""Seconds after which the drain of an engine's own `Drainer` fails. A `Kubectl` takes its limit from the pods."""
+
 
 async def has_cordons(host: JobHost) -> bool:
     """Return True if a node is cordoned by a rollout. Raises KairosError."""
     return bool(await (await drainer_of(host)).labelled_nodes(LABEL))
 
 
-async def cordon_only(host: JobHost, view: View, machines: Sequence[PeerId]) -> None:
+async def cordon_only(host: JobHost, view: View, machines: Sequence[PeerId], *, ignore_budgets: bool = False) -> None:
     """Drain these machines, and uncordon all others that a rollout has cordoned. Raises KairosError.
 
     A machine that still finishes its change after an abort stays cordoned until a later call.
@@ -44,9 +48,26 @@ async def cordon_only(host: JobHost, view: View, machines: Sequence[PeerId]) -> 
     names = await nodes_to_drain(host, view, drainer, machines)
     busy = (peer for order in view.orders.values() if order.mode is Mode.ABORTED for peer in changing(view, order))
     await _uncordon_except(drainer, {*names, *(reported[peer] for peer in busy if peer in reported)})
-    results = await asyncio.gather(*(drainer.drain_labelled(name, LABEL) for name in names), return_exceptions=True)
+    drains = (_drain(drainer, name, ignore_budgets=ignore_budgets) for name in names)
+    results = await asyncio.gather(*drains, return_exceptions=True)
     if error := next((each for each in results if each is not None), None):
         raise error
+
+
+async def _drain(drainer: Drainer, name: str, *, ignore_budgets: bool) -> None:
+    if isinstance(drainer, Kubectl):
+        kubectl = replace(drainer, ignore_budgets=True) if ignore_budgets else drainer
+        await kubectl.drain_labelled(name, LABEL)
+        return
+    try:
+        async with asyncio.timeout(OTHER_DRAINER_TIMEOUT):
+            await drainer.drain_labelled(name, LABEL)
+    except TimeoutError:
+        raise FleetError(f"the drain of {name} has not ended after {OTHER_DRAINER_TIMEOUT / 60:.0f} min") from None
+    except KairosError as error:
+        if ignore_budgets:
+            raise FleetError(f"{error}. This engine cannot ignore budgets, so change the budget") from None
+        raise
 
 
 async def drainer_of(host: JobHost) -> Drainer:

@@ -1,16 +1,11 @@
-"""Finds out what a drain deletes permanently, for the plan of a rollout.
-
-Source: k8s.io/kubectl, pkg/drain/filters.go.
-"""
+"""Finds out what a drain deletes permanently and what can block it, for the plan of a rollout."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError
 from kairos_fleet.errors import FleetError
@@ -18,8 +13,9 @@ from kairos_fleet.messages import Message, ask
 from kairos_fleet.rollout.cordons import drainer_of, nodes_to_drain
 from kairos_fleet.rollout.view import View
 from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.kubernetes.client import Object
+from kairos_sdk.kubernetes.drain_obstacles import MAX_LINES, UNKNOWN_BUDGETS, describe_obstacles
 from kairos_sdk.peers.masters import ask_a_master
-from kairos_sdk.service.supervisor import run_program
 from kairos_sdk.text import clean
 
 REQUEST = "drain-losses"
@@ -57,14 +53,16 @@ class DrainLosses:
         request = {"request": REQUEST, "peers": list(map(str, machines[: MAX_MACHINES + 1]))}
         with suppress(KairosError):
             return await ask_a_master(self._host, partial(self._ask, request), "list the pods")
-        return [general_warning()]
+        return [general_warning(), UNKNOWN_BUDGETS]
 
     async def _ask(self, request: Message, master: PeerId) -> list[str]:
         answer = await (self.answer(request) if master == self._host.me.peer else ask(self._host, master, request))
         if not isinstance(lines := answer.get("lines"), list):
             raise ProtocolError(Drop.MALFORMED, "lines")
+        if not isinstance(obstacles := answer.get("obstacles"), list):  # a master up to 0.5.0
+            obstacles = [UNKNOWN_BUDGETS]
         # Besides the pods, an answer has a heading, the number of further pods, and a warning.
-        return [clean(line, MAX_LINE) for line in lines[: MAX_PODS + 3]]
+        return [clean(line, MAX_LINE) for line in (*lines[: MAX_PODS + 3], *obstacles[: MAX_LINES + 1])]
 
     async def answer(self, request: Message) -> Message:
         """Answer the request of `describe`, one at a time. Raises KairosError."""
@@ -75,53 +73,52 @@ class DrainLosses:
         if self._busy.locked():
             raise FleetError("the master is already listing pods")
         async with self._busy:
-            return {"lines": await self._lines(machines)}
+            return await self._examine(machines)
 
-    async def _lines(self, machines: Sequence[PeerId]) -> list[str]:
+    async def _examine(self, machines: Sequence[PeerId]) -> Message:
         drainer = await drainer_of(self._host)
         view = self._view()
         if not isinstance(drainer, Kubectl):
             raise FleetError("the engine cannot list pods")
-        found: list[tuple[bool, str]] = []
+        pods: dict[str, list[Object]] = {}
+        budgets = None
         is_whole = False
         with suppress(TimeoutError):
             async with asyncio.timeout(TIME_LIMIT):
                 nodes = await nodes_to_drain(self._host, view, drainer, machines[:MAX_MACHINES])
                 if not nodes:
-                    return ["The only node is not drained, because its pods have nowhere to go."]
+                    line = "The only node is not drained, because its pods have nowhere to go."
+                    return {"lines": [line], "obstacles": []}
+                with suppress(KairosError):
+                    budgets = await drainer.budgets()
                 for node in nodes:
-                    found += await _losses_on(drainer, node)
+                    pods[node] = await drainer.pods_on(node)
                 is_whole = len(machines) <= MAX_MACHINES
-        lines = [f"  {line}" for _, line in sorted(found)[:MAX_PODS]]
-        if len(found) > MAX_PODS:
-            lines.append(f"  and {len(found) - MAX_PODS} more pods")
-        if lines:
-            lines.insert(0, "The drains permanently delete:")
-        if not is_whole:
-            lines.append(general_warning("the other nodes" if lines else "each node"))
-        return lines or [f"A drain permanently deletes {LOST}. These nodes have none now."]
+        obstacles = describe_obstacles([pod for each in pods.values() for pod in each], budgets or ())
+        if budgets is None or not is_whole:
+            obstacles.append(UNKNOWN_BUDGETS)
+        return {"lines": _describe_losses(pods, is_whole=is_whole), "obstacles": obstacles}
 
 
-async def _losses_on(kubectl: Kubectl, node: str) -> list[tuple[bool, str]]:
-    query = ("get", "pods", "--all-namespaces", f"--field-selector=spec.nodeName={node}", "--output=json")
-    _, output = await run_program(*kubectl.command, *query)
-    try:
-        return list(_losses(node, json.loads(output)["items"]))
-    except (ValueError, KeyError, TypeError, AttributeError):
-        raise FleetError(f"cannot list the pods of {node}: the answer is not a list of pods") from None
+def _describe_losses(pods: Mapping[str, Sequence[Object]], *, is_whole: bool) -> list[str]:
+    found = sorted(loss for node, each in pods.items() for loss in _losses(node, each))
+    lines = [f"  {line}" for _, line in found[:MAX_PODS]]
+    if len(found) > MAX_PODS:
+        lines.append(f"  and {len(found) - MAX_PODS} more pods")
+    if lines:
+        lines.insert(0, "The drains permanently delete:")
+    if not is_whole:
+        lines.append(general_warning("the other nodes" if lines else "each node"))
+    return lines or [f"A drain permanently deletes {LOST}. These nodes have none now."]
 
 
-def _losses(node: str, pods: Sequence[Any]) -> Iterator[tuple[bool, str]]:
+def _losses(node: str, pods: Sequence[Object]) -> Iterator[tuple[bool, str]]:
     """Yield a line for each pod that loses something, after a flag that sorts Kubernetes' own pods last."""
     for pod in pods:
         metadata = pod["metadata"]
-        controllers = [each["kind"] for each in metadata.get("ownerReferences", ()) if each.get("controller")]
-        is_kept = "DaemonSet" in controllers or "kubernetes.io/config.mirror" in metadata.get("annotations", {})
-        if is_kept or pod.get("status", {}).get("phase") in ("Succeeded", "Failed"):
-            continue
         name = f"{metadata['namespace']}/{metadata['name']}"
         is_system = metadata["namespace"] == "kube-system"
-        if not controllers:
+        if not any(each.get("controller") for each in metadata.get("ownerReferences", ())):
             yield is_system, f"{node}: the pod {name}, which has no controller"
         elif any("emptyDir" in each for each in pod["spec"].get("volumes", ())):
             yield is_system, f"{node}: the emptyDir data of the pod {name}"

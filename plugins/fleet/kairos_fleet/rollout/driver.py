@@ -295,7 +295,8 @@ class Rollouts:
     async def _perform_in_time(self, task: Task, order: Order | None, view: View) -> Need | None:
         """Run a task so that its timeout or a cancellation ends this call, even if the work itself does not end."""
         work = asyncio.create_task(self._perform(task, order, view))
-        timeout = STEP_TIMEOUTS.get(task.work)
+        is_drain = task.work is Work.CORDON and task.machines  # the grace periods of its pods limit it
+        timeout = None if is_drain else STEP_TIMEOUTS.get(task.work)
         try:
             if (await asyncio.wait([work], timeout=timeout))[0]:
                 return work.result()
@@ -314,7 +315,7 @@ class Rollouts:
     async def _perform(self, task: Task, order: Order | None, view: View) -> Need | None:
         if task.work is Work.CORDON:
             self._has_cordons = False
-            await cordons.cordon_only(self._host, view, task.machines)
+            await cordons.cordon_only(self._host, view, task.machines, ignore_budgets=task.ignore_budgets)
         elif task.work is Work.BACKUP:
             if self._host.engine_state is not EngineState.READY:  # a busy master may miss a health check
                 await wait_until_ready(self._host)

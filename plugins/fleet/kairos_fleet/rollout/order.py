@@ -49,6 +49,7 @@ class Order:
     `attempt` increases when the operator resumes a halted rollout. `source` is the peer ID of the first member that has
     the order's files. `has_completed` records that the rollout was complete when the operator paused or aborted it.
     An order with an `origin` belongs to the restore with that ID, and has no effect unless that restore happens.
+    With `ignore_budgets`, drains stop pods despite their disruption budgets.
     """
 
     kind: str
@@ -68,6 +69,7 @@ class Order:
     canary: bool = False
     has_completed: bool = False
     origin: str = ""
+    ignore_budgets: bool = False
 
     @cached_property
     def positions(self) -> Mapping[str, int]:
@@ -110,6 +112,7 @@ class Order:
         if not (
             all(isinstance(each, str) for each in texts)
             and all(type(each) is int and 0 <= each < 1 << 53 for each in (order.time, order.attempt))
+            and isinstance(order.ignore_budgets, bool)
             and isinstance(order.target, Mapping)
             and isinstance(order.previous, Mapping | None)
         ):

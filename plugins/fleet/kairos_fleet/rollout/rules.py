@@ -7,7 +7,7 @@ The driver saves each state before it publishes it or starts a task, so a crash 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from kairos_core import PeerId
@@ -58,6 +58,7 @@ class Task:
     id: str = ""
     attempt: int = 0
     machines: tuple[PeerId, ...] = ()
+    ignore_budgets: bool = field(default=False, kw_only=True)  # a change makes a drain in progress start again
 
 
 def decide(view: View, state: State) -> State:
@@ -93,7 +94,9 @@ def tasks_of(view: View, state: State) -> frozenset[Task]:
         }
         if turn.phase in choices:
             work, machines = choices[turn.phase]
-            tasks.add(Task(work, turn.kind, turn.id, turn.attempt, machines))
+            order = view.orders.get(turn.kind)
+            ignore_budgets = turn.phase is Phase.DRAIN and order is not None and order.ignore_budgets
+            tasks.add(Task(work, turn.kind, turn.id, turn.attempt, machines, ignore_budgets=ignore_budgets))
     return frozenset(tasks)
 
 

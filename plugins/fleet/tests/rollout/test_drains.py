@@ -101,11 +101,12 @@ def pod(name, controller="", *, scratch=False, phase="Running", **metadata):
     }
 
 
-async def drain_plan(cluster, directory, capsys, pods, nodes=("m1", "w1")):
+async def drain_plan(cluster, directory, capsys, pods, *, nodes=("m1", "w1"), budgets=()):
     """Return the output of a dry run that drains w1, on masters whose kubectl lists these pods and nodes."""
     ready = {"conditions": [{"type": "Ready", "status": "True"}]}
     (directory / "nodes").write_text(json.dumps({"items": [{"metadata": {"name": n}, "status": ready} for n in nodes]}))
     (directory / "pods").write_text(json.dumps({"items": pods}))
+    (directory / "poddisruptionbudgets").write_text(json.dumps({"items": budgets}))
     for node in cluster.nodes[:2]:
         node.engine.drainer = lambda: asyncio.sleep(0, Kubectl(("sh", "-c", 'cat "$0/$2"', str(directory))))
 
@@ -145,3 +146,49 @@ async def test_the_plan_is_short_and_has_a_general_warning_if_no_master_can_list
     for node in cluster.nodes[:2]:
         del node.fleet.handlers[drain_losses.REQUEST]  # as in version 0.2.0
     assert drain_losses.general_warning() in await drain_plan(cluster, tmp_path, capsys, [pod("shell")])
+
+
+async def test_the_plan_names_a_blocking_budget_or_says_that_an_older_master_lists_none(cluster, tmp_path, capsys):
+    pods = [pod("db-0", "StatefulSet") | {"spec": {"nodeName": "w1"}}]
+    budgets = [{"metadata": {"namespace": "default", "name": "db"}, "spec": {"selector": {}}}]
+    plan = await drain_plan(cluster, tmp_path, capsys, pods, budgets=budgets)
+    assert "w1: default/db-0 has the disruption budget db" in plan
+    for node in cluster.nodes[:2]:
+        node.fleet.handlers[drain_losses.REQUEST] = lambda *_: asyncio.sleep(0, {"lines": []})
+    assert "kubectl get pdb -A" in await drain_plan(cluster, tmp_path, capsys, pods, budgets=budgets)
+
+
+def drain_with(cluster, eviction):
+    """Give the masters a kubectl that runs a shell command in place of the evictions on w1."""
+    ready = {"conditions": [{"type": "Ready", "status": "True"}]}
+    nodes = [{"metadata": {"name": name}, "status": ready} for name in ("w1", "w2")]
+    script = f"""case "$*" in
+        "get nodes --output=json") echo '{json.dumps({"items": nodes})}';;
+        "get node w1"*) echo '{json.dumps(nodes[0])}';;
+        *--disable-eviction*) ;;
+        drain*) {eviction};;
+    esac"""
+    for node in cluster.nodes[:2]:
+        node.engine.drainer = lambda: asyncio.sleep(0, Kubectl(("sh", "-c", script, "kubectl")))
+
+
+async def test_the_advice_takes_a_halted_rollout_past_a_budget_but_not_the_next_rollout(cluster):
+    drain_with(cluster, "echo 'error: it would violate the disruption budget' >&2; exit 1")
+    assert "kairos rollout resume --ignore-budgets" in await cluster.start()
+    assert "The rollout is complete" in await cluster.rollout("resume", "--ignore-budgets")
+    assert "w1 cannot be drained" in await cluster.start(3)
+
+
+async def test_a_drain_in_progress_starts_again_when_budgets_are_ignored(cluster, tmp_path):
+    drain_with(cluster, f"touch {tmp_path}/begun; exec sleep 600")
+    await cluster.start(wait=False)
+    await cluster.until((tmp_path / "begun").exists)
+    assert "The rollout is complete" in await cluster.rollout("resume", "--ignore-budgets")
+
+
+async def test_a_drainer_with_only_the_released_methods_is_reported_as_unable_to_ignore_budgets(cluster):
+    cluster.blocked = "w1"
+    await cluster.start()
+    assert "This engine cannot ignore budgets" in await cluster.rollout("resume", "--ignore-budgets")
+    cluster.blocked = ""
+    assert "The rollout is complete" in await cluster.rollout("resume")
