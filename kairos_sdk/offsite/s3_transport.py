@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 from collections.abc import Iterator
 from typing import Any
@@ -9,13 +10,16 @@ from urllib.parse import unquote, urlsplit
 
 import urllib3
 from urllib3 import exceptions
+from urllib3.connection import HTTPConnection, HTTPSConnection
 
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.download import tls_context
+from kairos_sdk.host.linux import TCP_NOTSENT_LOWAT
 from kairos_sdk.host.proxy import proxy_for
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3_refusals import Refusal
+from kairos_sdk.system.tcp_pacing import TcpPacer
 
 TIMEOUT = 60.0
 """Seconds of silence after which a connection counts as dead."""
@@ -25,6 +29,9 @@ MAX_RESPONSE = 8 * 1024 * 1024
 
 _SLICE = 64 * 1024
 """Bytes that are sent at once. Small slices keep a limited upload from filling the router's queue."""
+
+_UNSENT = 256 * 1024
+"""Bytes that may wait in the kernel. Even a slowed upload must send them within TIMEOUT, while we await the answer."""
 
 _NOT_VALID_NOW = (9, 10)
 """OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
@@ -43,6 +50,30 @@ class _Socket(ssl.SSLSocket):
             raise BrokenPipeError from error
 
 
+class _PacedConnection(HTTPConnection):
+    """A connection whose uploads give way to other traffic."""
+
+    def connect(self) -> None:
+        super().connect()
+        connection = getattr(self.sock, "socket", self.sock)  # urllib3 wraps TLS within the TLS of a proxy
+        pacer = TcpPacer(connection)
+        if pacer.is_active:
+            connection.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, _UNSENT)
+            pacer.start_thread()
+
+
+class _PacedTlsConnection(_PacedConnection, HTTPSConnection):
+    pass
+
+
+class _Pool(urllib3.HTTPConnectionPool):
+    ConnectionCls = _PacedConnection
+
+
+class _TlsPool(urllib3.HTTPSConnectionPool):
+    ConnectionCls = _PacedTlsConnection
+
+
 class Transport:
     """The client's connections. It follows no redirect, and repeats no request: a repeat needs a new signature."""
 
@@ -50,6 +81,7 @@ class Transport:
         self.has_answered = False
         self._pacer = pacer
         self._connections = _connections(destination)
+        self._connections.pool_classes_by_scheme = {"http": _Pool, "https": _TlsPool}
 
     def clear(self) -> None:
         self._connections.clear()

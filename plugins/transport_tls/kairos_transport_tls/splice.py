@@ -13,6 +13,7 @@ import socket
 from collections.abc import Awaitable, Callable
 
 from kairos_core import ProtocolError, Stream, TransportError
+from kairos_sdk.system.tcp_pacing import TcpPacer
 from kairos_transport_tls.handshake import DEAD_AFTER, READ, paused_transport
 
 _ENDED = (OSError, TransportError, ProtocolError)
@@ -39,9 +40,11 @@ async def splice(carrier: Stream, connection: asyncio.Transport) -> None:
     protocol.connection_made(connection)
     connection.resume_reading()
     writer = asyncio.StreamWriter(connection, protocol, reader, asyncio.get_running_loop())
+    pacer = TcpPacer(connection.get_extra_info("socket"))
 
     async def write(data: bytes) -> None:
         writer.write(data)
+        pacer.sent(len(data))
         await writer.drain()
 
     copies = [

@@ -13,6 +13,7 @@ import ssl
 from collections.abc import Callable
 
 from kairos_core import MAX_MESSAGE, Address, Drop, PeerId, ProtocolError, Stream, TransportError
+from kairos_sdk.system.tcp_pacing import TcpPacer
 from kairos_transport_tls.authority import peer_of
 from kairos_transport_tls.contexts import ALPN
 from kairos_transport_tls.frames import FrameDecoder, encode_frame
@@ -34,6 +35,7 @@ class TlsStream(Stream):
         self._tls = lane
         self._reader = lane.reader
         self._writer = lane.writer
+        self._pacer = TcpPacer(lane.writer.get_extra_info("socket"))
         self._decoder = FrameDecoder(MAX_GREETING)
         self._is_broken = False
         tls = self._writer.get_extra_info("ssl_object")
@@ -82,6 +84,7 @@ class TlsStream(Stream):
             raise self._gone("it was closed")
         try:
             self._writer.write(frame)
+            self._pacer.sent(len(frame))
             await self._writer.drain()
         except OSError as error:
             raise self._gone(error.strerror or str(error)) from error

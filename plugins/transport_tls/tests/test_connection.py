@@ -98,6 +98,25 @@ def test_a_slow_link_is_well_utilized_with_few_retransmissions():
     assert path.sent[0] < 1.1 * size / SEGMENT_SIZE
 
 
+def test_a_transfer_leaves_the_large_buffer_of_a_modem_nearly_empty():
+    path = VirtualPath(Faults(delay=0.02, rate=300, queue=2.0))
+    path.ends[0].write(bytes(10_000_000))
+    path.run(lambda: False, 3)
+    assert not path.run(lambda: path._free_at[1] > path.now + 0.12, 22)
+    assert len(path.received[1]) > 0.93 * 25 * 300 * SEGMENT_SIZE
+
+
+def test_a_transfer_regains_its_speed_on_a_longer_route():
+    path = VirtualPath(Faults(delay=0.02, rate=200, queue=2.0))
+    path.ends[0].write(bytes(15_000_000))
+    path.run(lambda: False, 5)
+    path.faults.delay = 0.15
+    path.run(lambda: False, 30)
+    before = len(path.received[1])
+    path.run(lambda: False, 10)
+    assert len(path.received[1]) - before > 0.85 * 10 * 200 * SEGMENT_SIZE
+
+
 def test_one_percent_random_loss_is_not_treated_as_congestion():
     path = VirtualPath(Faults(delay=0.05, loss=0.01))
     assert transfer(path, 1_000_000) < 2

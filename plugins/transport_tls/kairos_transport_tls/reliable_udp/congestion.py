@@ -24,6 +24,13 @@ _MAX_IGNORED_LOSSES = 4.0
 """Maximum consecutive losses that do not count as congestion. Each acknowledged segment earns `TOLERATED_LOSS` of one.
 """
 
+_GROWTH_PERIOD = 0.05
+"""After slow start, the window grows by a segment each round trip, or in this many seconds if that is sooner. As with
+CUBIC (RFC 9438), a satellite link or a buffer that another upload has filled then does not slow the growth."""
+
+_MAX_GROWTH = 0.5
+"""Segments for each acknowledged one, so that this growth stays below that of slow start."""
+
 BURST = 10.0
 """Maximum segments sent in one burst (RFC 9002, 7.7). Raising it overflows the buffers of small routers and of the
 peer's socket, which holds about 90 by default."""
@@ -43,13 +50,14 @@ class Congestion:
         self._losses = 0  # in this recovery
         self._before = (self.window, self._threshold)  # the state before this recovery
 
-    def acknowledged(self, sent_at: float, *, has_queue: bool) -> None:
-        """Grow the congestion window by one segment per ACK, or per round trip once loss or queueing has appeared."""
+    def acknowledged(self, sent_at: float, *, has_queue: bool, round_trip: float = 0.0) -> None:
+        """Grow the congestion window by one segment per ACK, or more slowly once loss or queueing has appeared."""
         self._ignorable_losses = min(_MAX_IGNORED_LOSSES, self._ignorable_losses + TOLERATED_LOSS)
         if has_queue:
             self._threshold = min(self._threshold, self.window)
         if sent_at > self._recovering_since:
-            self.window += 1 if self.window < self._threshold else 1 / self.window
+            per_round_trip = max(1.0, round_trip / _GROWTH_PERIOD)
+            self.window += 1 if self.window < self._threshold else min(per_round_trip / self.window, _MAX_GROWTH)
 
     def lost(self, sent_at: float, now: float, *, has_queue: bool) -> None:
         """Shrink the congestion window after a loss. Segments that were in flight together count as a single loss."""

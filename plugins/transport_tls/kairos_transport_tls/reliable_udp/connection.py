@@ -29,9 +29,10 @@ memory longer for a dead peer."""
 class UdpConnection:
     """One end of a reliable UDP connection."""
 
-    def __init__(self, name: bytes, now: float, *, is_opener: bool) -> None:
+    def __init__(self, name: bytes, now: float, *, is_opener: bool, unix_offset: float = 0.0) -> None:
+        """`unix_offset` is the Unix time minus `now`."""
         self._heads = {kind: Head(kind, name, is_opener).encode() for kind in Type}
-        self._sender = Sender()
+        self._sender = Sender(unix_offset)
         self._receiver = Receiver()
         self._received_at = self._pinged_at = now
         self._closes_at = math.inf

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import Callable, Sequence
 
 from kairos_core import Address, Drop, ProtocolError, TransportHost
@@ -119,7 +120,8 @@ class UdpEndpoint:
 
     def _begin(self, name: bytes, address: Address, *, is_opener: bool) -> UdpConnectionDriver:
         key = (address, name, not is_opener)
-        connection = UdpConnection(name, self._loop.time(), is_opener=is_opener)
+        now = self._loop.time()
+        connection = UdpConnection(name, now, is_opener=is_opener, unix_offset=time.time() - now)
         driver = self._drivers[key] = UdpConnectionDriver(
             connection, lambda datagram: self._send(datagram, address), lambda: self._forget(key)
         )

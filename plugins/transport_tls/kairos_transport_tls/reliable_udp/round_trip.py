@@ -29,7 +29,8 @@ class RoundTrip:
         self.smoothed = FIRST_ROUND_TRIP
         self._variation = FIRST_ROUND_TRIP / 2
         self._latest = 0.0
-        self._least = math.inf
+        self.least = math.inf
+        """The time without a queue. The owner may raise it, because routes change."""
 
     def measure(self, seconds: float) -> None:
         """Add a round-trip time sample."""
@@ -40,12 +41,12 @@ class RoundTrip:
             self._variation += (abs(self.smoothed - seconds) - self._variation) / 4
             self.smoothed += (seconds - self.smoothed) / 8
         self._latest = max(seconds, _GRANULARITY)
-        self._least = min(self._least, seconds)
+        self.least = min(self.least, seconds)
 
     @property
     def has_queue(self) -> bool:
         """Whether the round-trip time indicates queueing delay on the path."""
-        return self.smoothed > self._least * _QUEUE_FACTOR + _QUEUE_MARGIN
+        return self.smoothed > self.least * _QUEUE_FACTOR + _QUEUE_MARGIN
 
     @property
     def until_lost(self) -> float:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from kairos_core import Drop, ProtocolError
+from kairos_sdk.system.delay_control import DelayControl
 from kairos_transport_tls.reliable_udp.congestion import Congestion, Pacer
 from kairos_transport_tls.reliable_udp.receiver import INITIAL_RECEIVE_WINDOW
 from kairos_transport_tls.reliable_udp.round_trip import RoundTrip
@@ -35,9 +36,10 @@ class _Sent:
 class Sender:
     """The sending half of a reliable UDP connection."""
 
-    def __init__(self) -> None:
+    def __init__(self, unix_offset: float = 0.0) -> None:
         self.round_trip = RoundTrip()
         self._congestion = Congestion()
+        self._delay_control = DelayControl(unix_offset)
         self._pacer = Pacer()
         self._unsent = bytearray()
         self._flight: dict[int, _Sent] = {}  # by segment number, in the order of their serial numbers
@@ -79,7 +81,8 @@ class Sender:
         self._latest = max(self._latest, said.latest)
         self._probes = 0
         # Grow the congestion window only if it was in use (RFC 9002, 7.8).
-        was_used = len(self._flight) * 2 > self._congestion.window
+        in_flight = len(self._flight)
+        was_used = in_flight * 2 > self._congestion.window
         for number in self._newly_arrived(said):
             sent = self._flight.pop(number, None)
             if self._lost.pop(number, None) is not None or (sent and sent.is_again and sent.serial > said.latest):
@@ -88,10 +91,15 @@ class Sender:
             if sent is None:
                 continue
             if sent.serial == said.latest:
-                self.round_trip.measure(now - sent.at)
+                self._measure(now - sent.at, in_flight, now)
             if was_used:
-                self._congestion.acknowledged(sent.at, has_queue=self.round_trip.has_queue)
+                self._congestion.acknowledged(sent.at, has_queue=self.round_trip.has_queue, round_trip=now - sent.at)
         self._find_lost(now)
+
+    def _measure(self, round_trip: float, in_flight: int, now: float) -> None:
+        self.round_trip.measure(round_trip)
+        self._delay_control.measure(round_trip, in_flight * SEGMENT_SIZE, now)
+        self.round_trip.least = self._delay_control.least_round_trip
 
     def _newly_arrived(self, said: Acknowledgement) -> Iterable[int]:
         if said.expected < self._expected:  # an outdated acknowledgement that was reordered
@@ -150,10 +158,15 @@ class Sender:
                 self._congestion.collapsed()
 
     @property
+    def _window(self) -> float:
+        """The segments that may be in flight."""
+        return min(self._congestion.window, self._delay_control.window / SEGMENT_SIZE)
+
+    @property
     def _has_next(self) -> bool:
         """Whether a segment is waiting to be sent, and both the congestion and receive windows have room for it."""
         is_there = bool(self._lost) or (bool(self._unsent) and self._number < self._limit)
-        return is_there and len(self._flight) < self._congestion.window
+        return is_there and len(self._flight) < self._window
 
     def segments_to_send(self, now: float) -> Iterator[Segment]:
         """Yield the segments to send now, retransmissions first."""
@@ -174,7 +187,7 @@ class Sender:
             yield self._send(number, data, now, is_again=is_again)
 
     def _send(self, number: int, data: bytes, now: float, *, is_again: bool) -> Segment:
-        self._pacer.sent(now, self._congestion.window, self.round_trip.smoothed)
+        self._pacer.sent(now, self._window, self.round_trip.smoothed)
         self._flight[number] = _Sent(self.ping(now), now, data, is_again)
         return Segment(self._serial, number, data)
 
