@@ -20,6 +20,7 @@ from kairos_discovery_relay.client.http_proxy import open_tunnel
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CHALLENGE_SIZE, MAGIC, Frame, FrameReader, Kind, Purpose, encode_frame
 from kairos_discovery_relay.relay_selection import is_local
+from kairos_discovery_relay.send_queue import QueueDelayLimit
 from kairos_sdk.host.proxy import proxy_for
 
 log = logging.getLogger("kairos.discovery.relay")
@@ -46,7 +47,7 @@ WAITING = 256 << 10
 """Bytes queued for a relay before datagrams are dropped. A higher value loses less in bursts, but delays gossip probes.
 """
 
-UNSENT = 128 << 10
+UNSENT = 16 << 10
 """Limit on unsent bytes in the kernel (TCP_NOTSENT_LOWAT), which also keeps gossip probes from being delayed."""
 
 RETRY_SHARE = 0.05
@@ -90,6 +91,7 @@ class RelayLink:
         self._credentials = credentials
         self._receive = receive
         self._transport: asyncio.WriteTransport | None = None
+        self._delay_limit = QueueDelayLimit()
         self._pinged = self._last_received = 0.0
         self._tls: ssl.SSLContext | None = None
         self._proxy = proxy_for(f"https://{self._address}") if is_configured else None
@@ -103,9 +105,13 @@ class RelayLink:
 
     def send(self, frame: Frame) -> None:
         """Send a frame. Raises ProtocolError (relay_slow) if the link is down or the send queue is full."""
-        if self._transport is None or self._transport.get_write_buffer_size() > WAITING:
+        if self._transport is None:
             raise ProtocolError(RelayDrop.SLOW)
-        self._transport.write(encode_frame(frame))
+        data = encode_frame(frame)
+        queued = self._transport.get_write_buffer_size()
+        if queued > WAITING or not self._delay_limit.admits(len(data), queued, time.monotonic()):
+            raise ProtocolError(RelayDrop.SLOW)
+        self._transport.write(data)
 
     async def run(self, dropped: Callable[[str], None]) -> None:
         """Stay connected to the relay until cancelled."""

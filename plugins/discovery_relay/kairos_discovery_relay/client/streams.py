@@ -13,6 +13,7 @@ from kairos_core import ProtocolError
 from kairos_discovery_relay.client.link import RelayLink, Streams
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CALL, Purpose
+from kairos_sdk.system.tcp_pacing import TcpPacer
 
 MAX_STREAMS = 64
 """Concurrent streams, inbound and outbound together. Each needs two sockets, so this bounds file descriptors."""
@@ -99,8 +100,10 @@ async def _join(one: Streams, other: Streams) -> None:
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    pacer = TcpPacer(writer.get_extra_info("socket"))
     while data := await reader.read(CHUNK):
         writer.write(data)
+        pacer.sent(len(data))
         await writer.drain()
     if writer.can_write_eof():
         writer.write_eof()

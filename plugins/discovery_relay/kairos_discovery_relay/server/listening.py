@@ -25,7 +25,7 @@ log = logging.getLogger("kairos.relay")
 BACKLOG = 1024
 """The TCP listen backlog. It is large because all members reconnect together after a restart."""
 
-UNSENT = 1 << 18
+UNSENT = 1 << 16
 """Limit on unsent bytes in the kernel per connection. Without it the kernel buffers megabytes, which delay datagrams by
 seconds and are not counted in `Limits.memory`. A higher value allows larger bursts."""
 

@@ -7,6 +7,7 @@ import asyncio
 from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import HEAD, Frame, Hello, Kind, encode_frame
+from kairos_discovery_relay.send_queue import QueueDelayLimit
 from kairos_discovery_relay.server.connection import Connection, drop_of
 from kairos_discovery_relay.server.forwarding import Run, runs
 from kairos_discovery_relay.server.state import RelayState
@@ -20,6 +21,7 @@ class Session(Connection):
     def __init__(self, relay: RelayState, transport: asyncio.Transport, host: str, hello: Hello) -> None:
         """Register the client in its network. Raises ProtocolError (relay_no_room, relay_room_full) at a limit."""
         self._hello = hello
+        self._delay_limit = QueueDelayLimit()
         self.heard = relay.loop.time()
         self._others: dict[bytes, Session]
         self._others, replaced = relay.rooms.enter(hello.room, hello.member, self)
@@ -80,7 +82,7 @@ class Session(Connection):
             self.send(encode_frame(Frame(Kind.PONG, data=bytes(run.data[HEAD.size :]))), 1)
 
     def send(self, data: memoryview | bytes, frames: int) -> None:
-        """Send frames, or drop them if the send queue is full."""
+        """Send frames, or drop them if the send queue is full or slow."""
         relay = self.relay
         transport = self.transport
         if self.is_behind:
@@ -89,6 +91,9 @@ class Session(Connection):
             if is_slow or not relay.reclaim_memory(self.room):
                 relay.drops[RelayDrop.SLOW if is_slow else RelayDrop.MEMORY] += frames
                 return
+        if not self._delay_limit.admits(len(data), self.waiting, relay.loop.time()):
+            relay.drops[RelayDrop.SLOW] += frames
+            return
         relay.frames += frames
         relay.bytes += len(data)
         # Copy, because the buffer is reused and asyncio may keep a reference to unsent data.

@@ -8,6 +8,7 @@ from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Hello
 from kairos_discovery_relay.server.connection import Connection
 from kairos_discovery_relay.server.state import RelayState
+from kairos_sdk.system.tcp_pacing import TcpPacer
 
 CHUNK = 1 << 16
 """Bytes per read, and so the most that is queued at each end. A higher value saves system calls but uses more memory.
@@ -28,6 +29,7 @@ class Stream(Connection):
             relay.calls.open(call, self)
         super().__init__(relay, transport, host, room)
         self._call = call
+        self._tcp_pacer = TcpPacer(transport.get_extra_info("socket"))
         self._other: Stream | None = None
         self._has_ended = False
         self.hold(True)
@@ -58,6 +60,7 @@ class Stream(Connection):
     def send(self, data: bytes) -> None:
         """Send this client the bytes that arrived at the other end of the stream."""
         self.transport.write(data)
+        self._tcp_pacer.sent(len(data))
         if self.is_behind:
             self.weigh(self.transport.get_write_buffer_size())
             if not self.relay.reclaim_memory(self.room):
