@@ -22,7 +22,7 @@ class VolumeSettings(Settings):
     hold: bool = setting(default=True, description="Keep encrypted backups of other machines' volumes on this machine.")
     quota_mb: int = setting(default=50_000, ge=1, description="Megabytes of disk for those backups.")
     speed_mb: int = setting(default=20, ge=0, description="MB/s at which they arrive from this site. 0: no limit.")
-    offsite_speed_mb: int = setting(default=2, ge=0, description="The same for backups from another site.")
+    offsite_speed_mb: float = setting(default=2, ge=0, description="The same for backups from another site.")
     storage_class: bool = setting(
         default=True, description="Provide the StorageClass local-path if the Kubernetes distribution has none."
     )
