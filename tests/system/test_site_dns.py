@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_testing.agents import Agent, Network, until
 from kairos_testing.kubernetes import Kubectl, selected_distribution
 from kairos_testing.kubernetes.images import BUSYBOX
@@ -31,6 +32,8 @@ done"""
 async def start_cluster(sites, names):
     """Start a machine for each name, which begins with that of its site. Return the agents by name, and kubectl."""
     distribution = await asyncio.to_thread(selected_distribution)
+    if version_numbers(distribution.version) < (1, 31):
+        pytest.skip(f"not run: Kubernetes {distribution.version} has no trafficDistribution")
     network = Network.new(len(names))
     engine = {"sections": distribution.sections(elects=False), "plugins": {"engine": distribution.engine}}
     agents = {}
@@ -89,6 +92,13 @@ async def until_each_site_has_a_pod(kubectl, workers):
     return await eventually(check, TIMEOUT)
 
 
+async def drain_and_uncordon_the_shop(kubectl, node):
+    """Leave both pods of CoreDNS at home, as a long outage does."""
+    await kubectl.run("cordon", "shop-1", "shop-2")
+    await kubectl.run("drain", node, "--pod-selector=k8s-app=kube-dns", timeout=TIMEOUT)
+    await kubectl.run("uncordon", "shop-1", "shop-2")
+
+
 async def assert_dns_works_without(site, agents):
     before = {agent.name: len(lookups(agent)) for agent in agents}
     site.modem.cut()
@@ -127,6 +137,8 @@ async def test_dns_survives_the_loss_of_a_sites_only_pod_and_an_outage_of_the_li
         workers, kubectl = await start_cluster(sites, [MASTER, "home-2", "shop-1", "shop-2"])
         del workers[MASTER]
         await eventually(lambda: start_lookups(kubectl), TIMEOUT)
+        _, at_shop = await until_each_site_has_a_pod(kubectl, workers)
+        await drain_and_uncordon_the_shop(kubectl, at_shop)
         _, at_shop = await until_each_site_has_a_pod(kubectl, workers)
         await until_dns_works(workers.values())
 
