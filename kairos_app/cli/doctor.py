@@ -125,7 +125,7 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
     if as_json:
         print_json(found)
     else:
-        risks = _loss_risks(api)
+        risks = [*_take_shared_note(found), *_loss_risks(api)]
         for name, findings in (*found.items(), *([("the cluster", risks)] if risks else ())):
             problems = [finding for finding in _without_repeats(findings) if finding["verdict"] != "ok"]
             lines = (f"  {line}" for finding in problems for line in _lines(finding))
@@ -133,6 +133,14 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
             print_colored("\n".join([heading, *lines]))
     if any(finding["verdict"] == "wrong" for findings in found.values() for finding in findings):
         raise SystemExit(1)
+
+
+def _take_shared_note(found: dict[str, list[dict[str, Any]]]) -> list[dict[str, Any]]:
+    """Remove the note about unnamed sites from each machine's findings, and return it once."""
+    notes = [each for findings in found.values() for each in findings if each.get("code") == "sites-unnamed"]
+    for name, findings in found.items():
+        found[name] = [each for each in findings if each not in notes]
+    return notes[:1]
 
 
 def _machine(paths: tuple[Path, ...], *, has_agent: bool, client: ApiClient | None = None) -> list[dict[str, Any]]:

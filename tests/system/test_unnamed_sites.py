@@ -44,6 +44,9 @@ async def test_the_commands_of_the_doctor_name_two_sites_with_the_same_subnet(in
 
     commands = await until_doctor_names(agents[0], 3)
     assert [each.partition(" --node ")[2] for each in commands] == ["home-1 --node home-2", "shop-1"]
+    everywhere = await laptop.machine.run("kairos", "doctor", "--all", env=KEY, check=False, timeout=TIMEOUT)
+    assert everywhere.stdout.count("seem to be at 2 sites") == 1
+    assert all(each in everywhere.stdout for each in commands)
     for command, left in zip(commands, (1, 0), strict=True):
         await laptop.machine.run("sh", "-c", f"cd /var/log && {command} --yes", env=KEY, timeout=2 * TIMEOUT)
         await until_doctor_names(agents[0], left)
