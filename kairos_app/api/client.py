@@ -107,6 +107,7 @@ class ApiClient:
         self._denied: PermissionError | None = None
         self._event_sockets: set[socket.socket] = set()
         self._is_closed = False
+        self._has_reported_delay = False
         self._may_start = environment is None and os.environ.get("KAIROS_AUTOSTART") != "off"
         self._is_default = not named_endpoint(api, self._environment)
         self._uses_bridge = self._is_default and bool(self._environment.get(VARIABLE) or is_laptop())
@@ -253,8 +254,8 @@ class ApiClient:
         token = self._token(connection, endpoint)
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         connection.request(method, path, body, headers)
-        if sys.stderr.isatty():
-            _report_slow_answer(connection.sock, endpoint)
+        if sys.stderr.isatty() and not self._has_reported_delay:  # a command that polls has its own messages
+            self._has_reported_delay = _report_slow_answer(connection.sock, endpoint)
         response = connection.getresponse()
         self._expect_success(response, endpoint)
         return response
@@ -288,13 +289,15 @@ class ApiClient:
         )
 
 
-def _report_slow_answer(sock: socket.socket, endpoint: Endpoint) -> None:
-    """Print a message if the agent has not begun to answer within SLOW_ANSWER seconds. The timeout stays the same."""
+def _report_slow_answer(sock: socket.socket, endpoint: Endpoint) -> bool:
+    """Print a message and return True if no answer begins within SLOW_ANSWER seconds. The timeout stays the same."""
     remaining = (sock.gettimeout() or 0.0) - SLOW_ANSWER
     if remaining > 0 and not select.select([sock], [], [], SLOW_ANSWER)[0]:
         sys.stderr.write(f"Waiting for the agent at {endpoint} to answer\n")
         if not select.select([sock], [], [], remaining)[0]:
             raise TimeoutError("timed out")
+        return True
+    return False
 
 
 def _json(body: bytes, endpoint: Endpoint) -> Any:

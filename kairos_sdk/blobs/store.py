@@ -23,7 +23,7 @@ from kairos_sdk.text import format_size
 __all__ = ["Blob", "BlobStore", "spare_space"]
 
 KEEP_UNPINNED = 86400.0
-"""Seconds for which a file that is not pinned, or a partial file, is kept."""
+"""Seconds for which a file that is not pinned is kept, complete or not."""
 
 IN_USE = 600.0
 """Seconds after its arrival in which a complete file is not deleted to make room: its user may not have read it yet."""
@@ -231,10 +231,19 @@ class BlobStore:
         """Return the hashes of all complete files, for a pin that cannot tell which are needed. Raises OSError."""
         return set(filter(_DIGEST.fullmatch, self._names()))
 
-    def sweep(self) -> None:
-        """Delete the files that have been unused for a day."""
+    def has_partial_files(self) -> bool:
+        """Return True if a transfer into this store is running, or was interrupted within the last day."""
         with suppress(OSError):
-            for path in self._unused(self._names(), KEEP_UNPINNED, KEEP_UNPINNED):
+            return any(time.time() - each.stat().st_mtime < KEEP_UNPINNED for each in self.directory.glob("*.part"))
+        return False
+
+    def sweep(self) -> None:
+        """Delete the files that have been unused for a day. The part of a pinned file stays until room is needed."""
+        with suppress(OSError):
+            names = self._names()
+            for pinned in [pin() for pin in self.pins]:
+                names = [name for name in names if name.removesuffix(".part") not in pinned]
+            for path in self._unused(names, KEEP_UNPINNED, KEEP_UNPINNED):
                 self._delete(path)
         if not self.arriving:
             self._used = None  # a new count corrects the total after failed writes

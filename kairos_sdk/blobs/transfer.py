@@ -3,6 +3,8 @@
 {"request": "blob", digest, size, offset, length}
 {"state": "complete"}, then the bytes in messages of CHUNK; or {"state": "arriving", received}; or "missing"
 
+"missing" has `received` too if the peer's own download is interrupted.
+
 With a `nonce` in the request, {"state": "complete", "proof": SHA-256(nonce | the bytes)} takes the place of the bytes.
 Version 0.3.0 ignores the nonce, and so does any peer for more than MAX_PROVEN bytes.
 """
@@ -17,7 +19,7 @@ import secrets
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -26,15 +28,23 @@ from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Strea
 from kairos_core.cluster.machine_names import safe_name
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.errors import OperationError, OutageError, disk_errors, is_outage
-from kairos_sdk.peers.messages import Message, ServiceClient, number, receive_bytes, send
+from kairos_sdk.peers.messages import TIMEOUT, Message, ServiceClient, number, receive_bytes, send
+from kairos_sdk.transfers.retry import retry_outages
+from kairos_sdk.transfers.watch import TransferState
 
 __all__ = ["CHUNK", "Blobs", "Download", "LocalError", "MismatchError", "MissingError", "Proof"]
 
 CHUNK = 1 << 17
-"""Bytes per message. Each must arrive within `messages.TIMEOUT`, so a larger value needs a faster link."""
+"""Bytes per message. Each must arrive within `messages.TIMEOUT`, which needs 35 kbit/s."""
+
+SMALL_PART = 1 << 13
+"""Bytes per request on a link that is too slow for CHUNK. A lower value costs more round trips."""
 
 SITE_PATIENCE = 30.0
 """Seconds to wait for progress of the node that fetches for this site."""
+
+RESUME_PATIENCE = 90.0
+"""The same once that node has some bytes. It needs a while to notice a broken stream, and to connect again."""
 
 SITE_POLL = 0.5
 """Seconds between two requests to the node that fetches for this site."""
@@ -119,6 +129,8 @@ class Blobs:
         self.client = ServiceClient(host, service)
         self._may_read = may_read
         self._paced_until = 0.0
+        self._slow_peers: set[PeerId] = set()
+        self._at_neighbour: dict[Blob, int] = {}  # the bytes of the node that fetches for this site
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def run(self) -> None:
@@ -154,6 +166,20 @@ class Blobs:
                     await self._fetch(Download(blob, CHUNK / speed), sources, others)
         return self.store.path(blob)
 
+    def progress(self, blob: Blob) -> int:
+        """Return how many bytes of a file are here, or at the neighbour that fetches it for this site."""
+        if self.store.has(blob):
+            return blob.size
+        return max(self.store.received(blob), self._at_neighbour.get(blob, 0))
+
+    async def ask_state(self, blob: Blob, peer: PeerId) -> TransferState:
+        """Ask a peer how much of a file it has. It is waiting if it does not fetch the rest. Raises KairosError."""
+        reply = await self.client.ask(peer, _request(blob, range(0)))
+        if reply.get("state") == "complete":
+            return TransferState(done=blob.size, total=blob.size)
+        done = min(_received(reply), blob.size)
+        return TransferState(done=done, total=blob.size, is_waiting=reply.get("state") != "arriving")
+
     async def upload(self, blob: Blob, offset: int, data: bytes, *, is_temporary: bool = False) -> int:
         """Store a piece of a file from a local client, and return the next offset to send. Raises OperationError."""
         await self.store.count()
@@ -168,14 +194,28 @@ class Blobs:
                     raise OperationError("the uploaded file does not match its hash. Try again")
                 return min(received, blob.size)
 
-    async def check_copy(self, blob: Blob, peer: PeerId) -> None:
-        """Read a peer's whole copy without storing it. Raises KairosError unless it matches the hash."""
+    async def check_copy(self, blob: Blob, peer: PeerId, *, max_outage: float = 0) -> None:
+        """Read a peer's whole copy without storing it. Raises KairosError unless it matches the hash.
+
+        After the first bytes, it waits `max_outage` seconds for a lost connection.
+        """
         digest = hashlib.sha256()
+        position = 0
 
         async def consume(data: bytes) -> None:
+            nonlocal position
+            position += len(data)
             digest.update(data)
 
-        await self._read(blob, peer, range(blob.size), consume)
+        async def read_rest() -> None:
+            await self._read(blob, peer, range(position, blob.size), consume)
+
+        try:
+            await read_rest()
+        except TransportError:
+            if not (position and max_outage):
+                raise
+            await retry_outages(read_rest, done=lambda: position, seconds=max_outage)
         if digest.hexdigest() != blob.digest:
             raise OperationError(MISMATCH)
 
@@ -220,8 +260,10 @@ class Blobs:
         if not self._may_read(stream.peer, blob):
             return {"state": "missing"}  # the peer must not learn which files are here
         if not (self.store.has(blob) or (forward and self.store.is_growing(blob))):
-            is_arriving = self.store.is_arriving(blob)
-            return {"state": "arriving", "received": self.store.received(blob)} if is_arriving else {"state": "missing"}
+            received = self.store.received(blob)
+            if self.store.is_arriving(blob):
+                return {"state": "arriving", "received": received}
+            return {"state": "missing", "received": received} if received else {"state": "missing"}
         if nonce and end - start <= MAX_PROVEN and self.store.has(blob):
             return {"state": "complete", "proof": await self._prove(blob, range(start, end), nonce)}
         async with self._opened(blob) as read:
@@ -270,7 +312,7 @@ class Blobs:
                 near.intersection(others) | {me.peer},
                 key=lambda peer: hashlib.sha256(f"{blob.digest}{peer}".encode()).digest(),
             )
-            if first != me.peer and await self._fetch_through(download, first):
+            if first != me.peer and await self._fetch_through(download, first, known):
                 return
         problems = []
         queue = deque(sorted(known, key=lambda peer: (not members[peer].alive, peer not in near)))
@@ -280,6 +322,7 @@ class Blobs:
         while queue:
             peer = queue.popleft()
             before = self.store.received(blob)
+            was_slow = peer in self._slow_peers
             only_sender = peer if before == 0 or only_sender == peer else None
             try:
                 if await self._fetch_from(download, peer, time.monotonic() + turn if queue else math.inf):
@@ -290,12 +333,13 @@ class Blobs:
             except LocalError:
                 raise
             except KairosError as error:
+                is_too_slow = peer in self._slow_peers and not was_slow  # smaller parts may arrive
                 if isinstance(error, MismatchError) and only_sender is None:
                     # The wrong bytes may be another source's, so this one starts again. All turns become longer, until
                     # an honest source can send the whole file alone.
                     turn *= 2
                     queue.appendleft(peer)
-                elif is_outage(error) and self.store.received(blob) > before:
+                elif is_outage(error) and (self.store.received(blob) > before or is_too_slow):
                     queue.append(peer)
                 else:
                     has_outage = has_outage or is_outage(error)
@@ -305,20 +349,30 @@ class Blobs:
             raise OutageError(message)
         raise OperationError(message)
 
-    async def _fetch_through(self, download: Download, peer: PeerId) -> bool:
-        """Wait until a nearby peer has downloaded a file, then fetch it from that peer. Return False on failure."""
+    async def _fetch_through(self, download: Download, peer: PeerId, sources: list[PeerId]) -> bool:
+        """Wait until a nearby peer has downloaded a file, then fetch it from that peer. Return False on failure.
+
+        Raises OutageError if its sources go offline. If this node tried them too, both would fetch at their return.
+        """
+        blob = download.blob
         progress = 0
         deadline = time.monotonic() + SITE_PATIENCE
-        with suppress(KairosError):
-            while time.monotonic() < deadline:
-                try:
-                    return await self._fetch_from(download, peer, math.inf)
-                except MissingError as missing:
-                    if progress + CHUNK <= missing.received <= download.blob.size:
-                        progress = missing.received
-                        deadline = time.monotonic() + SITE_PATIENCE
+        is_complete = False
+        while not is_complete and time.monotonic() < deadline:
+            try:
+                is_complete = await self._fetch_from(download, peer, math.inf)
+            except MissingError as missing:
+                if progress + CHUNK <= missing.received <= blob.size:
+                    progress = missing.received
+                    self._at_neighbour[blob] = progress
+                    deadline = time.monotonic() + RESUME_PATIENCE
+                if progress and sources and not any(map(self._host.is_alive, sources)):
+                    raise OutageError(f"cannot fetch the file {blob.digest[:8]}: its sources are offline") from None
                 await asyncio.sleep(SITE_POLL)
-        return False
+            except KairosError:
+                break
+        self._at_neighbour.pop(blob, None)
+        return is_complete
 
     async def _fetch_from(self, download: Download, peer: PeerId, deadline: float) -> bool:
         """Fetch the rest of a file from one peer. Return False if the file is still incomplete at the deadline."""
@@ -363,10 +417,33 @@ class Blobs:
         return True
 
     async def _read(self, blob: Blob, peer: PeerId, part: range, consume: Callable[[bytes], Awaitable[None]]) -> None:
-        async with self.client.exchange(peer, _request(blob, part)) as (reply, stream):
-            _require_complete(reply)
-            for offset in part[::CHUNK]:
-                await consume(await _receive_chunk(stream, part.stop - offset))
+        async def request(wanted: range) -> None:
+            async with self.client.exchange(peer, _request(blob, wanted)) as (reply, stream):
+                _require_complete(reply)
+                for offset in wanted[::CHUNK]:
+                    await consume(await self._receive_timed(stream, wanted.stop - offset))
+
+        if peer in self._slow_peers:
+            async with self.client.keep_open():
+                while part and peer in self._slow_peers:
+                    await request(part[:SMALL_PART])
+                    part = part[SMALL_PART:]
+        if part:
+            await request(part)
+
+    async def _receive_timed(self, stream: Stream, remaining: int) -> bytes:
+        """Receive a chunk, and note whether the link is too slow for a whole one."""
+        began = time.monotonic()
+        try:
+            data = await _receive_chunk(stream, remaining)
+        except TransportError:
+            if time.monotonic() - began >= TIMEOUT / 2:
+                self._slow_peers.add(stream.peer)
+            raise
+        seconds_per_chunk = (time.monotonic() - began) * CHUNK / len(data)
+        if seconds_per_chunk < TIMEOUT / 2:
+            self._slow_peers.discard(stream.peer)
+        return data
 
 
 class _Prover:
@@ -395,7 +472,11 @@ def _request(blob: Blob, part: range) -> Message:
 
 def _require_complete(reply: Message) -> None:
     if reply.get("state") != "complete":
-        raise MissingError(number(reply, "received") if "received" in reply else 0)
+        raise MissingError(_received(reply))
+
+
+def _received(reply: Message) -> int:
+    return number(reply, "received") if "received" in reply else 0
 
 
 async def _receive_chunk(stream: Stream, remaining: int) -> bytes:

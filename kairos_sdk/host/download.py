@@ -33,6 +33,7 @@ from kairos_sdk.host.partial_download import (
 )
 from kairos_sdk.host.proxy import proxy_for
 from kairos_sdk.text import has_login
+from kairos_sdk.transfers.watch import TransferState
 
 __all__ = ["DownloadError", "Downloader", "Progress", "Timeouts", "TooLargeError", "tls_context"]
 
@@ -75,11 +76,15 @@ class Progress(Protocol):
 
 
 class DownloadError(EngineError):
-    """A server did not deliver a file. `reason` is the cause alone, without the URL and the advice."""
+    """A server did not deliver a file. `reason` is the cause alone, without the URL and the advice.
 
-    def __init__(self, message: str, reason: str = "") -> None:
+    If it `is_transient`, the connection or the server has failed, and the URL may well be right.
+    """
+
+    def __init__(self, message: str, reason: str = "", *, is_transient: bool = False) -> None:
         super().__init__(message)
         self.reason = reason
+        self.is_transient = is_transient
 
 
 class TooLargeError(EngineError):
@@ -100,6 +105,7 @@ class Downloader:
     timeouts: Timeouts = field(default_factory=Timeouts)
     stopped: threading.Event = field(default_factory=threading.Event)
     progress: Progress | None = None
+    on_progress: Callable[[TransferState], None] | None = None
 
     def read(
         self, url: str, advice: str, limit: int = LARGEST_TEXT, *, stop_at: Callable[[str], object] | None = None
@@ -165,6 +171,8 @@ class Downloader:
                 if self.progress is not None:
                     self.progress.done = part.size
                     self.progress.total = total
+                if self.on_progress is not None:
+                    self.on_progress(TransferState(done=part.size, total=total))
                 if part.size > self.largest:
                     part.discard()
                     raise TooLargeError(
@@ -314,7 +322,8 @@ def _reading() -> Iterator[None]:
 
 
 def _failure(url: str, reason: object, advice: str) -> DownloadError:
-    return DownloadError(f"cannot fetch {without_logins(url)}: {reason}. {advice}", str(reason))
+    message = f"cannot fetch {without_logins(url)}: {reason}. {advice}"
+    return DownloadError(message, str(reason), is_transient=isinstance(reason, _TransientError))
 
 
 def _length(response: Any) -> int | None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,9 +15,10 @@ from cryptography.hazmat.primitives.serialization import load_ssh_public_key
 
 from kairos_core.errors import ConfigError
 from kairos_sdk.host.checksums import parse_checksums
-from kairos_sdk.host.download import Downloader
+from kairos_sdk.host.download import Downloader, Timeouts
 from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.text import has_login
+from kairos_sdk.transfers.watch import TransferState
 
 __all__ = ["NAMESPACE", "Release"]
 
@@ -51,9 +54,12 @@ class Release:
             raise InvalidReleaseError(f"SHA256SUMS is not signed with {self.key}. Check the key and the release.")
         return parse_checksums(content)
 
-    def download(self, name: str, digest: str, directory: Path) -> Path:
+    def download(
+        self, name: str, digest: str, directory: Path, *, on_progress: Callable[[TransferState], None] | None = None
+    ) -> Path:
         """Download a file of a remote release into a directory, and verify it. Raises KairosError."""
-        Downloader("Kairos").file(f"{self.location.rstrip('/')}/{name}", directory / name, digest, _ADVICE)
+        downloader = Downloader("Kairos", timeouts=Timeouts(total=math.inf), on_progress=on_progress)
+        downloader.file(f"{self.location.rstrip('/')}/{name}", directory / name, digest, _ADVICE)
         return directory / name
 
     def _read(self, name: str) -> bytes:

@@ -27,8 +27,8 @@ class Backend(Protocol):
     def put(self, name: str, source: Source) -> None:
         """Create or replace a file atomically."""
 
-    def get(self, name: str) -> Iterator[bytes]:
-        """Yield a file's content. Raises FileNotFoundError if the destination is there, and the file is not."""
+    def get(self, name: str, offset: int = 0) -> Iterator[bytes]:
+        """Yield a file's content from `offset` on. Raises FileNotFoundError if only the file is missing."""
 
     def files(self, directory: str) -> Iterator[tuple[str, int]]:
         """Yield the name and size of each file at any depth below a directory, which is empty or ends with a slash."""

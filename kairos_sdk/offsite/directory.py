@@ -62,11 +62,12 @@ class Directory:
             finally:
                 draft.unlink(missing_ok=True)
 
-    def get(self, name: str) -> Iterator[bytes]:
+    def get(self, name: str, offset: int = 0) -> Iterator[bytes]:
         with self._reading(f"{name} in {self._root}"):
             path = self._path(name)
             if path.is_file():  # opening a named pipe would block
                 with path.open("rb") as file:
+                    file.seek(offset)
                     yield from iter(lambda: file.read(CHUNK), b"")
                 return
         raise FileNotFoundError(name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -10,13 +11,13 @@ from xml.etree import ElementTree
 
 from urllib3.exceptions import HTTPError
 
-from kairos_sdk.errors import OperationError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.offsite.backend import CHUNK, Source
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3_client import PAUSES, Client, Request
 from kairos_sdk.offsite.s3_refusals import Refusal
-from kairos_sdk.offsite.s3_transport import explain_connection
+from kairos_sdk.offsite.s3_transport import explain_connection, is_interruption, is_unreachable
 
 PART = 24 * 1024 * 1024
 """Bytes in one request. One part is in memory at a time. A file of restic fits into one, which saves requests."""
@@ -52,28 +53,48 @@ class Bucket:
                 self.client.send(Request("PUT", key, body=body, headers=_BYTES, sha256=source.digest()))
                 return
             # The first part of a name is the cluster's own directory.
-            self.client.abort_abandoned(self._prefix + "".join(name.partition("/")[:2]), key)
-            started = self.client.document(Request("POST", key, {"uploads": ""}, headers=_BYTES))
-            upload_id = _text(started, "UploadId")
+            upload_id = self.client.abort_abandoned(self._prefix + "".join(name.partition("/")[:2]), key)
+            stored = self._stored_parts(key, upload_id) if upload_id else {}
+            if not stored:
+                if upload_id:
+                    self.client.abort(key, upload_id)
+                started = self.client.document(Request("POST", key, {"uploads": ""}, headers=_BYTES))
+                upload_id = _text(started, "UploadId")
             try:
-                self._put_parts(key, upload_id, source)
+                self._put_parts(key, upload_id, source, stored)
+            except HTTPError:
+                raise  # the parts stay for the next attempt
             except Exception:
                 self.client.abort(key, upload_id)
                 raise
 
-    def _put_parts(self, key: str, upload_id: str, source: Source) -> None:
+    def _stored_parts(self, key: str, upload_id: str) -> dict[int, str]:
+        """Return the ETag of each part of an interrupted upload by its number, if the access key may list them."""
+        with suppress(Refusal, ValueError):
+            page = self.client.document(Request("GET", key, {"uploadId": upload_id}))  # a page has MAX_PARTS
+            return {int(_text(each, "PartNumber")): _text(each, "ETag") for each in page.iterfind("Part")}
+        return {}
+
+    def _put_part(self, request: Request, stored_tag: str | None) -> str | None:
+        """Upload a part unless the service has the same bytes, and return its ETag."""
+        # With some kinds of server-side encryption, an ETag is not the MD5. The part is then sent again.
+        if stored_tag and stored_tag.strip('"') == hashlib.md5(request.body, usedforsecurity=False).hexdigest():
+            self._pacer.advanced(len(request.body))
+            return stored_tag
+        return self.client.send(request).headers.get("ETag")
+
+    def _put_parts(self, key: str, upload_id: str, source: Source, stored: dict[int, str]) -> None:
         size = part_size(source.size)
         parts = ElementTree.Element("CompleteMultipartUpload", xmlns=_NAMESPACE)
         for number in range(1, math.ceil(source.size / size) + 1):
             query = {"uploadId": upload_id, "partNumber": str(number)}
-            response = self.client.send(Request("PUT", key, query, source.read(size)))
+            tag = self._put_part(Request("PUT", key, query, source.read(size)), stored.get(number))
             part = ElementTree.SubElement(parts, "Part")
             ElementTree.SubElement(part, "PartNumber").text = str(number)
-            ElementTree.SubElement(part, "ETag").text = response.headers.get("ETag")
+            ElementTree.SubElement(part, "ETag").text = tag
         self.client.document(Request("POST", key, {"uploadId": upload_id}, ElementTree.tostring(parts), _XML))
 
-    def get(self, name: str) -> Iterator[bytes]:
-        offset = 0
+    def get(self, name: str, offset: int = 0) -> Iterator[bytes]:
         pauses = list(PAUSES)
         with self._errors("read from", "s3:GetObject"):
             while True:
@@ -88,6 +109,7 @@ class Bucket:
                         yield chunk
                     return
                 except HTTPError:
+                    self._pacer.is_waiting = True
                     if offset - start >= CHUNK:  # on a poor link, a large file may break many times
                         pauses = list(PAUSES)
                     if not pauses:
@@ -143,7 +165,13 @@ class Bucket:
                 raise FileNotFoundError from None
             raise OperationError(f"{failure}: {refusal.explain(self._destination, right)}") from None
         except HTTPError as error:
-            raise OperationError(f"{failure}: {explain_connection(error, self._destination.endpoint)}") from None
+            endpoint = self._destination.endpoint
+            reason = explain_connection(error, endpoint)
+            if is_unreachable(error) and self.client.has_answered:
+                reason = f"{endpoint} cannot be reached any more. Check the network, and that the service is running"
+            if is_unreachable(error) or is_interruption(error):
+                raise OutageError(f"{failure}: {reason}") from None
+            raise OperationError(f"{failure}: {reason}") from None
         except (ValueError, OverflowError):
             raise OperationError(
                 f"{failure}: the endpoint does not answer as an S3 service does. "

@@ -20,8 +20,9 @@ from urllib3.exceptions import HTTPError
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3_refusals import Refusal
-from kairos_sdk.offsite.s3_transport import Transport, is_interruption
+from kairos_sdk.offsite.s3_transport import Transport, is_interruption, is_unreachable
 from kairos_sdk.offsite.s3_urls import region_of, url_of
+from kairos_sdk.transfers.retry import StallTimer
 
 PAUSES = (0.5, 1.0, 2.0, 4.0, 8.0)
 """Seconds before each repeat of a request. More would keep a user waiting; an agent tries again later anyway."""
@@ -31,6 +32,9 @@ MAX_PAUSE = 60.0
 
 MAX_SKEW = 120.0
 """Seconds of difference from which a refusal is put down to the clock. AWS allows 15 minutes, other services less."""
+
+LARGE_BODY = 1 << 20
+"""Bytes from which an upload waits for a lost connection."""
 
 ABANDONED = 86400.0
 """Seconds after which an incomplete upload of another file counts as abandoned."""
@@ -48,6 +52,11 @@ class Request:
     sha256: str = ""
     """The hash of the body, if the caller has it already."""
 
+    @property
+    def is_large_transfer(self) -> bool:
+        """True if it sends a large file or a part of one, or continues a download."""
+        return len(self.body) >= LARGE_BODY or "partNumber" in self.query or "Range" in self.headers
+
 
 class Client:
     """A client for one bucket. It uses only the given endpoint and key, never those of the environment or of AWS."""
@@ -62,6 +71,11 @@ class Client:
         self._has_tls = destination.endpoint.startswith("https:")
         self._sends_md5 = self._has_tls
 
+    @property
+    def has_answered(self) -> bool:
+        """True once the service has answered, which shows that the endpoint is right."""
+        return self._transport.has_answered
+
     def close(self) -> None:
         """Close the connections."""
         self._transport.clear()
@@ -72,7 +86,7 @@ class Client:
         corrections = 3  # the clock, the region and the checksum
         while True:
             try:
-                return self._send_once(request)
+                return self._send_when_connected(request)
             except Refusal as refusal:
                 if corrections and self._correct(refusal):
                     corrections -= 1
@@ -82,7 +96,9 @@ class Client:
                     raise
             except HTTPError as error:
                 # An endpoint that has never answered is probably mistyped, and its user should not wait.
-                if not (pauses and (self._transport.has_answered or is_interruption(error))):
+                if not (pauses and (self.has_answered or is_interruption(error))):
+                    raise
+                if self._waits_after(request, error):  # it has waited long enough
                     raise
                 self._pacer.pause(pauses.pop(0))
 
@@ -105,16 +121,39 @@ class Client:
         with suppress(Refusal, HTTPError):
             self.send(Request("DELETE", key, {"uploadId": upload_id}))
 
-    def abort_abandoned(self, prefix: str, key: str) -> None:
-        """Abort what power cuts have left: the earlier uploads of an object, and old ones below a prefix."""
-        with suppress(Refusal, HTTPError, ValueError):
+    def abort_abandoned(self, prefix: str, key: str) -> str:
+        """Abort the old incomplete uploads below a prefix. Keep the last one of `key`, and return its ID, or ""."""
+        own = []
+        with suppress(Refusal, ValueError):
             for upload in self.document(Request("GET", query={"uploads": "", "prefix": prefix})).iterfind("Upload"):
                 name = upload.findtext("Key", "")
                 upload_id = upload.findtext("UploadId")
                 started = upload.findtext("Initiated")
                 is_old = started and self._now() - datetime.fromisoformat(started).timestamp() > ABANDONED
-                if upload_id and (name == key or (is_old and name.startswith(prefix))):
+                if upload_id and name == key:
+                    own.append(upload_id)
+                elif upload_id and is_old and name.startswith(prefix):
                     self.abort(name, upload_id)
+        for upload_id in own[:-1]:
+            self.abort(key, upload_id)
+        return own[-1] if own else ""
+
+    def _send_when_connected(self, request: Request) -> BaseHTTPResponse:
+        position = self._pacer.done
+        outage = StallTimer()
+        while True:
+            try:
+                return self._send_once(request)
+            except (Refusal, HTTPError) as error:
+                self._pacer.done = position
+                self._pacer.is_waiting = isinstance(error, HTTPError)
+                if outage.is_over or not self._waits_after(request, error):
+                    raise
+            self._pacer.pause(outage.pause)
+
+    def _waits_after(self, request: Request, error: Exception) -> bool:
+        # Only attempts that send nothing are repeated so often: a proxy may cut each upload near its end.
+        return request.is_large_transfer and self.has_answered and is_unreachable(error)
 
     def _send_once(self, request: Request) -> BaseHTTPResponse:
         url = url_of(self._destination, request.key, request.query)
@@ -136,7 +175,7 @@ class Client:
         headers.update(request.headers)
         if request.method in ("PUT", "POST"):
             headers["Content-Length"] = str(len(request.body))
-        is_download = request.method == "GET" and bool(request.key)
+        is_download = request.method == "GET" and bool(request.key) and not request.query
         return self._transport.urlopen(
             request.method, url.geturl(), body=request.body, headers=headers, preload_content=not is_download
         )

@@ -129,6 +129,11 @@ def is_interruption(error: Exception) -> bool:
     return isinstance(error, exceptions.ProtocolError | exceptions.ReadTimeoutError)
 
 
+def is_unreachable(error: Exception) -> bool:
+    """Return True if no connection was established, so that nothing was sent."""
+    return isinstance(error, exceptions.ConnectTimeoutError | exceptions.NewConnectionError | exceptions.ProxyError)
+
+
 def explain_connection(error: exceptions.HTTPError, endpoint: str) -> str:
     """Say why a connection has failed, and what to do. The error's own text may contain the proxy's password."""
     cause = error.args[0] if error.args else None
@@ -144,8 +149,8 @@ def explain_connection(error: exceptions.HTTPError, endpoint: str) -> str:
     if isinstance(error, exceptions.SSLError):
         return f"the TLS handshake with {endpoint} has failed. If the service has no TLS, write the endpoint with http"
     if isinstance(error, exceptions.NameResolutionError):
-        return f"the name of {endpoint} cannot be resolved. Check the endpoint, and this machine's DNS"
-    return f"{endpoint} cannot be reached. Check its address and port, and that the service is running"
+        return f"the name of {endpoint} cannot be resolved. Check the network, the endpoint, and this machine's DNS"
+    return f"{endpoint} cannot be reached. Check the network, its address and port, and that the service is running"
 
 
 def _connections(destination: Destination) -> urllib3.PoolManager:

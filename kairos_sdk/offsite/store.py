@@ -22,10 +22,11 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from kairos_sdk.errors import OperationError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.text import clean
+from kairos_sdk.transfers.watch import TransferState
 
 __all__ = ["DamagedFileError", "Store", "StoredFile", "is_valid_name"]
 
@@ -63,12 +64,17 @@ class Store:
 
     Requests run one after another. The store stays usable after a request has failed or was cancelled. `limit_mbit`
     limits uploads; 0 means no limit. `clock` returns the Unix time; in an agent, pass the network's time.
+
+    A large transfer waits for a lost connection to a bucket, and then raises OutageError. The same `put` or `get`
+    continues it later.
     """
 
     def __init__(
         self, destination: Destination, *, limit_mbit: float = 0, clock: Callable[[], float] | None = None
     ) -> None:
         self.destination = destination
+        self.on_progress: Callable[[TransferState], None] = lambda _: None
+        """Is called every few seconds during a long `put` or `get`."""
         self._rate = limit_mbit * 1e6 / 8
         self._clock = clock or time.time
         self._lock = asyncio.Lock()
@@ -92,7 +98,10 @@ class Store:
         return StoredFile(*result)
 
     async def get(self, name: str, target: Path, expected: StoredFile) -> None:
-        """Download a file. `target` and its directories are created, but only a file with the right hash is kept."""
+        """Download a file. `target` and its directories are created, but only a file with the right hash is kept.
+
+        An interrupted download leaves a hidden draft beside `target`.
+        """
         fault, _ = await self._request("get", name, {"path": str(target), **asdict(expected)})
         if fault:
             raise DamagedFileError(f"{name} in {self.destination} is {fault}")
@@ -143,6 +152,8 @@ class Store:
             except BaseException:
                 await self._stop()  # or the next request would get this one's answer
                 raise
+        if answer.get("outage"):
+            raise OutageError(clean(answer["error"], MAX_ERROR))
         if "error" in answer:
             raise OperationError(clean(answer["error"], MAX_ERROR))
         return answer["result"], data
@@ -158,6 +169,8 @@ class Store:
                     if "result" in answer or "error" in answer:
                         return answer, await process.stdout.readexactly(answer["length"])
                     timeout.reschedule(asyncio.get_running_loop().time() + STALL_TIMEOUT)
+                    if (state := TransferState.from_json(answer)).total:
+                        self.on_progress(state)
         except TimeoutError:
             raise OperationError(
                 f"{self.destination} has not answered for {STALL_TIMEOUT / 60:.0f} min. Check its server or disk"

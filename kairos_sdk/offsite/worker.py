@@ -1,8 +1,8 @@
 """The child process of a store. A NAS may hang, and an S3 client is large, so neither belongs in the agent.
 
 A message is a line of JSON, followed by as many bytes as its key `length` says. The first one on stdin has the
-destination. Each further one is a request, and gets one answer on stdout, with `result` or `error`. An empty message
-before the answer shows progress.
+destination. Each further one is a request, and gets one answer on stdout, with `result` or `error`. A message with a
+`TransferState` before the answer shows progress.
 """
 
 from __future__ import annotations
@@ -16,12 +16,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TypeVar
 
-from kairos_sdk.errors import OperationError, disk_errors
-from kairos_sdk.host.files import commit, make_directory, private
+from kairos_sdk.errors import OperationError, OutageError, disk_errors
+from kairos_sdk.host.files import commit, file_digest, make_directory, private
 from kairos_sdk.offsite.backend import Backend
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.directory import Directory
 from kairos_sdk.offsite.pacing import Pacer
+from kairos_sdk.transfers.watch import TransferState
 
 if TYPE_CHECKING:
     from kairos_sdk.offsite.s3 import Bucket
@@ -72,6 +73,7 @@ class Worker:
     def answer(self, request: Mapping[str, Any], data: bytes) -> tuple[Any, bytes]:  # noqa: PLR0911
         """Return the result of a request, and the bytes that follow it. Raises OperationError."""
         name = request["name"]
+        self._pacer.start(0)
         if self._destination.is_bucket:
             self._open_bucket().client.clock_offset = request["clock_offset"]
         match request["action"]:
@@ -105,6 +107,7 @@ class Worker:
 
     def _put(self, name: str, file: IO[bytes], expected: str) -> tuple[int, str]:
         source = _Source(file, name, expected)
+        self._pacer.start(source.size)
         self._backend.put(name, source)
         return source.size, source.digest()
 
@@ -113,27 +116,49 @@ class Worker:
         with disk_errors(f"write {path}"):
             make_directory(path.parent)
             try:
-                with open(draft, "wb", opener=private) as file:
-                    fault = self._download(name, file, size, digest)
+                fault = ""
+                if not self._resume(name, draft, size, digest):
+                    self._pacer.start(size)
+                    with open(draft, "wb", opener=private) as file:
+                        fault = self._download(name, file, size, digest)
                 if not fault:
                     commit(draft, path)
-                return fault
-            finally:
+            except OutageError:
+                raise  # the draft stays for the next attempt
+            except Exception:
                 draft.unlink(missing_ok=True)
+                raise
+            draft.unlink(missing_ok=True)
+        return fault
 
-    def _download(self, name: str, target: IO[bytes] | None, limit: int, digest: str) -> str:
-        """Read at most `limit` bytes. Return "missing" or "damaged", or "" if the file is good."""
-        size = 0
+    def _resume(self, name: str, draft: Path, size: int, digest: str) -> bool:
+        """Complete the draft of an interrupted download. Return False if there is none, or it is of no use."""
+        offset = draft.stat().st_size if draft.exists() else 0
+        if not 0 < offset < size:
+            return False
+        self._pacer.start(size, offset)
+        try:
+            with open(draft, "ab", opener=private) as file:
+                self._download(name, file, size, "", offset)
+        except OutageError:
+            raise
+        except OperationError:  # such as from a service that knows no ranges
+            return False
+        return file_digest(draft) == digest
+
+    def _download(self, name: str, target: IO[bytes] | None, limit: int, digest: str, offset: int = 0) -> str:
+        """Read up to the byte `limit`. Return "missing" or "damaged", or "" if the file is good."""
+        size = offset
         found = hashlib.sha256()
         try:
-            for chunk in self._backend.get(name):
+            for chunk in self._backend.get(name, offset):
                 size += len(chunk)
                 if size > limit:
                     return "damaged"
                 found.update(chunk)
                 if target:
                     target.write(chunk)
-                self._pacer.advanced()
+                self._pacer.advanced(len(chunk))
         except FileNotFoundError:
             return "missing"
         return "" if digest in ("", found.hexdigest()) else "damaged"
@@ -155,13 +180,18 @@ def _send(message: Mapping[str, Any], data: bytes = b"") -> None:
 def main() -> None:
     """Answer requests until stdin ends."""
     start = json.loads(sys.stdin.buffer.readline())
-    worker = Worker(Destination(**start["destination"]), Pacer(start["rate"], lambda: _send({})))
+
+    def report() -> None:
+        _send(TransferState(done=pacer.done, total=pacer.total, is_waiting=pacer.is_waiting).to_json())
+
+    pacer = Pacer(start["rate"], report)
+    worker = Worker(Destination(**start["destination"]), pacer)
     while line := sys.stdin.buffer.readline():
         request = json.loads(line)
         try:
             result, data = worker.answer(request, sys.stdin.buffer.read(request["length"]))
         except OperationError as error:
-            _send({"error": str(error)})
+            _send({"error": str(error), "outage": isinstance(error, OutageError)})
         except Exception as error:
             # Only the type is shown, because the text of a library's error may contain credentials.
             failure = f"cannot access {start['destination']['url']}: unexpected {type(error).__name__}"

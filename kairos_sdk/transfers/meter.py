@@ -8,7 +8,7 @@ from collections import deque
 
 from kairos_sdk.text import format_size
 
-__all__ = ["WAITING", "TransferMeter"]
+__all__ = ["REFRESH", "WAITING", "TransferMeter"]
 
 WAITING = "waiting for the connection"
 """What every transfer says during an outage."""

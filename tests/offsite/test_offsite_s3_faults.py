@@ -17,16 +17,19 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from kairos_sdk.errors import OperationError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.offsite import s3, s3_client, s3_transport
 from kairos_sdk.offsite.destination import parse_destination
 from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3_urls import region_of, url_of
+from kairos_sdk.offsite.worker import Worker
+from kairos_sdk.transfers.retry import MAX_OUTAGE
 from kairos_testing.k3s.authority import issue, new_authority
 
 MIB = 1024 * 1024
 CUT = (0, b"", {})
 OK = (200, b"", {"ETag": '"1"'})
+WHOLE = (200, bytes(s3.CHUNK) + b"x", {})
 STARTED = (200, b"<Result><UploadId>7</UploadId></Result>", {})
 
 
@@ -378,3 +381,47 @@ def test_a_garbled_listing_gives_a_result_or_an_explained_error(service):
         content[draw.randrange(len(content))] = draw.choice(b"x9<>&/\0\xff")
         with suppress(OperationError):
             assert len(list(service.bucket((200, content, {})).files(""))) <= 2
+
+
+@pytest.mark.parametrize("outage", [600, 2 * MAX_OUTAGE])
+def test_a_large_upload_waits_for_the_connection_and_keeps_its_parts(service, monkeypatch, outage):
+    resolve = socket.getaddrinfo
+
+    def fail_after_the_first_part(*arguments):
+        if len(service.requests) == 3 and time.monotonic() < outage:
+            raise socket.gaierror
+        return resolve(*arguments)
+
+    monkeypatch.setattr(s3, "PART", MIB)
+    monkeypatch.setattr(time, "monotonic", lambda: sum(service.pacer.pauses))
+    monkeypatch.setattr(socket, "getaddrinfo", fail_after_the_first_part)
+    bucket = service.bucket(page([]), STARTED, OK, OK, page([]))
+    if outage < MAX_OUTAGE:
+        bucket.put("a", Content(bytes(2 * MIB)))
+        assert [each.method for each in service.requests] == ["GET", "POST", "PUT", "PUT", "POST"]
+    else:
+        with pytest.raises(OutageError, match="cannot be reached any more"):
+            bucket.put("a", Content(bytes(2 * MIB)))
+        assert time.monotonic() < MAX_OUTAGE + 11
+
+
+@pytest.mark.parametrize(
+    "answers",
+    [[(206, b"x", {})], [(206, b"?", {}), WHOLE], [WHOLE, WHOLE]],
+    ids=["continued", "wrong bytes", "no ranges"],
+)
+def test_the_next_download_continues_an_interrupted_one_or_else_starts_again(service, tmp_path, answers):
+    destination = service.bucket((200, bytes(s3.CHUNK), {"Content-Length": s3.CHUNK + 1}), CUT)._destination
+    service.pacer.advanced = lambda size: None
+    worker = Worker(destination, service.pacer)
+    service.stack.callback(worker._open_bucket().client.close)
+    request = {"action": "get", "name": "a", "path": tmp_path / "a", "clock_offset": 0}
+    request |= {"size": s3.CHUNK + 1, "sha256": Content(WHOLE[1]).digest()}
+    with pytest.raises(OutageError):
+        worker.answer(request, b"")
+    service.requests.clear()
+    service.server.answers = list(answers)
+    worker.answer(request, b"")
+    assert service.requests[0].headers["Range"] == f"bytes={s3.CHUNK}-"
+    assert len(service.requests) == len(answers)
+    assert [each.read_bytes() for each in tmp_path.iterdir()] == [WHOLE[1]]

@@ -5,6 +5,7 @@ import hashlib
 import os
 import re
 import time
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3 import PART, Bucket
 from kairos_sdk.offsite.s3_client import Request
 from kairos_sdk.offsite.store import Store, StoredFile
+from kairos_sdk.offsite.worker import Worker
 from kairos_testing.seaweedfs import KEEPING_BUCKET, SeaweedFS
 
 pytestmark = pytest.mark.system
@@ -135,6 +137,24 @@ async def test_a_killed_upload_leaves_the_old_file_and_the_next_one_frees_its_pa
         assert await store.verify("cluster-a/file", await store.put("cluster-a/file", source))
     assert not incomplete()
     client.close()
+
+
+async def test_an_upload_sends_only_the_parts_that_an_interrupted_one_has_not_stored(server, monkeypatch):
+    size = 5 << 20
+    monkeypatch.setattr("kairos_sdk.offsite.s3.PART", size)
+    sent = []
+    pacer = Pacer(0, lambda: None)
+    pacer.sent = sent.append
+    worker = Worker(server.destination("resumed"), pacer)
+    with closing(worker._open_bucket().client) as client:
+        upload_id = client.document(Request("POST", "resumed/a/file", {"uploads": ""})).findtext("UploadId")
+        for number, part in (("1", bytes(size)), ("2", b"?" * size)):
+            client.send(Request("PUT", "resumed/a/file", {"uploadId": upload_id, "partNumber": number}, part))
+        sent.clear()
+        stored, _ = worker.answer({"action": "write", "name": "a/file", "clock_offset": 0}, bytes(3 * size))
+    assert sum(sent) // size == 2
+    async with Store(server.destination("resumed")) as store:
+        assert await store.verify("a/file", StoredFile(*stored))
 
 
 @pytest.mark.thorough

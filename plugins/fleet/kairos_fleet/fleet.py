@@ -85,6 +85,7 @@ class Fleet:
         self.renewal = Renewal(host, self.directory, self.inventory, self.turns, is_automatic=renews)
         self.handlers: dict[str, Callable[[Stream, Message], Awaitable[Message | None]]] = {
             "blob": self.blobs.serve,
+            "downloads": self._serve_downloads,
             "ping": partial(answer_ping, host),
             "settings-key": self._serve_settings_key,
             "rebuild-task": lambda _, request: self.run_rebuild_task(request),
@@ -194,6 +195,9 @@ class Fleet:
 
     def _in_force(self, view: View) -> View:
         return self.definitions.in_force(view)
+
+    async def _serve_downloads(self, stream: Stream, request: Message) -> Message:
+        return self.blobs.downloads.state().to_json()
 
     async def _serve_settings_key(self, stream: Stream, request: Message) -> Message:
         action = cast("_SettingsAction", self.rollouts.actions.of("settings"))

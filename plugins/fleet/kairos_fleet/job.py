@@ -91,9 +91,11 @@ class FleetJob(Job):
 
     @property
     def is_in_use(self) -> bool:
-        """Whether an unfinished rollout may still fetch its files from this machine, which keeps a bridge running."""
+        """Whether a bridge must keep running: it has the files of an unfinished rollout, or a part of a download."""
         if self._fleet is None or self._host is None:
             return False
+        if self._fleet.blobs.store.has_partial_files():  # a bridge deletes its files when it stops
+            return True
         rollouts = self._fleet.rollouts
         me = str(self._host.me.peer)
         own = {order.id for order in rollouts.orders().values() if order.source == me}

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from starlette.responses import FileResponse, Response
 
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
-from kairos_core import PeerId, ProtocolError
+from kairos_core import PeerId, ProtocolError, TransportError
 from kairos_fleet.errors import FleetError
 from kairos_fleet.job import fleet_of
 from kairos_fleet.restore.job import RestoreJob
@@ -103,6 +103,19 @@ async def _fetch_blob(call: Call) -> Response:
         return ""
 
     return json_response(await fleet.poll(f"blob {blob.digest}", fetch))
+
+
+async def _downloads(call: Call) -> Response:
+    fleet = await fleet_of(call.control)
+    name = call.parameters["peer"]
+    try:
+        peer = fleet.host.me.peer if name == "me" else PeerId.parse(name)
+    except ValueError:
+        raise Refusal(400, "bad_path", "expected a peer ID, or me") from None
+    try:
+        return json_response((await fleet.blobs.downloads_of(peer)).to_json())
+    except TransportError as error:
+        raise FleetError(str(error)) from None
 
 
 async def _rebuild_task(call: Call) -> Response:
@@ -291,6 +304,7 @@ ROUTES = (
     Route("GET", "/api/v1/backup-key", _network_key, "The key without an operator key", Document, is_secret=True),
     Route("GET", "/api/v1/blobs/{sha256}", _download, "A file on this node", is_secret=True, media=_BYTES),
     Route("POST", "/api/v1/blobs/{sha256}/fetch", _fetch_blob, "Fetch a file to this node", Document, Document),
+    Route("GET", "/api/v1/fleet/downloads/{peer}", _downloads, "The progress of a machine's downloads", Document),
     Route("GET", "/api/v1/inventory", _inventory, "What each machine runs, by peer ID", Document),
     Route("GET", "/api/v1/key-holders", _key_holders, "The machines that have or had the cluster's keys", Document),
     Route("GET", "/api/v1/usage", _usage, "The current resource usage of machines", Document),

@@ -12,9 +12,13 @@ from pathlib import Path
 
 from kairos_core import Engine, JobHost, PeerId
 from kairos_fleet.settings import NAME
+from kairos_sdk.blobs.downloads import Downloads
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.blobs.store import BlobStore as Store
 from kairos_sdk.blobs.transfer import Blobs as Transfers
+from kairos_sdk.peers.progress import ask_progress
+from kairos_sdk.transfers.retry import MAX_OUTAGE
+from kairos_sdk.transfers.watch import TransferState
 
 BACKGROUND_SPEED = 20_000_000
 """Bytes per second of a backup's copy. A higher value takes more CPU and disk time from Kubernetes."""
@@ -52,6 +56,13 @@ class Blobs(Transfers):
 
     def __init__(self, host: JobHost, store: BlobStore) -> None:
         super().__init__(host, store, service=NAME, may_read=lambda *_: True)
+        self.downloads = Downloads(self)
+
+    async def downloads_of(self, peer: PeerId) -> TransferState:
+        """Return how far the downloads of a machine are, which may be this one. Raises KairosError."""
+        if peer == self._host.me.peer:
+            return self.downloads.state()
+        return await ask_progress(self.client, peer, {"request": "downloads"})
 
     async def fetch(
         self,
@@ -64,6 +75,10 @@ class Blobs(Transfers):
     ) -> Path:
         speed = speed if is_temporary else min(speed, BACKGROUND_SPEED)
         return await super().fetch(blob, sources, others=others, is_temporary=is_temporary, speed=speed)
+
+    async def download(self, blob: Blob, sources: Collection[PeerId], *, max_outage: float = MAX_OUTAGE) -> Path:
+        """Like `fetch`, but once it has begun, wait `max_outage` seconds for a lost connection."""
+        return await self.downloads.complete(blob, lambda: self.fetch(blob, sources), seconds=max_outage)
 
     async def upload(self, blob: Blob, offset: int, data: bytes, *, is_temporary: bool = True) -> int:
         return await super().upload(blob, offset, data, is_temporary=is_temporary)

@@ -195,3 +195,10 @@ async def network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
     for task in network.streams:
         task.cancel()
     await asyncio.gather(*network.streams, return_exceptions=True)
+
+
+@pytest.fixture(autouse=True)
+def own_downloads(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the downloads of a failed command out of the developer's cache, and away from other tests."""
+    directory = tmp_path_factory.mktemp("cache")
+    monkeypatch.setattr("kairos_sdk.host.kept_downloads.cache_directory", lambda: directory)

@@ -45,7 +45,10 @@ def new_machine(root, installed=None, order=UNDO):
         directory=root,
         inventory=SimpleNamespace(machines=dict),
         rollouts=SimpleNamespace(
-            orders=lambda: orders, view=lambda: SimpleNamespace(orders=orders), fetch=fetch_nothing
+            orders=lambda: orders,
+            view=lambda: SimpleNamespace(orders=orders),
+            fetch=fetch_nothing,
+            download=fetch_nothing,
         ),
         definitions=SimpleNamespace(observer=SimpleNamespace()),
     )

@@ -11,14 +11,17 @@ from typing import TYPE_CHECKING, Any
 from kairos_core import Finding, JobHost, KairosError, Metric, Severity, Stream
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_images.catalog import CURRENT, Image, distinct, read_images
-from kairos_images.fetcher import Fetcher
+from kairos_images.fetcher import RECONNECT_TIME, Fetcher
 from kairos_images.masters import ask_masters, pull_findings
-from kairos_images.placement import COPIES, MAX_HELD, Placement
+from kairos_images.placement import COPIES, MAX_HELD, Node, Placement
 from kairos_images.registry import Registry
 from kairos_images.settings import NAME, prefix
 from kairos_images.uses import Users
-from kairos_sdk.errors import OperationError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.peers.messages import Message
+from kairos_sdk.peers.progress import ask_progress
+from kairos_sdk.transfers.retry import StallTimer
+from kairos_sdk.transfers.watch import TransferState
 
 if TYPE_CHECKING:
     from kairos_images.survey import Survey
@@ -92,7 +95,21 @@ class Library:
         """Answer a peer's request. Raises KairosError."""
         if request.get("request") == "uses":
             return await self._answer_uses(request)
+        if request.get("request") == "progress":
+            return self._own_progress(self._find(request.get("digest"))).to_json()
         return await self.fetcher.handle(stream, request)
+
+    async def progress(self, sha256: str) -> TransferState:
+        """Return how far the first node is that still copies the image with this index. Raises KairosError."""
+        image = self._find(sha256)
+        placement = self._placement()
+        if not (copying := _copying(image, placement)):
+            return TransferState(is_waiting=not placement.holders(image))
+        if copying[0].peer == self._host.me.peer:
+            return self._own_progress(image)
+        # With the size, an older node takes this for a request to prepare the index, which does no harm.
+        request = {"request": "progress", "digest": sha256, "size": image.files[0].size}
+        return await ask_progress(self.fetcher.blobs.client, copying[0].peer, request)
 
     def findings(self) -> Iterator[Finding]:
         """Yield the problems of this node's registry, and of the cluster's tags."""
@@ -158,6 +175,17 @@ class Library:
         if self._survey is None:
             raise OperationError("Kubernetes is not ready")
         return await self._survey.answer(request)
+
+    def _find(self, sha256: object) -> Image:
+        found = [image for image in self._current_images() if image.files[0].digest == sha256]
+        if not found:
+            raise OperationError("the image was removed")
+        return max(found, key=lambda image: image.time)
+
+    def _own_progress(self, image: Image) -> TransferState:
+        done = sum(map(self.fetcher.blobs.progress, image.files))
+        total = sum(blob.size for blob in image.files)
+        return TransferState(done=done, total=total, is_waiting=self.fetcher.is_cut_off(image.files[0]))
 
     def _current_images(self) -> list[Image]:
         self._read_tags()
@@ -257,6 +285,7 @@ class Library:
 
     async def _copy(self, image: Image) -> None:
         """Fetch the files of an image, until `_reconcile` cancels this."""
+        timer = StallTimer(RECONNECT_TIME)
         while True:
             try:
                 async with self.fetcher.blobs.client.keep_open():
@@ -264,6 +293,14 @@ class Library:
                         if not self._store.has(blob):
                             await self.fetcher.fetch(blob)
             except KairosError as error:
+                state = self._own_progress(image)
+                timer.update(state.done)
+                if state.is_waiting:
+                    timer.reset()
+                # A problem would give the image to another node, which would start from zero.
+                if isinstance(error, OutageError) and not timer.is_over:
+                    await asyncio.sleep(RETRY if state.is_waiting else timer.pause)
+                    continue
                 self._problems.setdefault(image.push_id, str(error).encode()[:MAX_TEXT].decode(errors="ignore"))
             self._reconcile()
             await asyncio.sleep(RETRY)
@@ -276,6 +313,11 @@ def _limit_findings(placement: Placement) -> Iterator[Finding]:
         yield Finding(NAME, Severity.NOTE, message, remedy, code="too-many-images", subject=node.name)
 
 
+def _copying(image: Image, placement: Placement) -> list[Node]:
+    ended = (*placement.holders(image), *placement.failed(image))
+    return [node for node in placement.chosen(image) if node not in ended]
+
+
 def _describe(image: Image, placement: Placement) -> dict[str, Any]:
     holders = placement.holders(image)
     failed = placement.failed(image)
@@ -285,6 +327,6 @@ def _describe(image: Image, placement: Placement) -> dict[str, Any]:
         "size": sum(blob.size for blob in image.files),
         "holders": [node.name for node in holders],
         "held_by": [str(node.peer) for node in placement.all_holders(image)],  # also offline nodes
-        "copying": [node.name for node in placement.chosen(image) if node not in (*holders, *failed)],
+        "copying": [node.name for node in _copying(image, placement)],
         "problems": [f"{node.name}: {node.problems[image.push_id]}" for node in failed],
     }

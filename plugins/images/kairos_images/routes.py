@@ -7,7 +7,7 @@ from typing import Any
 from starlette.responses import Response
 
 from kairos_app.api.route import Call, Refusal, Route, json_response
-from kairos_core import ProtocolError
+from kairos_core import ControlError, ProtocolError, TransportError
 from kairos_images.job import images_job
 from kairos_images.settings import NAME
 
@@ -33,6 +33,16 @@ async def _uses(call: Call) -> Response:
     return json_response({reference: each.to_json() for reference, each in users.items()})
 
 
+async def _progress(call: Call) -> Response:
+    job = images_job(call.control.job(NAME))
+    if job.is_unused:
+        raise Refusal(404, "not_found", "no image was pushed")
+    try:
+        return json_response((await job.library().progress(call.parameters["sha256"])).to_json())
+    except TransportError as error:
+        raise ControlError(str(error)) from None
+
+
 async def _upload(call: Call) -> Response:
     from kairos_sdk.blobs.store import Blob  # noqa: PLC0415 - keeps the agent's start fast
 
@@ -48,5 +58,6 @@ async def _upload(call: Call) -> Response:
 ROUTES = (
     Route("GET", "/api/v1/images", _images, "The pushed images, and the nodes that hold them", list[_Document]),
     Route("GET", "/api/v1/image-uses", _uses, "The workloads that use each pushed image", _Document),
+    Route("GET", "/api/v1/image-progress/{sha256}", _progress, "How far a node has copied an image", _Document),
     Route("PUT", _FILE, _upload, "Upload a piece of a file of an image", _Document, bytes, max_body=4 << 20),
 )

@@ -23,6 +23,8 @@ from kairos_sdk.errors import OperationError
 from kairos_testing.jobs import FakeJobHost, check_job, running
 from kairos_testing.peer_services import FakeStream, check_peer_service
 from kairos_testing.ports import free_port
+from tests.transfers.slow_line import SlowLine
+from tests.virtual_clock import virtual_clock
 
 LAYER = b"layer" * 50_000
 
@@ -430,3 +432,24 @@ async def test_a_change_that_concerns_no_image_costs_no_look_at_the_files(cluste
 def test_the_largest_entry_fits_into_the_ledger():
     problems = {f"{number:012}-{2**40}": "x" * library.MAX_TEXT for number in range(library.MAX_PROBLEMS)}
     assert len(pack({"held": ["a" * 12] * placement.MAX_HELD, "problems": problems})) <= MAX_VALUE
+
+
+@pytest.mark.parametrize("outage", [3, 3600])
+async def test_a_push_continues_on_the_same_node_after_an_outage(cluster, outage):
+    layer = bytes(4_000_000)
+    with virtual_clock():
+        first, *_ = await cluster.add("shop1", "shop2", "shop3")
+        laptop = cluster.machines["laptop"].library
+        line = SlowLine(cluster.machines.values())
+        image = replace(await cluster.upload(b"index", layer), state=INCOMPLETE)
+        cluster.sign(**{INCOMPLETE: image})
+        await asyncio.sleep(60)
+        assert 0 < (await laptop.progress(image.files[0].digest)).done < len(layer) / 2
+        await line.cut_after(len(layer) / 2)
+        await asyncio.sleep(outage)
+        assert (await laptop.progress(image.files[0].digest)).is_waiting
+        assert first.library.listing()[0]["problems"] == []
+        line.restore(last=first)
+        await asyncio.sleep(200)
+        assert laptop.listing()[0]["holders"] == ["shop1", "shop2"]
+        assert line.carried < 1.05 * len(layer)

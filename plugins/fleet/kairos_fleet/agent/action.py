@@ -108,7 +108,7 @@ class UpgradeAgent(TrialAction):
         file = self._fleet.blobs.store.path(archive.blob)
         if not (versions.home / archive.build).exists():
             await self._require_room(versions.home, archive.unpacked)
-            file = await self._fleet.rollouts.fetch(order, archive.blob)
+            file = await self._fleet.rollouts.download(order, archive.blob)
             await self._require_room(versions.home, archive.unpacked)
         await unpack(file, archive.build)
 

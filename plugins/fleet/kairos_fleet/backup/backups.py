@@ -21,6 +21,7 @@ from kairos_fleet.messages import Message, ask, number
 from kairos_fleet.settings import BackupSettings
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.text import clean
+from kairos_sdk.transfers.retry import MAX_OUTAGE
 
 if TYPE_CHECKING:
     from kairos_fleet.backup.master import MasterDuties
@@ -133,14 +134,15 @@ class Backups:
             listed.append(Listed(record, peers, tuple(names.get(peer, peer.short) for peer in peers)))
         return listed
 
-    async def fetch(self, blob: Blob, sources: Iterable[PeerId] = ()) -> Path:
+    async def fetch(self, blob: Blob, sources: Iterable[PeerId] = (), *, max_outage: float = MAX_OUTAGE) -> Path:
         """Return the path of a verified backup file, and download the file first if needed. Raises FleetError.
 
-        The file comes from the peers in `sources`, or from any machine that stores backups.
+        The file comes from the peers in `sources`, or from any machine that stores backups. A download that has begun
+        waits `max_outage` seconds for a lost connection.
         """
         self.announcements.update()
         announcers = sorted(filter(self.announcements.is_reachable, self.announcements.newest))[:MAX_ASKED]
-        return await self.blobs.fetch(blob, [*sources, *announcers])
+        return await self.blobs.download(blob, [*sources, *announcers], max_outage=max_outage)
 
     async def check_copies(self, listed: Listed) -> list[tuple[str, str]]:
         """Verify each copy of a backup. Return each storing machine's name with its error, or "" for a good copy."""
@@ -152,7 +154,7 @@ class Backups:
                 if not self.announcements.is_reachable(peer):
                     raise FleetError("the machine does not answer")
                 if peer != self.host.me.peer:
-                    await self.blobs.check_copy(record.blob, peer)
+                    await self.blobs.check_copy(record.blob, peer, max_outage=MAX_OUTAGE)
                 elif not await self.blobs.store.is_intact(record.blob):
                     raise FleetError("the machine's copy of the backup is missing or does not match the hash")
                 problems.append("")

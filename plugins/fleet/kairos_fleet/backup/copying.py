@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterator
-from dataclasses import replace
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
 
 from kairos_core import KairosError, Member, PeerId, TransportError, safe_name
 from kairos_fleet.backup.holdings import Holdings
@@ -13,11 +14,24 @@ from kairos_fleet.backup.policy import COPIES, may_hold_offsite, needs_offsite_c
 from kairos_fleet.backup.record import MAX_HOLDERS, Record
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import TIMEOUT, ask
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import is_outage
+from kairos_sdk.transfers.retry import StallTimer
+from kairos_sdk.transfers.watch import TransferState
 
 logger = logging.getLogger(__name__)
 
-SLOWEST_LINK = 100_000
-"""Bytes per second that a holder must reach. A slower transfer resumes at the next attempt."""
+LARGE = 3_000_000
+"""Bytes of a backup from which a slow or interrupted copy is continued before another machine is tried."""
+
+SLOWEST_DISK = 5_000_000
+"""Bytes per second at which a holder verifies a file that it has already, before it answers."""
+
+RESUME_TIME = 90.0
+"""Seconds without progress after which other copies no longer wait for such a copy."""
+
+POLL = 10.0
+"""Seconds between two questions to its holder."""
 
 FIRST_RETRY = 5.0
 """Seconds until a member that failed to take a copy is asked again. The pause doubles with each failure."""
@@ -27,6 +41,16 @@ LAST_RETRY = 1800.0
 
 URGENT_RETRY = 60.0
 """The longest pause while the newest backup has no copy at all."""
+
+
+@dataclass(slots=True, kw_only=True)
+class _Unfinished:
+    """A copy that has outlasted its request. The holder keeps fetching until its connection fails."""
+
+    blob: Blob
+    timer: StallTimer
+    done: int = 0
+    ask_at: float = 0.0
 
 
 class Copier:
@@ -41,6 +65,7 @@ class Copier:
         self._inventory = inventory
         self._save = holdings.save
         self._retries: dict[tuple[PeerId, bool], tuple[float, float]] = {}  # (pause, since); also by "is the newest"
+        self._unfinished: dict[PeerId, _Unfinished] = {}
         self._unreliable: set[PeerId] = set()
         self._audited = self._offsite_checked = ""
 
@@ -54,12 +79,57 @@ class Copier:
             self._audited = own[1].blob.digest
             await self._audit(own[1])
             return True
+        kept = {record.blob: record for record in own}
+        self._unfinished = {peer: each for peer, each in self._unfinished.items() if each.blob in kept}
+        if await self._continue_unfinished(kept, own[0]):
+            return True
+        has_candidates = False
         for record, member in self._wanted(own):
+            has_candidates = True
             is_newest = record is own[0]
-            if self._is_due(record, member, is_newest=is_newest):
+            if self._is_due(record, member, is_newest=is_newest) and not self._must_wait(record, member, own[0]):
+                await self._copy(record, member, is_newest=is_newest)
+                return True
+        if not has_candidates:  # after an outage, a holder's neighbour may be the first to be seen again
+            for each in self._unfinished.values():
+                each.timer.reset()
+        return False
+
+    async def _continue_unfinished(self, records: Mapping[Blob, Record], newest: Record) -> bool:
+        """Repeat the request to one holder that has the whole file, or has stopped. Return False if none has."""
+        for member in self._host.members() if self._unfinished else ():
+            copy = self._unfinished.get(member.peer)
+            if copy is None or not member.alive or time.monotonic() < copy.ask_at:
+                continue
+            record = records[copy.blob]
+            is_newest = record is newest
+            state = TransferState(done=copy.done)
+            with suppress(KairosError):
+                state = await self._blobs.ask_state(copy.blob, member.peer)
+            copy.ask_at = time.monotonic() + POLL
+            if state.done > copy.done:
+                copy.done = state.done
+                copy.timer.reset()
+                self._retries.pop((member.peer, is_newest), None)
+            has_stopped = state.is_waiting or state.done == copy.blob.size
+            if has_stopped and self._is_due(record, member, is_newest=is_newest):
                 await self._copy(record, member, is_newest=is_newest)
                 return True
         return False
+
+    def _must_wait(self, record: Record, member: Member, newest: Record) -> bool:
+        """Return True if a copy would compete with an unfinished one. The first copy of a new backup may do so."""
+        running = {peer: each.blob for peer, each in self._unfinished.items() if not each.timer.is_over}
+        if member.peer in running or record.blob in running.values():
+            return True
+        is_urgent = record is newest and not self._count(record, is_newest=True)
+        return bool(running) and not is_urgent
+
+    def _note_failure(self, blob: Blob, peer: PeerId, error: KairosError) -> None:
+        if blob.size < LARGE or not is_outage(error):
+            self._unfinished.pop(peer, None)
+        elif peer not in self._unfinished or self._unfinished[peer].blob != blob:
+            self._unfinished[peer] = _Unfinished(blob=blob, timer=StallTimer(RESUME_TIME))
 
     def _is_due(self, record: Record, member: Member, *, is_newest: bool) -> bool:
         pause, since = self._retries.get((member.peer, is_newest), (0.0, 0.0))
@@ -105,10 +175,12 @@ class Copier:
         place = (member.peer, is_newest)
         try:
             request = {"request": "hold", "record": signed.to_json()}
-            await ask(self._host, member.peer, request, TIMEOUT + record.blob.size / SLOWEST_LINK)
+            await ask(self._host, member.peer, request, TIMEOUT + record.blob.size / SLOWEST_DISK)
             await self._blobs.check_sample(record.blob, member.peer)
         except KairosError as error:
-            reason = f"{safe_name(member.name, member.peer)} cannot hold it: {error}"
+            self._note_failure(record.blob, member.peer, error)
+            problem = "has not received it yet" if member.peer in self._unfinished else "cannot hold it"
+            reason = f"{safe_name(member.name, member.peer)} {problem}: {error}"
             pause = min(2 * self._retries[place][0], LAST_RETRY) if place in self._retries else FIRST_RETRY
             self._retries[place] = pause, time.monotonic()
             logger.info("backup %s: %s", record.id, reason)
@@ -116,6 +188,7 @@ class Copier:
                 self.error = reason
             return
         self._retries.pop(place, None)
+        self._unfinished = {peer: each for peer, each in self._unfinished.items() if each.blob != record.blob}
         self.error = "" if is_newest else self.error
         await self._save(signed)
 

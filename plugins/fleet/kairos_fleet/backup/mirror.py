@@ -12,6 +12,7 @@ from kairos_core import Finding, JobHost, KairosError, Severity, safe_name
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OutageError
 from kairos_sdk.offsite_owner import copy_owner
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.service.supervisor import complete_program
@@ -53,6 +54,8 @@ async def keep_mirror(backups: Backups) -> None:
                 await _copy(backups, record)
                 copied = record.blob
                 _report(host, "")
+            except OutageError as error:  # the directory needs no repair
+                logger.warning("cannot mirror the backups yet: %s", error)
             except KairosError as error:
                 _report(host, str(error)[:MAX_ERROR])
                 await asyncio.sleep(RETRY)

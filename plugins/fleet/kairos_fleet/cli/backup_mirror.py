@@ -244,7 +244,8 @@ def _wait_for_copy(api: ApiClient, target: Mapping[str, Any], setup: str, timeou
             )
         if progress.is_over:
             raise FleetError("the first copy is not complete yet. It continues. See: kairos backup list --outside")
-        progress.report("Waiting for the first copy")
+        upload = next((f": {each.progress}" for each in reports.values() if each.progress), "")
+        progress.report(f"Waiting for the first copy{upload}")
         progress.pause()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Collection, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +22,10 @@ from kairos_fleet.agent.plugin_changes import PluginChanges, find_plugins, repor
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.client.transfers import DownloadPrinter
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.host.releases import Release
 
 _TOO_OLD = "is too old for this command, or still starting. Upgrade it on that machine"
@@ -139,8 +142,10 @@ def _verified(source: str, sha256: tuple[str, ...], key: Path | None) -> tuple[A
         if release.is_remote:
             if len(sha256) > 1:
                 raise click.UsageError("a URL takes only one --sha256. Publish SHA256SUMS beside the archives.")
-            scratch = click.get_current_context().with_resource(tempfile.TemporaryDirectory())
-            path = release.download(name, sha256[0].lower(), Path(scratch))
+            with ExitStack() as stack:  # older versions of click do not tell their resources of a failure
+                directory = stack.enter_context(download_directory(source))
+                path = release.download(name, sha256[0].lower(), directory, on_progress=DownloadPrinter())
+                click.get_current_context().with_resource(stack.pop_all())
     return read_archive(path, sha256), path
 
 

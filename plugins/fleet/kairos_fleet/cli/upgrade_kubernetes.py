@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 import click
@@ -25,6 +23,7 @@ from kairos_fleet.definition.kubernetes_target import (
 )
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.host.kept_downloads import download_directory
 
 
 @click.command(cls=RolloutCommand)
@@ -45,8 +44,8 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
     version = upgrader.release_name(version)
     if problems := cluster_problems(machines, version):
         raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
-    with tempfile.TemporaryDirectory(prefix="kairos-upgrade-") as downloads:
-        source = ReleaseSource(place or upgrader.url, Path(downloads))
+    with download_directory(f"{upgrader.engine} {version}") as downloads:
+        source = ReleaseSource(place or upgrader.url, downloads)
         target, files = get_release(source, upgrader, version, architectures_of(machines), images=images)
         previous = _previous(client, machines, target)
         proposal = Proposal(

@@ -19,6 +19,7 @@ from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, Identity, PeerId, ProtocolError, Snapshot, unseal
 from kairos_fleet.backup import archive
 from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, request_to_sign
+from kairos_fleet.client.transfers import watch_downloads
 from kairos_fleet.definition.network_setup import MAX_SIZE, SETUP_FILE, NetworkSetup
 from kairos_fleet.definition.record import INVALID, read_targets
 from kairos_fleet.errors import FleetError, disk_errors
@@ -204,10 +205,12 @@ class BackupClient:
     def _wait(self, body: dict[str, Any], *segments: str, doing: str) -> Any:
         body = {**body, "operation": secrets.token_hex(8)}
         progress = Progress()
+        watch = watch_downloads(self._client)
         while not (answer := self._client.post(body, *segments))["done"]:
             if self._limit.is_over:
                 raise FleetError(f"the machines did not {doing} in time, but may still finish. See: kairos backup list")
-            progress.report(f"Waiting for the machines to {doing}")  # the agent waits some seconds before it answers
+            download = watch.describe()
+            progress.report(f"Downloading: {download}" if download else f"Waiting for the machines to {doing}")
             progress.pause()
         return answer["result"]
 

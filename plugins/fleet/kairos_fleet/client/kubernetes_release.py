@@ -10,6 +10,7 @@ from urllib.parse import quote
 import click
 
 from kairos_core import EngineError, ReleaseFile
+from kairos_fleet.client.transfers import DownloadPrinter
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_sdk.blobs.store import Blob
@@ -29,6 +30,7 @@ LARGEST_CHECKSUMS = 1 << 20
 
 _DAMAGED = "is damaged: it is empty, or does not match its checksum. Nothing was changed"
 _ADVICE = "Check the version, or get the files elsewhere: --from DIRECTORY|URL"
+_OUTAGE_ADVICE = "Check the network, and repeat the command to continue. Or use other files: --from DIRECTORY|URL"
 
 _ELF_MACHINES = {62: "amd64", 183: "arm64", 40: "arm", 243: "riscv64", 21: "ppc64le", 22: "s390x"}
 """By `e_machine`. Source: the System V ABI, "ELF Header"."""
@@ -96,7 +98,7 @@ class ReleaseSource:
         name = PurePosixPath(file.path).name
         url = self._url(file.checksums)
         path = self._downloads / f"{architecture}-{name}"
-        downloader = Downloader("Kubernetes", largest=LARGEST, timeouts=TIMEOUTS)
+        downloader = Downloader("Kubernetes", largest=LARGEST, timeouts=TIMEOUTS, on_progress=DownloadPrinter())
         try:
             expected = _checksum(downloader.read(url, _ADVICE, LARGEST_CHECKSUMS), name)
             if expected is None:
@@ -105,7 +107,8 @@ class ReleaseSource:
             click.echo(f"Downloading {url}", err=True)
             downloader.file(url, path, expected, _ADVICE)
         except DownloadError as error:
-            raise FleetError(f"cannot download {url}: {clean(error.reason, 200)}. {_ADVICE}") from None
+            advice = _OUTAGE_ADVICE if error.is_transient else _ADVICE
+            raise FleetError(f"cannot download {url}: {clean(error.reason, 200)}. {advice}") from None
         except TooLargeError:
             raise FleetError(f"{url} is too large for a file of a release. Check --from") from None
         except InvalidReleaseError:

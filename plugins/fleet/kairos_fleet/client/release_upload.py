@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import re
-import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 
 import click
 
@@ -23,6 +21,7 @@ from kairos_fleet.definition.kubernetes_target import (
 )
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.text import format_size
 
 Files = Mapping[str, Mapping[str, LocalFile]]
@@ -37,8 +36,8 @@ def send_release(client: RolloutClient, wanted: Target, place: str | None) -> Ta
     upgrader = load_engine(wanted.engine).upgrader()
     if upgrader is None:
         raise FleetError(f"the engine {wanted.engine} cannot change its version. Install {wanted.version} by hand")
-    with tempfile.TemporaryDirectory(prefix="kairos-upgrade-") as downloads:
-        source = ReleaseSource(place or upgrader.url, Path(downloads))
+    with download_directory(f"{wanted.engine} {wanted.version}") as downloads:
+        source = ReleaseSource(place or upgrader.url, downloads)
         version = upgrader.release_name(wanted.version)
         architectures = architectures_of([each for each in client.machines() if each.is_alive])
         target, files = get_release(source, upgrader, version, architectures, images=False)

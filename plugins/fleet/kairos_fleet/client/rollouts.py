@@ -22,6 +22,7 @@ from kairos_core import ControlError, KairosError, PeerId
 from kairos_core.cluster.machine_lookup import MachineNames, find_machine
 from kairos_fleet import older_agents
 from kairos_fleet.client.rollout_waiting import waiting_options
+from kairos_fleet.client.transfers import RolloutDownloads
 from kairos_fleet.definition.kubernetes_target import KIND as KUBERNETES
 from kairos_fleet.definition.kubernetes_target import minor_of
 from kairos_fleet.errors import FleetError
@@ -30,6 +31,7 @@ from kairos_fleet.rollout.order import KEY_LENGTH, MAX_SIZE, Mode, Order, key_of
 from kairos_fleet.rollout.planning import Machine, plan_batches
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
 from kairos_sdk.kubernetes.drain_obstacles import IGNORING_BUDGETS, UNKNOWN_BUDGETS
+from kairos_sdk.transfers.meter import WAITING
 
 POLL = 0.5
 """Seconds between two requests while a command shows the progress."""
@@ -250,6 +252,7 @@ class RolloutClient:
         last = None
         changed = time.monotonic()
         limit = Progress(timeout)
+        downloads = RolloutDownloads(self.api, {row["name"]: row["peer"] for row in self._document["machines"]})
         self._reminder = Reminder()
         while True:
             if (summary := self._poll(order)) != last:
@@ -257,6 +260,10 @@ class RolloutClient:
                 yield (last := summary)
             if summary.status is not Status.RUNNING:
                 return _require_complete(summary)
+            for line in downloads.changes(summary.machines):
+                changed = time.monotonic()
+                click.echo(f"         {line}", err=True)
+                self._reminder.postpone()
             if limit.is_over:
                 raise FleetError(
                     f"the rollout is not complete yet: {summary.message}. It continues. To follow it: "
@@ -269,7 +276,7 @@ class RolloutClient:
                     f"the rollout has made no progress for {LONGEST_STANDSTILL / 60:.0f} min: {summary.message}. "
                     f"It continues when it can. To give up: kairos rollout abort {order.kind}"
                 )
-            self._remind(summary.message)
+            self._remind(WAITING if downloads.is_waiting else summary.message)
             time.sleep(POLL)
 
     def _remind(self, activity: str) -> None:

@@ -8,6 +8,7 @@ import platform
 import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -78,7 +79,7 @@ class KubernetesUpgrade(Action):
         if installed == target.version:
             await self._keep_files(order, target)
         else:
-            await self._stage(order, target)
+            await self._stage(order, target, waits=True)
         running = installed
         me = self._fleet.inventory.machines().get(self._host.me.peer)
         if installed == target.version and me and me.kubernetes and self._host.engine_state is EngineState.READY:
@@ -202,13 +203,14 @@ class KubernetesUpgrade(Action):
         await wait_until_ready(self._host, READY_TIMEOUT, longest_failure=LONGEST_FAILURE)
         return True
 
-    async def _stage(self, order: Order | None, target: Target) -> None:
+    async def _stage(self, order: Order | None, target: Target, *, waits: bool = False) -> None:
+        """Fetch and check a version. Only a preparation `waits` for a lost connection; a start must not."""
         if target.files and self._architecture not in target.files:
             advice = f"Add them: kairos upgrade kubernetes {target.version}"
             raise FleetError(f"the upgrade has no files for {self._architecture}. {advice}")
         blobs = target.files.get(self._architecture, {})
         try:
-            files = {name: await self._fetch(order, blob) for name, blob in blobs.items()}
+            files = {name: await self._fetch(order, blob, waits=waits) for name, blob in blobs.items()}
         except FleetError as error:
             if order is None or order.source:  # the operator has sent these very files
                 raise
@@ -241,8 +243,10 @@ class KubernetesUpgrade(Action):
         except EngineError as error:
             raise FleetError(f"{fetch_error} ({str(error).rstrip('.')})") from None
 
-    async def _fetch(self, order: Order | None, blob: Blob) -> Path:
+    async def _fetch(self, order: Order | None, blob: Blob, *, waits: bool = False) -> Path:
         if order is not None and blob.digest in _digests(order.target):
+            if waits:
+                return await self._fleet.rollouts.download(order, blob)
             return await self._fleet.rollouts.fetch(order, blob)
         return await self._fleet.blobs.fetch(blob, self._fleet.rollouts.view().alive)
 
@@ -250,7 +254,8 @@ class KubernetesUpgrade(Action):
         """Try to download the Kubernetes release files, so that machines that join later can get them from here."""
         with suppress(KairosError):
             for blob in target.files.get(self._architecture, {}).values():
-                await self._fleet.rollouts.fetch(order, blob)
+                fetch = partial(self._fleet.rollouts.fetch, order, blob)
+                await self._fleet.blobs.downloads.complete(blob, fetch)
 
     def _upgrader(self, target: Target) -> Upgrader:
         upgrader = self._host.engine.upgrader() if self._host.engine else None

@@ -41,5 +41,5 @@ async def carry_out(host: JobHost, blobs: Blobs, task: Message) -> bool:
     [file] = files_of(task["key"], [(task["digest"], task["size"])])
     store = file.store_on(host)
     if task["task"] == "take-file" and not store.has(file.blob):
-        await store.add(file.blob, await blobs.fetch(file.blob, [PeerId.parse(task["source"])]))
+        await store.add(file.blob, await blobs.download(file.blob, [PeerId.parse(task["source"])]))
     return await store.is_intact(file.blob)

@@ -55,6 +55,8 @@ class Report:
     time: int = 0
     """When that backup was taken."""
     error: str = ""
+    progress: str = ""
+    """How far a long upload is."""
     undeleted: str = ""
     """Why expired files are still there."""
     checked: int = 0
@@ -74,7 +76,7 @@ class Report:
     def from_json(entry: Mapping[str, Any]) -> Report:
         """Read a ledger entry. An invalid field gets its default."""
         fields: dict[str, Any] = {}
-        for name in ("setup", "destination", "backup", "error", "undeleted", "damaged", "files"):
+        for name in ("setup", "destination", "backup", "error", "progress", "undeleted", "damaged", "files"):
             fields[name] = clean(entry.get(name), MAX_TEXT)
         for name in ("since", "time", "checked"):
             fields[name] = _time(entry.get(name))

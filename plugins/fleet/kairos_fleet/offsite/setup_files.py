@@ -25,6 +25,7 @@ from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory
 from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
+from kairos_sdk.blobs.downloads import Downloads
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.blobs.transfer import Blobs, LocalError
 from kairos_sdk.host.trees import delete_tree
@@ -182,8 +183,9 @@ class SetupFiles:
             return True
         target.require_room(file.blob)
         peers = [each.peer for each in host.members() if each.alive and each.cluster == host.me.cluster]
+        blobs = Blobs(host, target, service=file.plugin, may_read=lambda *_: False)
         try:
-            await Blobs(host, target, service=file.plugin, may_read=lambda *_: False).fetch(file.blob, peers)
+            await Downloads(blobs).complete(file.blob, lambda: blobs.fetch(file.blob, peers))
         except LocalError:
             raise
         except FleetError as error:

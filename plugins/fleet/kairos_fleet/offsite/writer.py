@@ -28,6 +28,8 @@ from kairos_sdk.offsite_owner import copy_owner
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.text import clean
+from kairos_sdk.transfers.meter import TransferMeter
+from kairos_sdk.transfers.watch import TransferState
 
 logger = logging.getLogger(__name__)
 
@@ -64,6 +66,7 @@ class Writer:
     async def run(self) -> None:
         """Copy and check until cancelled."""
         self._compare_with_setup()
+        self._report = replace(self._report, progress="")  # a restart has ended that upload
         pause = FIRST_RETRY
         while True:
             with suppress(TimeoutError):
@@ -146,6 +149,7 @@ class Writer:
         owner = copy_owner(self._host, record.scope)
         fetch = partial(self._backups.fetch, record.blob, (*record.holders, record.master))
         async with Store(Destination.from_settings(settings), limit_mbit=settings.limit_mbit, clock=self._now) as store:
+            store.on_progress = partial(self._note_progress, TransferMeter())
             if self._report.backup:
                 await require_copy(store)
             name = await claim_copy(store, record.snapshot.cluster_uid, owner, IndexKey.from_settings(settings))
@@ -166,7 +170,7 @@ class Writer:
                 await self._delete(copy, outcome, files)  # a full bucket may then have room
                 raise
             checked = self._report.checked or int(self._now())
-            self._note(backup=outcome.newest.id, time=outcome.newest.time, checked=checked, error="")
+            self._note(backup=outcome.newest.id, time=outcome.newest.time, checked=checked, error="", progress="")
             await self._delete(copy, outcome, files)
         self._copied = record
 
@@ -191,7 +195,10 @@ class Writer:
     def _fail(self, error: str) -> None:
         if error != self._report.error:
             logger.warning("cannot copy the backups to %s: %s", self._report.destination, error)
-        self._note(error=error, position=back_position(self._queue(), self._me))
+        self._note(error=error, progress="", position=back_position(self._queue(), self._me))
+
+    def _note_progress(self, meter: TransferMeter, state: TransferState) -> None:
+        self._note(progress=state.describe(meter))
 
     def _note(self, **changes: str | int) -> None:
         self._report = replace(self._report, **changes)  # type: ignore[arg-type]

@@ -11,13 +11,17 @@ from typing import Any
 from kairos_app.cli.loss_handlers import grants_access, is_left_out
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Order, Signer
+from kairos_core import PeerId
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rebuild_tasks import run_task
+from kairos_fleet.client.transfers import DownloadPrinter
 from kairos_fleet.definition.network_setup import NetworkSetup
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.offsite.setup_files import PluginFile, files_of
 from kairos_fleet.recovery.outside import operator_keys
 from kairos_fleet.restore import accounts
+from kairos_sdk.errors import OutageError
+from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, IndexKey
 from kairos_sdk.offsite.store import Store
@@ -114,19 +118,26 @@ class OldSetup:
                 task = {"key": file.plugin, "digest": file.blob.digest, "size": file.blob.size}
                 if run_task(self._signer, peer, task="has-file", **task):
                     continue
-                with disk_errors("use a temporary file"), tempfile.TemporaryDirectory(prefix="kairos-") as directory:
-                    packed = Path(directory, "file.age")
+                with disk_errors("use a temporary file"), download_directory(name) as directory:
+                    packed = directory / "file.age"
+                    store.on_progress = DownloadPrinter()
                     try:
                         await store.get(name, packed, index.files[name])
+                    except OutageError:
+                        raise  # each further file would wait as long
                     except FleetError as error:
                         errors.append(error)
                         continue
-                    backups = BackupClient(self._signer.client)
-                    backups.unpack(packed, Path(directory, "plain"))
-                    source = backups.upload(Path(directory, "plain", file.blob.digest), file.blob)
+                    source = self._upload_decrypted(packed, file)
                 run_task(self._signer, peer, task="take-file", source=str(source), **task)
         if errors:
             raise FleetError(f"{len(errors)} of {len(names)} files cannot be read: {errors[0]}")
+
+    def _upload_decrypted(self, packed: Path, file: PluginFile) -> PeerId:
+        backups = BackupClient(self._signer.client)
+        with tempfile.TemporaryDirectory(prefix="kairos-") as directory:
+            backups.unpack(packed, Path(directory, "plain"))
+            return backups.upload(Path(directory, "plain", file.blob.digest), file.blob)
 
 
 def _is_about_access(order: Order) -> bool:

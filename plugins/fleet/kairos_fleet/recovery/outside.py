@@ -18,10 +18,12 @@ from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.output import printable
 from kairos_app.doctor.config_summary import summarize_config
 from kairos_core import Identity
+from kairos_fleet.client.transfers import DownloadPrinter
 from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite import setup_files
 from kairos_fleet.offsite.cluster_file import open_cluster_file
 from kairos_fleet.offsite.copy import KIND, Entry, entries_of
+from kairos_sdk.errors import OutageError
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, cluster_directory, list_clusters, read_index
 from kairos_sdk.offsite.store import DamagedFileError, Store
@@ -129,11 +131,14 @@ def download_backup(place: Destination, found: Found, path: Path) -> None:
 
     async def download() -> None:
         async with Store(place) as store:
+            store.on_progress = DownloadPrinter()
             await store.get(found.entry.file, path, found.index.files[found.entry.file])
 
     _say(f"Downloading the backup {found} from {place}.")
     try:
         asyncio.run(download())
+    except OutageError as error:
+        raise OutageError(f"{error}. To continue the download, repeat the command") from None
     except DamagedFileError as error:
         others = [each for each in _backups([found.index]) if each.entry != found.entry]
         advice = f". To restore another backup, add --backup with its ID:{_listing(others)}" if others else ""

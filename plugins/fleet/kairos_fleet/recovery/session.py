@@ -18,10 +18,12 @@ from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
 from kairos_fleet import older_agents
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.transfers import watch_downloads
 from kairos_fleet.recovery.choices import Cluster, Machine, forced_masters
 from kairos_fleet.restore_requests import NO_RELEASE, PREFIX, WORK, Operation, Progress, Request, State, Task
 from kairos_fleet.restore_requests import Progress as NodeProgress
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.transfers.retry import MAX_OUTAGE
 
 POLL = 0.25
 
@@ -254,6 +256,8 @@ class Session:
     def _answer(self, request: Request, failure: str, timeout: float | None) -> str:
         started = time.monotonic()
         heard = started
+        watch = watch_downloads(self.client, request.node)
+        shown = ""
         while True:
             self.cluster = self._read()
             if self.cluster.generation != request.generation:
@@ -268,8 +272,15 @@ class Session:
                 raise ControlError(f"{failure}: {node.progress.message}")
             if timeout is not None and time.monotonic() - started >= timeout:
                 raise ControlError(f"{node.name} has not finished in time. Try again with a longer --timeout")
+            download = watch.describe()
+            if download and download != shown:
+                shown = download
+                self.say(f"  {node.name}: downloading, {download}")
             if state and node.alive:
                 heard = time.monotonic()
+            elif download and not self.cluster.is_paused:  # a stopped API server must not wait that long
+                if time.monotonic() - heard > MAX_OUTAGE:
+                    raise ControlError(f"the connection to {node.name} is lost. To continue, repeat the command")
             elif time.monotonic() - heard > SILENCE:
                 why = "it does not answer. Check that it has the plugin fleet" if node.alive else "it is offline"
                 raise ControlError(f"{failure}: {why}")

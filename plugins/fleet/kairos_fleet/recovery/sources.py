@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -18,6 +17,7 @@ from kairos_core import ControlError
 from kairos_core.interfaces.loss import Recovery
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import RolloutClient
+from kairos_fleet.files import file_digest
 from kairos_fleet.offsite.rebuild_state import RebuildState
 from kairos_fleet.recovery.outside import Copies, Found, choose_backup, download_backup, read_copies, uids_of
 from kairos_fleet.recovery.protection import find_own_file
@@ -26,6 +26,7 @@ from kairos_fleet.recovery.restore import VOLUMES_FOLLOW, restore_cluster
 from kairos_fleet.recovery.same_token import older_writers
 from kairos_fleet.recovery.session import Session
 from kairos_fleet.recovery.steps import say
+from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite_owner import OWNER_PREFIX
 
@@ -149,7 +150,9 @@ def _is_from_another_network(request: Request, path: Path) -> bool:
 
 @contextmanager
 def _downloaded(copies: Copies, found: Found) -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
-        path = Path(directory, "backup.age")
-        download_backup(copies.place, found, path)
+    with download_directory(found.entry.file) as directory:
+        path = directory / "backup.age"
+        # An earlier run may have failed after its download.
+        if not path.is_file() or file_digest(path) != found.index.files[found.entry.file].sha256:
+            download_backup(copies.place, found, path)
         yield path

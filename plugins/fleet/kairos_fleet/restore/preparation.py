@@ -73,7 +73,7 @@ async def _fetch(fleet: Fleet, release: Target) -> dict[str, Path]:
     peers = [each.peer for each in fleet.host.members() if each.alive]
     blobs = release.files.get(architecture_of(platform.machine()), {})
     with suppress(FleetError):
-        return {name: await fleet.blobs.fetch(blob, peers) for name, blob in blobs.items()}
+        return {name: await fleet.blobs.download(blob, peers) for name, blob in blobs.items()}
     return {}
 
 

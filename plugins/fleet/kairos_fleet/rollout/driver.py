@@ -28,6 +28,7 @@ from kairos_fleet.rollout.summary import Status, Summary, cordon_findings, findi
 from kairos_fleet.rollout.view import View, still_preparing
 from kairos_fleet.storage import Blobs
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.transfers.retry import StallTimer
 
 logger = logging.getLogger(__name__)
 
@@ -47,7 +48,10 @@ FILE_SIZE = 1 << 16
 """Bytes that the saved state always takes, so that it can still be saved when the disk fills up during a change."""
 
 PREPARE_TIMEOUT = 1800.0
-"""Seconds that a rollout waits until all machines are prepared. Then it halts; downloads continue meanwhile."""
+"""Seconds that a rollout waits for machines that neither are prepared nor download its files. Then it halts."""
+
+MAX_ASKED = 5
+"""Unprepared machines that a master asks whether they are downloading."""
 
 SAVE_RETRY = 5.0
 """Seconds between two attempts to save the rollout state, for example while the disk is full."""
@@ -171,6 +175,12 @@ class Rollouts:
         """Return the fact about a rollout in progress, for scripts and commands that do not read activities."""
         active = [each for each in self.summaries() if each.status in (Status.RUNNING, Status.PAUSED)]
         return {"rollout": f"{active[0].title}: {active[0].status}; {active[0].message}"} if active else {}
+
+    async def download(self, order: Order, blob: Blob) -> Path:
+        """Like `fetch`, but wait for a lost connection."""
+        # A machine that joins later must not wait for an administrator who has long gone.
+        has_source = bool(order.source) and order.is_planned(self._host.me.peer)
+        return await self._blobs.downloads.complete(blob, lambda: self.fetch(order, blob), has_source=has_source)
 
     async def fetch(self, order: Order, blob: Blob) -> Path:
         """Fetch a rollout's file from the administrator's machine or a peer, once per site. Raises FleetError."""
@@ -329,19 +339,31 @@ class Rollouts:
             raise FleetError(f"{names}: this master has been offline or not ready for {MASTER_TIMEOUT / 60:.0f} min")
         elif task.work is Work.WAIT_FOR_PREPARATION:
             assert order is not None
-            await asyncio.sleep(PREPARE_TIMEOUT)
-            view = self.view()
-            if late := still_preparing(view, view.orders.get(task.kind, order)):
-                raise FleetError(
-                    f"{list_names(view, late)}: not prepared after {PREPARE_TIMEOUT / 60:.0f} min. "
-                    f"See: kairos logs {view.name(late[0])}"
-                )
+            await self._wait_for_preparation(order)
         else:
             assert order is not None
             action = await self.actions.load(order.kind)
             methods = {Work.PREPARE: action.prepare, Work.APPLY: action.apply, Work.REVERT: action.revert}
             return await methods[task.work](order)
         return None
+
+    async def _wait_for_preparation(self, order: Order) -> None:
+        """Raise FleetError if a preparation hangs. A download may take any time: it fails by itself if it stalls."""
+        timer = StallTimer(PREPARE_TIMEOUT)
+        while True:
+            await asyncio.sleep(PREPARE_TIMEOUT / 30)
+            view = self.view()
+            if not (late := still_preparing(view, view.orders.get(order.kind, order))):
+                return
+            for peer in late[:MAX_ASKED]:
+                with suppress(KairosError):
+                    if (await self._blobs.downloads_of(peer)).total:
+                        timer.reset()
+            if timer.is_over:
+                raise FleetError(
+                    f"{list_names(view, late)}: not prepared after {PREPARE_TIMEOUT / 60:.0f} min. "
+                    f"See: kairos logs {view.name(late[0])}"
+                )
 
     async def _watch_changes(self) -> None:
         async for _ in self._host.changes():

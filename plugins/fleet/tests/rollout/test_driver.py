@@ -67,6 +67,19 @@ async def test_a_machine_that_does_not_finish_preparing_halts_the_rollout(cluste
     assert "The rollout is complete" in await cluster.rollout("resume", "--skip", "w2")
 
 
+async def test_a_download_may_outlast_the_time_for_a_preparation(cluster, monkeypatch):
+    worker = cluster.nodes[3]
+    arrived = asyncio.Event()
+    worker.action.prepare = lambda order: worker.blobs.downloads.complete(Blob("0" * 64, 9), arrived.wait)
+    await cluster.start(wait=False)
+    rollouts = cluster.nodes[0].fleet.rollouts
+    await cluster.until(lambda: rollouts.summaries()[0].message == "preparing w2")
+    await cluster.rollout("pause")
+    monkeypatch.setattr(driver, "PREPARE_TIMEOUT", 1)
+    with virtual_clock(), pytest.raises(TimeoutError):
+        await asyncio.wait_for(rollouts._wait_for_preparation(rollouts.orders()["settings"]), 3)
+
+
 @pytest.mark.parametrize(
     ("error", "reason"),
     [

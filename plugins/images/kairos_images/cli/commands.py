@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
@@ -59,7 +60,7 @@ def group() -> None:
 @click.option("--from", "origin", type=click.Choice(ORIGINS), help="Where to look for the image. Default: in all.")
 @click.option("--partial", is_flag=True, help="Accept an image that lacks the CPU of some nodes.")
 @click.option("--update/--no-update", default=None, help="Update the workloads that use the tag. Default: ask.")
-@timeout_option("1h", "How long to wait for the nodes.", parameter="wait")
+@timeout_option("1h", "How long to wait for the nodes. The default counts from the last progress.", parameter="wait")
 @api_option
 def push(  # noqa: PLR0913 - one for each option
     *,
@@ -82,7 +83,8 @@ def push(  # noqa: PLR0913 - one for each option
     with disk_errors(f"read {source}"):
         found = find_source(source, origin)
     image = upload(tags, found, name, partial=partial)
-    has_moved = publish(tags, image, wait)
+    is_default = click.get_current_context().get_parameter_source("wait") is ParameterSource.DEFAULT
+    has_moved = publish(tags, image, wait, extends=is_default)
     users = _clean_up(tags)
     say(f"In a manifest, use {REGISTRY}/{image.name}, or the reference with its digest:")
     click.echo(image.reference)

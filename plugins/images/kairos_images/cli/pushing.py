@@ -22,9 +22,14 @@ from kairos_images.placement import COPIES
 from kairos_images.uses import Users
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.text import format_size
+from kairos_sdk.transfers.meter import WAITING
+from kairos_sdk.transfers.retry import StallTimer
+from kairos_sdk.transfers.watch import TransferWatch
 
 FIRST_SIGN = 60.0
 """Seconds in which a node must start to copy an image."""
+
+_INCOMPLETE = "is not complete yet, and its tag is unchanged. To continue, push again"
 
 
 def upload(tags: Tags, source: Source, name: str | None, *, partial: bool) -> Image:
@@ -45,14 +50,17 @@ def upload(tags: Tags, source: Source, name: str | None, *, partial: bool) -> Im
     return Image(name=name, state=INCOMPLETE, time=int(time.time()), source=me, architectures=cpus, files=files)
 
 
-def publish(tags: Tags, image: Image, wait: float) -> bool:
-    """Have nodes store an uploaded image, and give it its tag. Return True if that has moved. Raises KairosError."""
+def publish(tags: Tags, image: Image, wait: float, *, extends: bool = False) -> bool:
+    """Have nodes store an uploaded image, and give it its tag. Return True if that has moved. Raises KairosError.
+
+    With `extends`, the time limit `wait` starts again whenever more bytes have arrived.
+    """
     name = image.name
     versions = tags.read(name)
     # A node deletes an image as soon as no value has it. So it must get the extra slot well before the new tag.
     _keep_displaced(tags, versions, image)
     tags.write(name, {**versions, INCOMPLETE: image})
-    row = _wait_for_holders(tags.api, image, wait)
+    row = _wait_for_holders(tags.api, image, wait, extends=extends)
     versions = tags.read(name)
     versions.pop(INCOMPLETE, None)
     if not row["holders"]:
@@ -90,18 +98,50 @@ def _keep_displaced(tags: Tags, versions: Mapping[str, Image], image: Image) -> 
         tags.keep(versions[PREVIOUS])
 
 
-def _wait_for_holders(api: ApiClient, image: Image, seconds: float) -> Mapping[str, Any]:
-    """Return an image's row of the list when two nodes have it, or no node is copying it any more."""
-    progress = Progress(seconds)
+def _wait_for_holders(api: ApiClient, image: Image, seconds: float, *, extends: bool) -> Mapping[str, Any]:
+    """Return an image's row of the list when two nodes have it, or no node is copying it any more.
+
+    After an outage it raises ControlError instead of returning a failure, so that the nodes keep what they have.
+    """
+    progress = Progress()
+    limit = StallTimer(seconds)
     first_sign = Progress(FIRST_SIGN)
+    watch = TransferWatch(lambda: api.get("image-progress", image.files[0].digest))
+    has_begun = False
+    had_outage = False
     while True:
-        rows = (row for row in api.get("images") if (row["reference"], row["state"]) == (image.reference, INCOMPLETE))
-        if (row := next(rows, None)) is None:
-            raise ControlError(f"another command has changed {image.name} meanwhile. See: kairos image list")
-        has_ended = not row["copying"] and (row["holders"] or row["problems"] or first_sign.is_over)
-        if has_ended or len(row["holders"]) >= COPIES:
-            return dict(row)
-        if progress.is_over:
-            raise ControlError(f"{image.name} is not complete yet, and its tag is unchanged. To continue, push again")
-        progress.report(f"Copying {image.name} to {' and '.join(row['copying']) or 'the nodes'}")
+        row = _row_of(api, image)
+        if len(row["holders"]) >= COPIES or (row["holders"] and not row["copying"]):
+            return row
+        if row["copying"]:
+            has_begun = True
+        elif row["problems"]:
+            if had_outage:  # older nodes report an outage as a problem
+                raise ControlError(f"{image.name} {_INCOMPLETE}. The last error was on {row['problems'][0]}")
+            return row
+        elif has_begun:
+            had_outage = True
+        elif first_sign.is_over:
+            _require_online_node(api, image)
+            return row
+        done = watch.state.done
+        text = watch.describe() or (WAITING if has_begun and not row["copying"] else "")
+        if extends and watch.state.done > done:
+            limit.reset()
+        if limit.is_over:
+            raise ControlError(f"{image.name} {_INCOMPLETE}")
+        doing = f"Copying {image.name} to {' and '.join(row['copying']) or 'the nodes'}"
+        progress.report(f"{doing}: {text}" if text else doing)
         progress.pause()
+
+
+def _row_of(api: ApiClient, image: Image) -> Mapping[str, Any]:
+    for row in api.get("images"):
+        if (row["reference"], row["state"]) == (image.reference, INCOMPLETE):
+            return dict(row)
+    raise ControlError(f"another command has changed {image.name} meanwhile. See: kairos image list")
+
+
+def _require_online_node(api: ApiClient, image: Image) -> None:
+    if not any(each["kind"] == "node" and each["alive"] for each in api.get("status")["machines"]):
+        raise ControlError(f"{image.name} was not pushed, because no node is online. Check the network, and push again")
