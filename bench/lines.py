@@ -1,7 +1,7 @@
 """Copies a volume to another site over slow lines, beside plain restic: `./run bench lines [CASE]...`.
 
 Each case has two homes with the same kind of line, and two offices with fibre. From one home, `kairos volume backup`
-sends a volume of random files to a node in its office. From the other, at the same time, `restic backup` sends as much
+sends a volume of random files to a node in its office. Then, from the other, `restic backup` sends as much
 to an S3 server in its office. Both times include the creation of the repository.
 The volume has what the line carries in `--seconds`. TCP uses CUBIC, as on most distributions.
 
@@ -151,14 +151,14 @@ async def run_case(case: Case, files: int, forks: ForkServer) -> tuple[Result, R
 
         idle = await measure(asyncio.sleep(5), home, web)
         if case.is_shared:
-            for machine in (fleet.nodes[0].machine, plain):
-                await machine.start(sys.executable, "-c", UPLOAD, web.ipv4, log="upload")
-        ours, theirs = await asyncio.gather(
-            measure(fleet.kairos("volume", "backup", "data"), home, web),
-            measure(plain.run(*restic, timeout=TIMEOUT), plain_home, web),
-        )
+            await fleet.nodes[0].machine.start(sys.executable, "-c", UPLOAD, web.ipv4, log="upload")
+        ours = await measure(fleet.kairos("volume", "backup", "data"), home, web)
         if office.modem.received < files * FILE_SIZE:
             raise click.ClickException("the backup has ended before the office had the volume")
+        # One after the other: Kairos runs restic at a low priority, so plain restic would take its CPU.
+        if case.is_shared:
+            await plain.start(sys.executable, "-c", UPLOAD, web.ipv4, log="upload")
+        theirs = await measure(plain.run(*restic, timeout=TIMEOUT), plain_home, web)
         return idle, ours, theirs
 
 
