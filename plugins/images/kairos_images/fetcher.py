@@ -115,7 +115,7 @@ class Fetcher:
         placement = self._placement()
         holders = [node.peer for image in images for node in placement.holders(image)]
         pushers = [image.source for image in images if self._host.is_alive(image.source)]
-        has_outage = False
+        has_outage = self.is_cut_off(blob)  # a source that returns during the search is not among these
         for sources in (holders, [*pushers, *(node.peer for node in placement.online)]):
             try:
                 if await self._take(blob, sources):

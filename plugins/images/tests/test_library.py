@@ -19,7 +19,7 @@ from kairos_app.api.server import serve_http
 from kairos_core import Address, Member, PeerId, Role, Severity, Stream, TransportError
 from kairos_core.ledger.entry import MAX_VALUE, pack
 from kairos_sdk.blobs.store import Blob
-from kairos_sdk.errors import OperationError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_testing.jobs import FakeJobHost, check_job, running
 from kairos_testing.peer_services import FakeStream, check_peer_service
 from kairos_testing.ports import free_port
@@ -453,3 +453,15 @@ async def test_a_push_continues_on_the_same_node_after_an_outage(cluster, outage
         await asyncio.sleep(200)
         assert laptop.listing()[0]["holders"] == ["shop1", "shop2"]
         assert line.carried < 1.05 * len(layer)
+
+
+async def test_a_source_that_returns_during_a_search_is_not_taken_for_a_lost_file(cluster):
+    with virtual_clock():
+        first, _ = await cluster.add("shop1", "shop2")
+        line = SlowLine(cluster.machines.values())
+        await line.cut_after(0)
+        cluster.sign(**{INCOMPLETE: replace(await cluster.upload(LAYER), state=INCOMPLETE)})
+        await asyncio.sleep(10)
+        asyncio.get_running_loop().call_later(0.05, line.restore)
+        with pytest.raises(OutageError):
+            await first.library.fetcher.fetch(blob_of(LAYER))
