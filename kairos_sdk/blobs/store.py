@@ -237,13 +237,17 @@ class BlobStore:
             return any(time.time() - each.stat().st_mtime < KEEP_UNPINNED for each in self.directory.glob("*.part"))
         return False
 
-    def sweep(self) -> None:
-        """Delete the files that have been unused for a day. The part of a pinned file stays until room is needed."""
+    def sweep(self, age: float | None = None) -> None:
+        """Delete the files that have been unused for `age` seconds, by default a day.
+
+        The part of a pinned file stays until room is needed.
+        """
+        age = KEEP_UNPINNED if age is None else age
         with suppress(OSError):
             names = self._names()
             for pinned in [pin() for pin in self.pins]:
                 names = [name for name in names if name.removesuffix(".part") not in pinned]
-            for path in self._unused(names, KEEP_UNPINNED, KEEP_UNPINNED):
+            for path in self._unused(names, age, age):
                 self._delete(path)
         if not self.arriving:
             self._used = None  # a new count corrects the total after failed writes

@@ -12,6 +12,7 @@ BACKUP_INCOMPLETE = FindingKind("volume-backup-incomplete", delay=900)
 NO_MACHINE = FindingKind("volume-no-machine", delay=900)
 BACKUP_LATE = FindingKind("volume-backup-late", delay=900)
 BACKUP_FAILED = FindingKind("volume-backup-failed", delay=900, notifies_as_note=True)
+LINE_SLOW = FindingKind("volume-line-slow", delay=900, notifies_as_note=True)
 UNREADABLE = FindingKind("volume-unreadable", delay=900)
 NOT_RECORDED = FindingKind("volume-not-recorded", delay=900)
 PROBLEM = FindingKind("volume-problem", delay=900)
@@ -27,6 +28,7 @@ BY_CODE = {
         NO_MACHINE,
         BACKUP_LATE,
         BACKUP_FAILED,
+        LINE_SLOW,
         UNREADABLE,
         NOT_RECORDED,
         PROBLEM,

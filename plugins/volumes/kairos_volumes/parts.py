@@ -46,6 +46,7 @@ _HANDLERS: dict[str, Callable[[Parts], _Handler]] = {
     "room": lambda parts: parts.holder.on_room,
     "take": lambda parts: parts.holder.on_take,
     "hold": lambda parts: parts.holder.on_hold,
+    "received": lambda parts: parts.holder.on_received,
     "abandon": lambda parts: parts.holder.on_abandon,
     "backups": lambda parts: parts.holder.on_backups,
     "copy": lambda parts: parts.holder.on_copy,
@@ -54,6 +55,7 @@ _HANDLERS: dict[str, Callable[[Parts], _Handler]] = {
     "stage": lambda parts: parts.target.on_stage,
     "swap": lambda parts: parts.target.on_swap,
     "abort": lambda parts: parts.target.on_abort,
+    "progress": lambda parts: parts.owner.on_progress,
     "last_backup": lambda parts: parts.owner.on_last_backup,
     "create_directory": lambda parts: parts.directories.on_create_directory,
     "delete_directory": lambda parts: parts.directories.on_delete_directory,
@@ -182,9 +184,11 @@ class Parts(SharedParts):
             return await blobs.serve(stream, request) if blobs else {"state": "missing"}
         if name not in _HANDLERS:
             raise OperationError("the Kairos version on this machine does not know the request. Upgrade Kairos")
-        # Any member may ask these two questions. An empty answer must not cost the memory of a part.
+        # Any member may ask these questions. An empty answer must not cost the memory of a part.
         if name == "backups" and not self._has_started("holder"):
             return {"records": []}
+        if name == "progress" and not self._has_started("owner"):
+            return {}
         if name == "restic" and not (self.directory / "restic").exists():
             return {}
         handler = _HANDLERS[name](self)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kairos_volumes.backup.freeze import MARKER, thaw_leftovers
 from kairos_volumes.restore.directories import Replacement
-from kairos_volumes.restore.target import STAGED, STAGING
+from kairos_volumes.restore.target import has_staged_files
 
 
 def remove_leftovers(directory: Path) -> Iterator[str]:
@@ -21,6 +21,6 @@ def remove_leftovers(directory: Path) -> Iterator[str]:
         with suppress(OSError, ValueError, LookupError, TypeError):
             saved = json.loads(file.read_bytes())
             place = Replacement(saved["path"], file.stem)
-            if saved["state"] in (STAGING, STAGED) and place.staging.exists():
+            if has_staged_files(saved) and place.staging.exists():
                 place.discard()
                 yield f"removed {place.staging}"

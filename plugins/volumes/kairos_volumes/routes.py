@@ -11,7 +11,8 @@ from starlette.background import BackgroundTask
 from starlette.responses import FileResponse, Response
 
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
-from kairos_core import ControlError, ProtocolError
+from kairos_core import ControlError, PeerId, ProtocolError
+from kairos_sdk.errors import OutageError
 from kairos_volumes.job import parts_of
 from kairos_volumes.settings import NAME
 
@@ -26,6 +27,9 @@ MASTER_TIME = 9.0
 
 FETCH_TIME = 20.0
 """Seconds that a request fetches a file. It is below the API client's timeout for that request."""
+
+PROGRESS_TIME = 5.0
+"""Seconds that a request waits for the node of a running backup."""
 
 
 async def _volumes(call: Call) -> Response:
@@ -45,6 +49,19 @@ async def _volumes(call: Call) -> Response:
             continue
         volume["is_stranded"] |= volume["machines"].partition(",")[0] not in members
     return json_response(listing)
+
+
+async def _progress(call: Call) -> Response:
+    try:
+        peer = PeerId.parse(call.query.get("peer", ""))
+    except ValueError:
+        raise Refusal(400, "bad_query", "peer must be a peer ID") from None
+    request = {"request": "progress", "uid": call.query.get("uid", "")}
+    try:
+        async with asyncio.timeout(PROGRESS_TIME):
+            return json_response(await parts_of(call.control.job(NAME)).ask(peer, request))
+    except TimeoutError:
+        raise ControlError("the node has not answered in time. See: kairos status") from None
 
 
 async def _backups(call: Call) -> Response:
@@ -88,7 +105,12 @@ async def _fetch(call: Call) -> Response:
             if not any([await each.store.is_intact(blob) for each in tuple(parts.stores)]):
                 await _transfers(call).blobs.fetch(blob, read_peers(_body(call).get("sources")))
     except TimeoutError:
-        return json_response({"done": False})
+        return json_response({"done": False, "received": _transfers(call).blobs.store.received(blob)})
+    except OutageError as error:
+        if _body(call).get("waits") is not True:  # a command of 0.5.0 would ask again at once, for ever
+            raise
+        received = _transfers(call).blobs.store.received(blob)
+        return json_response({"done": False, "received": received, "outage": str(error)})
     except ProtocolError:
         raise Refusal(400, "bad_body", "sources must be a list of peer IDs") from None
     return json_response({"done": True})
@@ -142,6 +164,7 @@ _BACKUPS = list[Document] | Document
 
 ROUTES = (
     Route("GET", "/api/v1/volumes", _volumes, "The claims, and the state of their backups", Document),
+    Route("GET", "/api/v1/volume-progress", _progress, "How much of a running backup has arrived", Document),
     Route("POST", "/api/v1/volume-backups", _backups, "Ask the machines for their backups", _BACKUPS, Document),
     Route("POST", "/api/v1/volume-handover", _hand_over, "Copy a machine's backups to others", Document, Document),
     Route("POST", _FILE, _fetch, "Fetch a file of a volume's backup to this node", Document, Document),

@@ -10,6 +10,9 @@ NAME = "volumes"
 LOCAL_PATH = "/opt/local-path"
 """The home of provisioned volumes. The Kairos OS keeps /opt over a reboot, and `uninstall --purge` leaves it."""
 
+KEEP_UNFINISHED = 7 * 86400.0
+"""Seconds for which the files of an interrupted backup or restore wait for its next attempt."""
+
 
 class VolumeSettings(Settings):
     """The section `p2p.volumes`."""

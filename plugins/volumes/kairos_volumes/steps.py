@@ -18,6 +18,9 @@ POLL_TIME = 5.0
 STOP_TIME = 60.0
 """Seconds that containers may still run after Kubernetes has deleted their pods."""
 
+OUTAGE_WHILE_STOPPED = 120.0
+"""Seconds that a move waits for a lost connection while its pods are stopped. They then start on the old node."""
+
 
 class Steps:
     """The running steps, by name. Leaving the context cancels them."""

@@ -80,19 +80,25 @@ class Report(NamedTuple):
     missing: str = ""
     break_reason: str = ""
     before_break: str = ""
+    follower: str = ""
+    """The name of the machine that is still fetching the second copy. Version 0.5.0 lacks this field and the next."""
+    is_line_slow: bool = False
 
     def to_json(self, limit: int) -> list[object]:
         """Return the report for the ledger, with at most `limit` characters in each sentence."""
         texts: dict[str, Any] = {name: getattr(self, name)[:limit] for name in _SENTENCES}
         values = list(self._replace(**texts))
-        return values if self.missing or self.break_reason else values[:6]
+        if self.follower or self.is_line_slow:
+            return values
+        return values[:9] if self.missing or self.break_reason else values[:6]
 
     @staticmethod
     def from_json(value: Any) -> Report | None:
         """Parse a node's report, or return None. Later versions may add fields."""
         match value:
             case [int(time), int(deadline), *texts] if len(texts) >= 4 and 0 <= time < 1 << 35:
-                report = Report(time, deadline, *(clean(text, 400) for text in texts[:7]))
+                cleaned: list[Any] = [clean(text, 400) for text in texts[:8]]
+                report = Report(time, deadline, *cleaned)._replace(is_line_slow=texts[8:9] == [True])
                 if report.live.startswith(MISSING_FILES) and not report.missing:  # from version 0.3.0
                     report = report._replace(missing=report.live.removeprefix(MISSING_FILES))
                 # The ID goes into a command that the operator may copy.
@@ -100,4 +106,4 @@ class Report(NamedTuple):
         return None
 
 
-_SENTENCES = ("live", "error", "missing", "break_reason")
+_SENTENCES = ("live", "error", "missing", "break_reason", "follower")

@@ -170,3 +170,8 @@ def test_the_owner_of_a_shared_volume_follows_its_pod(mode, members):
     found = described(volume(ONE.peer, nodeAffinity=None, accessModes=[mode]), members, used_on=["node-2"])
     assert found == replace(VOLUME, node="node-2", machines=f"{TWO.peer},{ONE.peer}", is_shared=True)
     assert described(volume(ONE.peer, accessModes=[mode])) == VOLUME
+
+
+def test_a_break_in_the_data_offers_to_exclude_the_claim():
+    problem = problem_of(facts(Report(break_reason="it is empty", before_break="0a0a0a0a")))
+    assert problem.commands[1].endswith("annotate pvc db kairos.io/backup=no")

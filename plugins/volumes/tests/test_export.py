@@ -24,7 +24,7 @@ def export(repository, config, pack, **fields):
     files = {"config": blob_of(config), f"data/{blob_of(pack).digest}": blob_of(pack)}
     record = signed_record(files=blob_of(format_files(files)), **fields)
     api = SimpleNamespace(post=lambda *_: {"done": True}, download=lambda route, digest, size: [contents[digest]])
-    _export(SimpleNamespace(api=api), Backup(record, {}), repository)
+    _export(SimpleNamespace(api=api, unreachable=set()), Backup(record, {}), repository)
     return record
 
 

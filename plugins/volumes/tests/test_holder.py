@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_volumes import transfers
-from kairos_volumes.backup import copies as copies_module
+from kairos_volumes.backup import delivery
 from kairos_volumes.backup.copies import Copies
 from kairos_volumes.holding import shelf
 from kairos_volumes.holding.retention import DAY, HOUR, RECENT, WEEK
@@ -81,7 +81,7 @@ async def test_a_list_that_was_damaged_at_the_start_takes_no_files_from_other_ba
 
 @pytest.mark.parametrize("part", ["directory", "record", "list"])
 async def test_a_backup_that_is_unreadable_for_a_while_keeps_its_files(node, holder, part, monkeypatch, tmp_path):
-    monkeypatch.setattr("kairos_sdk.blobs.store.KEEP_UNPINNED", 0)
+    monkeypatch.setattr("kairos_volumes.holding.room.KEEP_UNFINISHED", 0)
     digest = await node.back_up([holder], b"precious")
     [files] = set(holder.file(b"").parent.iterdir()) - {holder.file(b"precious")}
     [record] = holder.state_directory.glob("volumes/holder/records/*/*.json")
@@ -122,7 +122,7 @@ async def test_an_oversized_volume_fails_alone_and_its_files_go_at_once(node, ho
     for _ in range(7):
         await node.take(holder, kilobytes(100), name)
     for size in (100, 1):  # the second file was already on its way
-        with pytest.raises(OperationError, match=r"too large .* Raise p2p\.volumes\.quota_mb") as refusal:
+        with pytest.raises(OperationError, match=r"too large .* Raise p2p\.volumes\.quota_mb.*backup=no") as refusal:
             await node.take(holder, kilobytes(size), name)
     assert "forget" not in str(refusal.value)
     assert stored(holder) < 101_000
@@ -303,7 +303,7 @@ async def test_a_search_returns_what_it_has_found_and_names_who_is_missing(site,
 @pytest.mark.parametrize("lie", ["stores nothing", "never finishes", "answers nonsense", "take", "hold"])
 async def test_a_lying_or_stalled_holder_is_replaced_by_the_next_one(lie, monkeypatch):
     liar, *honest = peers = [identity(number).peer_id for number in (2, 3, 4)]
-    monkeypatch.setattr(copies_module, "STALL", 0.01)
+    monkeypatch.setattr(delivery, "STALL", 0.01)
 
     async def ask(peer, request, timeout=None):
         if (peer, request["request"]) == (liar, lie):
@@ -326,7 +326,7 @@ async def test_a_lying_or_stalled_holder_is_replaced_by_the_next_one(lie, monkey
 
 async def test_a_slow_holder_that_makes_progress_stays_and_is_the_source_of_the_second(monkeypatch):
     first, second = peers = [identity(number).peer_id for number in (2, 3)]
-    monkeypatch.setattr(copies_module, "STALL", 0.01)
+    monkeypatch.setattr(delivery, "STALL", 0.01)
     used, is_stored, takes = itertools.count(), asyncio.Event(), []
 
     async def ask(peer, request, timeout=None):

@@ -115,6 +115,18 @@ async def test_workloads_are_watched_only_while_there_are_volumes(world):
     assert world.entry(HEALTH) == {}
 
 
+async def test_the_volumes_of_one_csi_driver_share_a_note(world):
+    world.add_volumes("a", "b", "c", csi={"driver": "many.example"}, local=None)
+    world.add_volumes("d", csi={"driver": "one.example"}, local=None)
+    world.parts.start("master")
+    await until(lambda: world.entry(HEALTH).get("count") == 4)
+    assert [row[2] for row in world.entry(HEALTH)["problems"]] == [
+        "each of 3 volumes has no backup, because it belongs to the CSI driver many.example",
+        "the volume default/d has no backup, because it belongs to the CSI driver one.example",
+    ]
+    assert world.entry(HEALTH)["more"] == 0
+
+
 async def test_one_change_among_2000_costs_no_list_and_work_for_one_volume(world, monkeypatch):
     monkeypatch.setattr(master, "REFRESH", 3600)
     names = [f"app-{number}" for number in range(2000)]

@@ -87,6 +87,8 @@ def in_sandbox() -> int:
         times = [each.removeprefix("--time=") for each in arguments if each.startswith("--time=")]
         time = datetime.fromisoformat(f"{times[0]}Z") if times else None
         summary = back_up(repository, Path(volume), excluded, may_skip="--skip-if-unchanged" in arguments, time=time)
+    elif command == "repair":
+        repository.repair_index()
     elif command == "prune":
         repository.prune({chunk for _, node in _walk(repository, _top(repository)) for chunk in _chunks(node)})
     elif "--dry-run" in arguments:

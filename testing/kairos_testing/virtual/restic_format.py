@@ -113,6 +113,18 @@ class Repository:
             self._write("index", {"packs": self._new})
         self._write("snapshots", snapshot)
 
+    def repair_index(self) -> None:
+        """Index the packs that no index names, from their headers."""
+        known = {f"data/{pack['id']}" for pack in self._packs.values()}
+        packs = []
+        for path in sorted(set(self._backend.list("data")) - known):
+            content = self._backend.read(path)
+            header = self._key.decrypt(content[-4 - int.from_bytes(content[-4:], "little") : -4])
+            kind, length, chunk = struct.unpack("<BI32s", header)
+            blob = {"id": chunk.hex(), "type": _KINDS[kind], "offset": 0, "length": length}
+            packs.append({"id": path.removeprefix("data/"), "blobs": [blob]})
+        self._write("index", {"packs": packs})
+
     def prune(self, used: set[str]) -> None:
         """Delete all other chunks, and merge the indexes."""
         self._write("index", {"packs": [self._packs[chunk] for chunk in sorted(used)]})

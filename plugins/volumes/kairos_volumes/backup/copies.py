@@ -1,25 +1,28 @@
 """Chooses the holders of a backup, and gives them each new file while restic runs.
 
 The second holder fetches a file from the first one, so the node sends it only once. The node keeps the file until
-both have it, in case the first one fails.
+both have it, in case the first one fails. A second holder at another site follows later; see `second_copy.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-import math
 import secrets
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kairos_core import KairosError, Member, PeerId
 from kairos_sdk.blobs.store import Blob
-from kairos_sdk.errors import OperationError
-from kairos_sdk.peers.messages import TIMEOUT, Message, number
+from kairos_sdk.blobs.transfer import MissingError
+from kairos_sdk.errors import OperationError, OutageError
+from kairos_sdk.peers.messages import number
 from kairos_sdk.text import format_size
+from kairos_sdk.transfers.retry import MAX_OUTAGE
+from kairos_volumes.backup.delivery import Delivery
 from kairos_volumes.record import Record
 from kairos_volumes.shared_parts import SharedParts
 
@@ -34,15 +37,6 @@ IN_TRANSIT = 4
 
 BACKLOG = 8
 """Files that may wait on this node's disk before restic has to wait."""
-
-SLOWEST_LINK = 25_000
-"""Bytes per second that each of those transfers must reach."""
-
-STALL = TIMEOUT + 10
-"""Seconds in which a busy holder must store some bytes. It may first wait `TIMEOUT` for a source that is silent."""
-
-PACK = 20_000_000
-"""Bytes of restic's larger files."""
 
 ABANDON_TIME = 2.0
 """Seconds to wait for a holder after a backup has failed."""
@@ -95,7 +89,7 @@ def too_large(room: int) -> str:
     """Return the error for a backup that needs more than `room` bytes."""
     return (
         f"the volume is too large for the {format_size(room)} that are left for it. Raise p2p.volumes.quota_mb, free "
-        "some disk space, or add a machine"
+        "some disk space, or add a machine. If it needs no backup, annotate its claim with kairos.io/backup=no"
     )
 
 
@@ -108,7 +102,15 @@ class Copies:
     def __init__(self, parts: SharedParts, repository: Repository, tasks: asyncio.TaskGroup, uid: str = "") -> None:
         self.holders: list[PeerId] = []
         self.problems: dict[PeerId, str] = {}
+        self.follower: PeerId | None = None
+        """The second holder, if it is at another site. The backup does not wait for it."""
+        self.far: Collection[PeerId] = ()
+        """The machines at other sites."""
+        self.max_outage = MAX_OUTAGE
+        self.on_arrival: Callable[[str, Blob], None] = lambda *_: None
+        """Gets each pack that the holders have, in a thread."""
         self.sent = 0
+        self._deliveries: dict[PeerId, Delivery] = {}
         self._parts = parts
         self._repository = repository
         self._tasks = tasks
@@ -117,6 +119,32 @@ class Copies:
         self._deferred: dict[str, Blob] = {}
         self._pending: set[asyncio.Task[None]] = set()
         self._slots: defaultdict[PeerId, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(IN_TRANSIT))
+
+    @property
+    def has_had_outage(self) -> bool:
+        """True if a holder was unreachable at some time."""
+        return any(each.has_had_outage for each in self._deliveries.values())
+
+    @property
+    def is_sending(self) -> bool:
+        """True while files are on their way to the holders."""
+        return bool(self._pending)
+
+    def delivery(self, peer: PeerId) -> Delivery:
+        """Return the requests to one machine."""
+        if peer not in self._deliveries:
+            delivery = Delivery(self._parts, peer, self._uid)
+            delivery.max_outage = self.max_outage
+            delivery.is_replaceable = partial(self._is_replaceable, peer)
+            self._deliveries[peer] = delivery
+        return self._deliveries[peer]
+
+    def _is_replaceable(self, peer: PeerId) -> bool:
+        """A silent machine at this site has probably failed. At another site, it is more likely the line."""
+        others = {*self.holders, self.follower} - {peer, None, *self.problems}
+        if peer not in self.holders or (others and peer not in self.far):
+            return True
+        return not self._parts.host.is_member(peer)
 
     async def choose(self, candidates: Sequence[PeerId], needed: int) -> None:
         """Choose the first candidates that have room for `needed` bytes. Raises OperationError if there is none."""
@@ -130,16 +158,39 @@ class Copies:
                     self.holders.append(peer)
                 except KairosError as error:
                     self.problems[peer] = str(error)
+        self.holders.sort(key=lambda peer: peer in self.far)
+        if len(self.holders) > 1 and self.holders[-1] in self.far:
+            self.follower = self.holders.pop()
         self._require(self.holders)
+
+    async def reuse(self, blob: Blob) -> bool:
+        """Return True if a holder still has a file of an earlier attempt. It then keeps it. Raises KairosError."""
+        for peer in self.holders:
+            if await self._has(peer, blob):
+                self._asked.add(peer)
+                await self.delivery(peer).take(blob, ())
+                self.sent += blob.size
+                return True
+        return False
+
+    async def _has(self, peer: PeerId, blob: Blob) -> bool:
+        if peer == self._parts.me:
+            return any(each.store.has(blob) for each in self._parts.stores)
+        try:
+            await self.delivery(peer).retry(partial(self._repository.spool.ask_proof, blob, peer, range(0), ""))
+        except MissingError:
+            return False
+        return True
 
     async def send(self, path: str, blob: Blob, *, is_deferred: bool = False) -> None:
         """Start to copy a new file. Raises OperationError if no holder is left.
 
         A deferred file waits on the disk for the next call, so that frozen pods do not wait for the network or the CPU.
         """
-        if not path.startswith("locks/"):
-            self.sent += blob.size
-            self._deferred[path] = blob
+        if path.startswith("locks/"):  # restic gives up if it cannot renew its lock in time
+            return
+        self.sent += blob.size
+        self._deferred[path] = blob
         if not is_deferred:
             await self._send_deferred(BACKLOG)
 
@@ -150,69 +201,57 @@ class Copies:
     async def _send_deferred(self, backlog: int) -> None:
         while self._deferred:
             path, blob = self._deferred.popitem()
-            self._pending.add(task := self._tasks.create_task(self._send(blob, is_pack=path.startswith("data/"))))
+            self._pending.add(task := self._tasks.create_task(self._send(path, blob)))
             task.add_done_callback(self._pending.discard)
         while len(self._pending) > backlog:
             await asyncio.wait(self._pending, return_when=asyncio.FIRST_COMPLETED)
         self._require(self.holders)
 
-    async def _send(self, blob: Blob, *, is_pack: bool) -> None:
+    async def _send(self, path: str, blob: Blob) -> None:
+        is_pack = path.startswith("data/")
         for peer in tuple(self.holders):
             async with self._slots[peer]:
                 if peer in self.holders:
                     await self._give(peer, blob, is_pack=is_pack)
-        if is_pack:
+        if is_pack and self.holders:
+            await asyncio.to_thread(self.on_arrival, path, blob)
             self._repository.spool.store.remove(blob)
 
     async def _give(self, peer: PeerId, blob: Blob, *, is_pack: bool) -> None:
         earlier = self.holders[: self.holders.index(peer)]
-        request = {"request": "take", "file": [blob.digest, blob.size], "sources": list(map(str, earlier))}
+        delivery = self.delivery(peer)
         self._asked.add(peer)
         try:
-            await self._ask_busy(peer, {**request, "uid": self._uid}, blob.size)
+            await delivery.take(blob, earlier)
             if is_pack and peer != self._parts.me:
-                await self._repository.spool.check_sample(blob, peer)
+                await delivery.retry(partial(self._repository.spool.check_sample, blob, peer))
         except KairosError as error:
             self.problems.setdefault(peer, str(error))
             with suppress(ValueError):
                 self.holders.remove(peer)
 
-    async def _ask_busy(self, peer: PeerId, request: Message, size: int) -> Message:
-        """Wait for a holder that fetches `size` bytes, but only while it makes progress. Raises KairosError."""
-        answer = asyncio.create_task(self._parts.ask(peer, request, 3 * STALL + size / SLOWEST_LINK))
-        try:
-            before = None
-            while not (await asyncio.wait([answer], timeout=STALL))[0]:
-                used = number(await self._parts.ask(peer, {"request": "room", "needed": 0}), "used")
-                if used == before and not answer.done():
-                    raise OperationError(f"it has stored nothing for {STALL:.0f} s")
-                before = used
-            return answer.result()
-        finally:
-            answer.cancel()
-            await asyncio.gather(answer, return_exceptions=True)
-
     async def finish(self, record: Record, candidates: Sequence[PeerId]) -> list[PeerId]:
         """Make enough machines hold a complete backup, and return them. Raises OperationError if none does."""
         await self.flush()
         sources = [*self.holders, *self._repository.sources]
+        if self.follower:  # so that the first holder knows where the second copy belongs
+            sources.append(self.follower)
         held = await self.confirm(record, self.holders, sources)
         for peer in candidates:
-            if len(held) < COPIES and peer not in (*held, *self.problems):
+            if len(held) >= COPIES or self.follower or peer in (*held, *self.problems):
+                continue
+            if held and peer in self.far:
+                self.follower = peer
+            else:
                 held += await self.confirm(record, [peer], sources)
         return self._require(held)
 
     async def confirm(self, record: Record, peers: Sequence[PeerId], sources: Sequence[PeerId]) -> list[PeerId]:
         """Return those of the machines that hold a backup, after they have fetched what they lack from `sources`."""
-        request = {"request": "hold", "record": record.to_json(), "sources": list(map(str, dict.fromkeys(sources)))}
 
         async def hold(peer: PeerId) -> None:
-            before = math.inf
             try:
-                while missing := number(await self._ask_busy(peer, request, PACK), "missing"):
-                    if missing >= min(before, record.files.size):
-                        raise OperationError("it does not fetch the files")
-                    before = missing
+                await self.delivery(peer).hold(record, sources)
             except KairosError as error:
                 self.problems[peer] = str(error)
 
@@ -263,6 +302,9 @@ class Copies:
         return "; ".join(f"{self._parts.name_of(peer)}: {why}" for peer, why in list(self.problems.items())[:2])
 
     def _require(self, holders: list[PeerId]) -> list[PeerId]:
-        if not holders:
-            raise OperationError(f"no machine can hold it. {self.explain() or 'No other machine is online'}")
-        return holders
+        if holders:
+            return holders
+        message = f"no machine can hold it. {self.explain() or 'No other machine is online'}"
+        if self.has_had_outage:
+            raise OutageError(message)
+        raise OperationError(message)

@@ -68,15 +68,21 @@ async def find_earlier_backups(parts: SharedParts, volume: Volume, history: Hist
     history.before_break = newest.before_break
 
 
+async def find_holders(parts: SharedParts, record: Record) -> list[PeerId]:
+    """Return the online nodes that list a backup."""
+    for found in await parts.transfers.backups(record.claim):
+        if found["record"]["text"] == record.text:
+            return [peer for peer in map(PeerId.parse, found["holders"]) if is_node(parts.host, peer)]
+    return []
+
+
 async def follow_holders(parts: SharedParts, volume: Volume, history: History) -> bool:
     """Look for the copies of the last backup if a holder has left the cluster. Return True if it has looked."""
     departed = frozenset(peer for peer in history.holders if peer != parts.me and not parts.host.is_member(peer))
     if history.last is None or departed <= history.departed:
         return False
     holders = [peer for peer in history.holders if peer not in departed]
-    for found in await parts.transfers.backups(volume.claim):
-        if found["record"]["text"] == history.last.text:
-            holders += [peer for peer in map(PeerId.parse, found["holders"]) if is_node(parts.host, peer)]
+    holders += await find_holders(parts, history.last)
     history.departed = departed
     history.holders = list(dict.fromkeys(holders)) or history.holders
     return True

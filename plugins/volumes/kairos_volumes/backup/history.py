@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import threading
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -10,6 +12,7 @@ from typing import Any
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.host.files import write_file
+from kairos_sdk.peers.messages import Message
 from kairos_volumes.backup.breaks import Contents
 from kairos_volumes.record import Record, is_token, read_peers
 
@@ -27,6 +30,8 @@ class History:
     work: Path
     last: Record | None = None
     holders: list[PeerId] = field(default_factory=list)
+    follower: PeerId | None = None
+    """The machine at another site that has yet to fetch the last backup."""
     pruned: int = 0
     order: str = ""
     mount: str = ""
@@ -66,6 +71,11 @@ class History:
     """The monotonic time of the last check of the holders."""
     avoided: set[PeerId] = field(default_factory=set)
     """The machines that have failed a check."""
+    is_line_slow: bool = False
+    """True if the volume's last changes have needed more than the interval to reach a holder."""
+    read_progress: Callable[[], Awaitable[Message]] | None = None
+    """Returns the progress of the running backup."""
+    _saving: threading.Lock = field(default_factory=threading.Lock, init=False, compare=False)
 
     @staticmethod
     def load(work: Path) -> History:
@@ -82,6 +92,7 @@ class History:
             elif history.last and not history.last.missing:  # version 0.3.0 has saved it
                 history.contents = Contents.of(history.last)
                 history.complete_time = history.last.time
+            history.follower = PeerId.parse(saved["follower"]) if saved.get("follower") else None
             history.since = float(saved.get("since", 0))
             history.is_restored = saved.get("is_restored") is True
             history.restored_time = int(saved.get("restored_time", 0))
@@ -91,9 +102,11 @@ class History:
 
     def save(self) -> None:
         """Write the history durably. Raises OSError."""
-        saved = {"last": self.last and self.last.to_json(), "holders": list(map(str, self.holders))}
-        saved |= {name: getattr(self, name) for name in (*_VALUES, *_TEXTS)}
-        write_file(self.work / "history.json", json.dumps(saved).encode())
+        with self._saving:  # a backup and its second copy end independently
+            saved = {"last": self.last and self.last.to_json(), "holders": list(map(str, self.holders))}
+            saved |= {name: getattr(self, name) for name in (*_VALUES, *_TEXTS)}
+            content = json.dumps({**saved, "follower": str(self.follower or "")})
+            write_file(self.work / "history.json", content.encode())
 
     @property
     def restore_id(self) -> str:
@@ -117,6 +130,7 @@ class History:
         self.start_from(None)
         self.last = None
         self.holders = []
+        self.follower = None
         self.complete_time = 0
         self.restored_time = 0
         self.last_good = ""

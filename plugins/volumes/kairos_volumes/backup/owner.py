@@ -26,6 +26,7 @@ from kairos_volumes.backup.queues import Queues, time_limits
 from kairos_volumes.backup.runs import Runs
 from kairos_volumes.backup.space import watch_space
 from kairos_volumes.backup.timer import timeout_by_either_clock
+from kairos_volumes.backup.unfinished import expire_unfinished
 from kairos_volumes.cluster.listing import ask_master
 from kairos_volumes.orders import BackupOrder
 from kairos_volumes.record import is_token, latest_date
@@ -51,6 +52,9 @@ ASK_AGAIN = 2.0
 
 LATE = 900.0
 """Seconds by which a backup may miss its time, in addition to one interval, before it counts as late."""
+
+SWEEP_INTERVAL = 86400.0
+"""Seconds between two searches for the files of backups that were never finished."""
 
 _TOO_LONG = "its backup has not finished within p2p.volumes.interval, and goes on"
 _NO_BACKUP = "no online machine holds one of its backups, and the first one after its restore has not finished"
@@ -86,6 +90,7 @@ class Owner:
         seen = None
         async with asyncio.TaskGroup() as tasks, self._steps:
             tasks.create_task(watch_space(self._parts, self._volumes))
+            tasks.create_task(self._sweep())
             async for _ in self._host.changes():
                 self._follow_masters()
                 while (version := version_of(self._host, self._parts.me)) not in (seen, None):
@@ -105,6 +110,13 @@ class Owner:
                     await asyncio.gather(*ended, return_exceptions=True)
                     await self._assign(volumes)
                     running |= {key: tasks.create_task(self._look_after(key)) for key in wanted - running.keys()}
+
+    async def _sweep(self) -> None:
+        while True:
+            for work in self._directory.glob("*"):
+                if not self._runs.is_busy(work.name):
+                    expire_unfinished(work)
+            await asyncio.sleep(SWEEP_INTERVAL)
 
     def _follow_masters(self) -> None:
         """Arrange the reports again when the first master of version 0.3.0 appears, or the last one is upgraded."""
@@ -146,6 +158,12 @@ class Owner:
                     await asyncio.to_thread(delete_tree, work, ignore_errors=True)
 
     async def _look_after(self, assignment: _Assignment) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            for uid in assignment.uids:
+                tasks.create_task(self._runs.make_second_copies(uid))
+            await self._take_backups(assignment)
+
+    async def _take_backups(self, assignment: _Assignment) -> None:
         uids = assignment.uids
         interval = self._settings.interval
         pause = min(map(self._first_pause, uids))
@@ -264,6 +282,10 @@ class Owner:
             await asyncio.to_thread(history.save)
         self._report()
 
+    async def on_progress(self, caller: PeerId, request: Message) -> Message:
+        """Answer {"request": "progress", "uid"} with {"done", "total", "is_waiting"}, or {} if nothing is sent."""
+        return await self._runs.progress(str(request.get("uid")))
+
     async def on_last_backup(self, caller: PeerId, request: Message) -> Message:
         """Take the last backup of a volume that moves, after its pods have stopped."""
         self._parts.require_master(caller)
@@ -285,7 +307,9 @@ class Owner:
 
     def _report_overdue(self, uids: Sequence[str]) -> None:
         for uid in uids:
-            self._histories[uid].error = self._histories[uid].error or _TOO_LONG
+            history = self._histories[uid]
+            if not history.is_line_slow:  # that finding names the cause
+                history.error = history.error or _TOO_LONG
         self._report()
 
     def _report(self) -> None:
@@ -307,6 +331,8 @@ class Owner:
             missing=live.missing if live and not history.is_restored else "",
             break_reason=history.break_reason,
             before_break=history.before_break,
+            follower=self._parts.name_of(history.follower) if history.follower else "",
+            is_line_slow=history.is_line_slow,
         )
 
 

@@ -11,11 +11,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import KairosError
-from kairos_sdk.errors import OperationError
+from kairos_sdk.errors import OperationError, OutageError
+from kairos_sdk.peers.messages import Message
 from kairos_volumes.backup.earlier import find_earlier_backups
 from kairos_volumes.backup.freeze import Freeze, freeze_limit
 from kairos_volumes.backup.group import Group
 from kairos_volumes.backup.history import History
+from kairos_volumes.backup.second_copy import SecondCopy
 from kairos_volumes.backup.taking import Plan, take_backup
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.volume import Volume
@@ -42,6 +44,21 @@ class Runs:
         self._report = report
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._freezing = asyncio.Lock()
+        self._second_copies: dict[str, SecondCopy] = {}
+
+    async def make_second_copies(self, uid: str) -> None:
+        """Complete the copies of a volume's backups, until cancelled."""
+        self._second_copies[uid] = SecondCopy(self._parts, self._histories[uid], self._report)
+        try:
+            await self._second_copies[uid].run()
+        finally:
+            del self._second_copies[uid]
+
+    async def progress(self, uid: str) -> Message:
+        """Return the progress of a volume's running backup, or else of its second copy."""
+        if (history := self._histories.get(uid)) and history.read_progress:
+            return await history.read_progress()
+        return await self._second_copies[uid].progress() if uid in self._second_copies else {}
 
     def is_busy(self, uid: str) -> bool:
         """Return True while a backup uses a volume's work directory."""
@@ -69,6 +86,8 @@ class Runs:
         """Take the last backup of a volume that moves. Raises OperationError."""
         history = self._histories[volume.uid]
         await self._back_up(volume, Plan(group=None, group_id=group_id, order=order, other_paths=self._paths()))
+        if history.failures and history.has_found_no_holder:
+            raise OutageError(history.error)
         if history.failures:
             raise OperationError(history.error)
         return history
@@ -131,5 +150,7 @@ class Runs:
             assert history.last is not None
             logger.info("backed up the volume %s as %s", volume.claim, history.last.id)
             history.failures = 0
+            if second_copy := self._second_copies.get(volume.uid):  # there is none while the volume moves
+                await second_copy.start()
             self._report()
             plan = replace(plan, was_good=False)

@@ -15,18 +15,22 @@ from typing import Any
 
 from kairos_core import KairosError, Member, PeerId, seal_for
 from kairos_sdk.blobs.store import Blob
-from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.errors import OperationError, disk_errors, is_outage
 from kairos_sdk.host.trees import delete_tree
 from kairos_volumes.backup.breaks import Contents, break_between
 from kairos_volumes.backup.copies import COPIES, Copies, other_machines, rank_holders
 from kairos_volumes.backup.disks import directory_id, left_out_mounts, require_disk
 from kairos_volumes.backup.group import Group, Moment
 from kairos_volumes.backup.history import History
+from kairos_volumes.backup.progress import BackupProgress, is_too_slow
+from kairos_volumes.backup.resuming import resume
+from kairos_volumes.backup.unfinished import Unfinished
 from kairos_volumes.pods import touch_mapped_files, writers
 from kairos_volumes.record import PASSWORD_CONTEXT, Record, format_files
 from kairos_volumes.restic.repository import Repository, open_repository
 from kairos_volumes.restore.directories import OWN_NAMES
 from kairos_volumes.shared_parts import SharedParts
+from kairos_volumes.steps import OUTAGE_WHILE_STOPPED
 from kairos_volumes.volume import MISSING_FILES, Volume
 
 logger = logging.getLogger(__name__)
@@ -95,18 +99,20 @@ async def take_backup(parts: SharedParts, volume: Volume, history: History, plan
         raise OperationError("backups are encrypted for the operator key, and this network has none")
     with disk_errors(f"read {volume.path}"):
         mount = await asyncio.to_thread(require_disk, volume, history.mount, is_ordered=bool(plan.order))
-    async with open_repository(parts, history.work) as repository:
-        tasks = asyncio.TaskGroup()
-        copies = Copies(parts, repository, tasks, volume.uid)
-        try:
-            async with tasks:
-                backup = _Backup(parts, volume, history, repository, copies)
-                return await backup.take(parts.host.operator, plan, mount)
-        except BaseException as error:
-            await copies.abandon()
-            if isinstance(error, ExceptionGroup):
-                raise error.exceptions[0] from None
-            raise
+    failed: dict[PeerId, str] = {}
+    while True:
+        async with open_repository(parts, history.work) as repository:
+            tasks = asyncio.TaskGroup()
+            copies = Copies(parts, repository, tasks, volume.uid)
+            backup = _Backup(parts, volume, history, repository, copies)
+            try:
+                async with tasks:
+                    return await backup.take(parts.host.operator, plan, mount, failed)
+            except ExceptionGroup as errors:
+                await backup.clean_up(errors.exceptions[0])
+                if not (copies.follower and set(copies.holders) <= copies.problems.keys()):
+                    raise errors.exceptions[0] from None
+                failed |= copies.problems  # the first holder has failed, and the second one takes its place
 
 
 class _Backup:
@@ -120,34 +126,85 @@ class _Backup:
         self._copies = copies
         self._directory = Path(volume.path).resolve()
         self._read_ms = 0
-        repository.on_saved = copies.send
+        self._unfinished = Unfinished(history.work, f"{parts.me}-{parts.host.operator}")
+        self._has_begun = False
+        repository.on_saved = self._send
+        copies.on_arrival = self._unfinished.shorten
+        copies.far = {each.peer for each in self._others() if not parts.host.me.is_near(each)}
 
-    async def take(self, operator: PeerId, plan: Plan, mount: str) -> bool:
+    async def take(self, operator: PeerId, plan: Plan, mount: str, failed: Mapping[PeerId, str]) -> bool:
         history = self._history
         copies = self._copies
-        repository = self._repository
+        if plan.group is None:
+            copies.max_outage = OUTAGE_WHILE_STOPPED
         previous = await self._continue(operator, may_audit=not plan.order)
-        name = previous.repository if previous else secrets.token_hex(8)
-        repository.password = self._parts.host.identity.secret("volume password", name.encode()).hex()
+        copies.problems.update(failed)
+        candidates = await self._choose_holders(plan)
+        name = previous.repository if previous else await asyncio.to_thread(self._unfinished.new_repository)
+        name = name or secrets.token_hex(8)
+        progress = BackupProgress(copies, self._directory, previous.read_ms / 1000 if previous else 0)
+        history.read_progress = progress.read
+        try:
+            pruned = await self._prepare(name, is_new=previous is None)
+            reading = await self._read_files(plan, progress)
+            record = await self._record(reading, plan, operator, name)
+            holders = await copies.finish(record, candidates)
+        finally:
+            history.read_progress = None
+            progress.close()
+        await asyncio.to_thread(self._unfinished.discard)
+        history.pruned = pruned or self._size()
+        history.mount = mount
+        if previous:
+            self._judge_line(holders[0], record.time - previous.time)
+        await self._remember(record, holders)
+        return reading.is_final
+
+    async def clean_up(self, error: Exception) -> None:
+        """Handle a failure. After an outage the files stay for the next attempt, as they do after a cancellation."""
+        copies = self._copies
+        if not self._has_begun:
+            return
+        if copies.has_had_outage or is_outage(error):
+            self._history.has_found_no_holder = True  # so that the holder's return starts the next attempt
+            return
+        self._history.needed = 0 if copies.holders else copies.sent  # so that the next attempt fails early
+        await asyncio.to_thread(self._unfinished.discard)
+        await copies.abandon()
+
+    async def _choose_holders(self, plan: Plan) -> list[PeerId]:
+        """Choose the holders, and return all candidates."""
+        history = self._history
         candidates = self._candidates()
         if plan.order or history.failures % TRY_IN_FULL == 0:
             history.needed = 0
         history.has_found_no_holder = True
-        await copies.choose(candidates, history.needed)
+        await self._copies.choose(candidates, history.needed)
         history.has_found_no_holder = False
-        repository.sources = [*copies.holders, *repository.sources]
-        try:
-            pruned = await (self._prune() if previous else self._create())
-            reading = await self._read_files(plan)
-            record = await self._record(reading, plan, operator, name)
-            holders = await copies.finish(record, candidates)
-        except KairosError:
-            history.needed = 0 if copies.holders else copies.sent  # so that the next attempt fails early
-            raise
-        history.pruned = pruned or self._size()
-        history.mount = mount
-        await self._remember(record, holders)
-        return reading.is_final
+        self._repository.sources = [*self._copies.holders, *self._repository.sources]
+        return candidates
+
+    async def _prepare(self, name: str, *, is_new: bool) -> int:
+        """Make the repository ready for a snapshot. Return its size after it was last pruned, or 0 if it is new."""
+        repository = self._repository
+        repository.password = self._parts.host.identity.secret("volume password", name.encode()).hex()
+        repository.max_outage = self._copies.max_outage
+        if is_new:
+            repository.files = {}
+        self._has_begun = True
+        if await resume(self._unfinished, name, repository, self._copies):  # a prune would delete those files
+            return 0 if is_new else self._history.pruned
+        return await (self._create() if is_new else self._prune())
+
+    async def _send(self, path: str, blob: Blob, *, is_deferred: bool = False) -> None:
+        self._unfinished.add(path, blob, self._repository.spool.store.path(blob))
+        await self._copies.send(path, blob, is_deferred=is_deferred)
+
+    def _judge_line(self, holder: PeerId, span: float) -> None:
+        if is_too_slow(self._copies.delivery(holder).busy_seconds, span, self._parts.settings.interval):
+            self._history.is_line_slow = True
+        elif self._copies.follower is None:  # otherwise the second copy decides
+            self._history.is_line_slow = False
 
     async def _record(self, reading: _Reading, plan: Plan, operator: PeerId, repository: str) -> Record:
         history = self._history
@@ -193,13 +250,14 @@ class _Backup:
         history.is_new = False
         history.is_restored = False
         history.holders = holders
+        history.follower = self._copies.follower
         history.needed = 0
         history.break_reason = record.break_reason
         history.before_break = record.before_break
         if not record.missing:
             history.contents = Contents.of(record)
             history.complete_time = min(record.date, int(time.time()))  # the clock may have gone back
-        has_all_copies = len(holders) >= min(len(self._others()), COPIES)
+        has_all_copies = history.follower is not None or len(holders) >= min(len(self._others()), COPIES)
         history.error = "" if has_all_copies else self._copies.explain() or "Only one other machine is online"
         await asyncio.to_thread(history.save)
 
@@ -217,6 +275,8 @@ class _Backup:
             try:
                 await self._repository.load(last)
             except KairosError as error:
+                if is_outage(error):
+                    raise
                 self._copies.problems |= dict.fromkeys(sources, str(error))
                 self._repository.sources = ()
         is_due = history.audited is None or time.monotonic() - history.audited >= AUDIT_INTERVAL
@@ -228,7 +288,10 @@ class _Backup:
             return last
         if known and history.failures < PATIENCE:
             raise OperationError(f"no holder of the last backup answers. {self._copies.explain()}".strip(" ."))
-        self._copies.problems.clear()  # a machine that has lost files can still hold a new repository
+        # A machine that has lost files can still hold a new repository. One that was unreachable still has the old one.
+        for peer in online:
+            if not self._copies.delivery(peer).has_had_outage:
+                self._copies.problems.pop(peer, None)
         return None
 
     def _others(self) -> list[Member]:
@@ -241,11 +304,11 @@ class _Backup:
         if not (members := self._others()):
             return [self._parts.me]
         able = [each for each in members if each.peer not in self._copies.problems]
-        trusted = rank_holders(host.me, (each for each in able if each.peer not in history.avoided), history.holders)
-        return list(dict.fromkeys((*trusted, *rank_holders(host.me, able, history.holders))))
+        previous = [*history.holders, history.follower] if history.follower else history.holders
+        trusted = rank_holders(host.me, (each for each in able if each.peer not in history.avoided), previous)
+        return list(dict.fromkeys((*trusted, *rank_holders(host.me, able, previous))))
 
     async def _create(self) -> int:
-        self._repository.files = {}
         await asyncio.to_thread(delete_tree, self._history.work / "cache", ignore_errors=True)
         await self._repository.restic(self._directory, "init")
         return 0
@@ -264,13 +327,14 @@ class _Backup:
             self._repository.files = files
         return self._size()
 
-    async def _read_files(self, plan: Plan) -> _Reading:
+    async def _read_files(self, plan: Plan, progress: BackupProgress) -> _Reading:
         if plan.group is None:  # a write through mmap may have changed no timestamp
             summary = await self._snapshot("--force", nice=0)
             has_pod = await asyncio.to_thread(writers, self._directory)
             live = "a pod has started during the backup" if has_pod else ""
             return _Reading(summary=summary, live=live, group=plan.group_id)
         summary = await self._snapshot(nice=BACKGROUND, may_skip=True)
+        progress.close()
         await self._copies.flush()
         moment = await plan.group.meet(self._volume.uid, is_unchanged=plan.was_good and _is_unchanged(summary))
         try:
@@ -305,7 +369,7 @@ class _Backup:
             summary = await self._snapshot(nice=BACKGROUND)
         else:
             self._repository.before = follow
-            self._repository.on_saved = lambda path, blob: self._copies.send(path, blob, is_deferred=freeze.is_active)
+            self._repository.on_saved = lambda path, blob: self._send(path, blob, is_deferred=freeze.is_active)
             summary = await self._snapshot(nice=URGENT)
         was_quiet = await moment.was_quiet(uid, is_unchanged=_is_unchanged(summary))
         return _Reading(summary=summary, live="" if was_quiet else live, frozen_ms=round(freeze.seconds * 1000))

@@ -12,6 +12,7 @@ from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import confirm, duration_option, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError
 from kairos_volumes.catalog.backups import Backup, Document, format_time
+from kairos_volumes.cli.backup_watch import BackupWatch
 from kairos_volumes.cli.choices import owner_of
 from kairos_volumes.cli.client import VolumeClient, parse_claim, say
 from kairos_volumes.orders import BackupOrder, PlannedMove
@@ -69,6 +70,9 @@ def take_backups(
         if found is None:
             failures.append(f"cannot back up {claim}: {report['error'] or _NOT_LISTED}")
             continue
+        if move and report.get("follower") and not _is_near_target(client, found, move):
+            report = _wait_for_second_copy(client, claim, wait, move)
+            found = _taken_for(client, volume, names) or found
         _say_result(found, report)
         taken[claim] = found
         if found.record.missing:
@@ -115,6 +119,7 @@ def _wait_for_backup(
     """Return the node's report once it has handled an order, or a later one that has replaced it."""
     claim = volume["claim"]
     names = {order.id}
+    watch = BackupWatch(client, "backing up")
 
     def is_done(latest: Document) -> bool:
         if move is not None:
@@ -125,7 +130,7 @@ def _wait_for_backup(
             raise ControlError(
                 f"{claim} has moved to {latest['node']} meanwhile. Check it with kairos volume list, and run this again"
             )
-        if not latest["is_online"] or (latest["report"] is None and (latest["problem"] or {}).get("is_wrong")):
+        if watch.is_node_lost(latest) or (latest["report"] is None and (latest["problem"] or {}).get("is_wrong")):
             raise ControlError(f"{volume['node']} is offline, or does not run the plugin volumes. See: kairos status")
         # A claim has only one order, so the node may never see this one.
         later = BackupOrder.from_json(client.signed_value("backup", claim))
@@ -135,7 +140,26 @@ def _wait_for_backup(
             names.add(later.id)
         return False
 
-    return dict(client.wait(claim, is_done, "backing up", wait)["report"])
+    return dict(client.wait(claim, is_done, watch.describe, wait)["report"])
+
+
+def _is_near_target(client: VolumeClient, backup: Backup, move: PlannedMove) -> bool:
+    sites = {each["peer"]: each.get("site") for each in client.status["machines"]}
+    site = sites.get(move.target)
+    return any(peer == move.target or (site and sites.get(peer) == site) for peer in backup.holders)
+
+
+def _wait_for_second_copy(client: VolumeClient, claim: str, wait: float, move: PlannedMove) -> Document:
+    """Return the node's report once the other site has a backup. Otherwise, the data would cross the line twice."""
+    watch = BackupWatch(client, "copying the backup to the other site")
+
+    def is_done(latest: Document) -> bool:
+        require_not_cancelled(client, move)
+        if watch.is_node_lost(latest):
+            raise ControlError(f"{latest['node']} is offline. When it is back, run the command again to continue")
+        return not (latest["report"] or {}).get("follower")
+
+    return dict(client.wait(claim, is_done, watch.describe, wait)["report"] or {})
 
 
 def require_not_cancelled(client: VolumeClient, move: PlannedMove) -> None:
@@ -148,6 +172,8 @@ def _say_result(backup: Backup, report: Document) -> None:
     record = backup.record
     pause = f" Its pods paused for {record.frozen_ms / 1000:.2f} s." if record.frozen_ms else ""
     say(f"Backup {backup} of {record.claim} is stored on {', '.join(sorted(backup.holders.values()))}.{pause}")
+    if report.get("follower") and len(backup.holders) == 1:
+        say(f"It can be restored now. Its second copy is on its way to {report['follower']}.")
     if report.get("error"):
         say(f"A copy is missing. {report['error']}")
     if record.has_dump:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -25,6 +26,12 @@ keep_old_names(__name__)
 
 JOIN_TIME = 150.0
 """Seconds to wait for a joining node. The masters may take 120 to give a restored Node to its new machine."""
+
+LONG_WAIT = 60.0
+"""Seconds after which a command asks the master less often, because its questions may share a slow line."""
+
+LONG_PAUSE = 2.0
+"""Seconds between those questions."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,6 +101,8 @@ class VolumeClient:
         """The online machines that have not listed all their backups, in any call of `backups`."""
         self.offline: list[str] = []
         """The machines that could hold backups, and were offline at the last call of `backups`."""
+        self.unreachable: set[str] = set()
+        """The peer IDs of the holders that a download has waited for in vain. No other one waits for them."""
         self.masters: list[str] = []
         """The peer IDs of the masters, at the last call of `backups`."""
         self.outside: Document = {}
@@ -176,9 +185,12 @@ class VolumeClient:
         """Return the value of a claim's latest order of this kind, or None."""
         return Signer.signed_values(self.api, orders.key(self.status["network_id"], kind, claim)).get("")
 
-    def wait(self, claim: str, is_done: Callable[[Document], bool], doing: str, seconds: float) -> Document:
+    def wait(
+        self, claim: str, is_done: Callable[[Document], bool], doing: str | Callable[[Document], str], seconds: float
+    ) -> Document:
         """Return a claim's volume once it meets a condition. The master may be away meanwhile."""
         progress = Progress(seconds)
+        began = time.monotonic()
         while not progress.is_over:
             try:
                 volumes = self.listing(claim, is_fresh=False)["volumes"]
@@ -189,8 +201,9 @@ class VolumeClient:
                     raise ControlError(f"the claim {claim} was deleted meanwhile")
                 if is_done(volumes[0]):
                     return dict(volumes[0])
-                progress.report(f"{claim}: {volumes[0]['progress'] or doing}")
-            progress.pause()
+                step = doing if isinstance(doing, str) else doing(volumes[0])
+                progress.report(f"{claim}: {volumes[0]['progress'] or step}")
+            progress.pause(LONG_PAUSE if time.monotonic() - began >= LONG_WAIT else None)
         raise ControlError(f"{claim} is not done yet, and the work continues. To follow it: kairos volume list")
 
 

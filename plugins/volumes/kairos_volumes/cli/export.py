@@ -16,7 +16,6 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.options import api_option
-from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, KairosError, ProtocolError
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import disk_errors
@@ -27,7 +26,7 @@ from kairos_volumes.catalog.layout import list_of, placed, record_of, repository
 from kairos_volumes.catalog.origins import Origins, by_claim, has_name
 from kairos_volumes.cli.bucket_repositories import record_in_bucket
 from kairos_volumes.cli.client import VolumeClient, parse_claim, password_of, say
-from kairos_volumes.cli.downloads import download, route_of
+from kairos_volumes.cli.downloads import FilesProgress, download, route_of
 from kairos_volumes.cli.path_type import PathParamType, is_bucket
 from kairos_volumes.cli.survey import survey
 from kairos_volumes.record import Record, parse_files
@@ -179,29 +178,30 @@ def password(repository: str | Path) -> None:
 
 def _export(client: VolumeClient, backup: Backup, repository: Path) -> None:
     record = backup.record
-    progress = Progress()
     listed = repository / list_of(record)
-    _download(client, backup, record.files, listed)
+    _download(client, backup, record.files, listed, FilesProgress(record.claim))
     files = placed(parse_files(listed.read_bytes()))
     config = repository / "config"  # the only file whose name is not its hash
     if config.exists() and file_digest(config) != files.get("config", record.files).digest:
         raise ControlError(f"{config} is damaged, or the backup is forged. Export to another directory")
-    for done, (path, blob) in enumerate(files.items()):
-        progress.report(f"{record.claim}: {done * 10 // len(files) * 10} % of {len(files)} files")
-        _download(client, backup, blob, repository / path)
+    progress = FilesProgress(record.claim, files.values())
+    for path, blob in files.items():
+        _download(client, backup, blob, repository / path, progress)
     write_file(repository / record_of(record), json.dumps(record.to_json()).encode())
 
 
-def _download(client: VolumeClient, backup: Backup, blob: Blob, file: Path) -> None:
+def _download(client: VolumeClient, backup: Backup, blob: Blob, file: Path, progress: FilesProgress) -> None:
     """Download a file, unless it is there and intact."""
     if file.is_file() and file_digest(file) == blob.digest:
+        progress.skip(blob)
         return
     make_directory(file.parent)
     draft = file.with_name(".kairos-download")
     try:
         with open(draft, "wb", opener=private) as output:
-            output.writelines(download(client, backup, blob))
+            output.writelines(download(client, backup, blob, progress))
         commit(draft, file)
+        progress.add(blob)
     finally:
         draft.unlink(missing_ok=True)
 
@@ -221,13 +221,13 @@ def exported_backups(directory: Path, claim: str) -> dict[Record, Path]:
 def uploaded(client: VolumeClient, record: Record, repository: Path) -> Iterator[None]:
     """Let the agent or bridge serve the files of an exported backup. They stay for a day if the block fails."""
     listed = repository / list_of(record)
-    progress = Progress()
     with disk_errors(f"read the export {repository}"):
         upload(client, record.files, listed)
         files = placed(parse_files(listed.read_bytes()))
-        for done, (path, blob) in enumerate(files.items()):
-            progress.report(f"Uploading: {done * 10 // len(files) * 10} % of {len(files)} files")
+        progress = FilesProgress("Uploading", files.values())
+        for path, blob in files.items():
             upload(client, blob, repository / path)
+            progress.add(blob)
     yield
     with suppress(ControlError):
         for blob in (record.files, *files.values()):

@@ -14,7 +14,6 @@ import click
 
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Progress
 from kairos_core import ControlError
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors
@@ -24,7 +23,7 @@ from kairos_sdk.offsite.store import DamagedFileError, Store, StoredFile
 from kairos_sdk.text import format_age
 from kairos_volumes.catalog.layout import list_of, placed
 from kairos_volumes.cli.client import VolumeClient, say
-from kairos_volumes.cli.downloads import route_of
+from kairos_volumes.cli.downloads import FilesProgress, route_of
 from kairos_volumes.cli.export import is_uploaded, upload
 from kairos_volumes.offsite.contents import KIND, Contents, repository_in
 from kairos_volumes.record import Record, parse_files
@@ -147,15 +146,18 @@ class OutsideCopy:
 
     async def _pass_on(self, client: VolumeClient, record: Record, file: Path) -> list[Blob]:
         """Download each file of a backup into `file`, and upload it from there. Return all of them."""
-        progress = Progress()
         async with Store(self.destination) as store:
             files = await self._read_list(store, record, file)
             upload(client, record.files, file)
-            for done, (path, blob) in enumerate(files.items()):
-                progress.report(f"{record.claim}: downloading: {done * 10 // len(files) * 10} % of {len(files)} files")
-                if not is_uploaded(client, blob):  # a repeated command continues
+            progress = FilesProgress(f"{record.claim}: downloading", files.values())
+            store.on_progress = lambda state: progress.report(state.done, is_waiting=state.is_waiting)
+            for path, blob in files.items():
+                if is_uploaded(client, blob):  # a repeated command continues
+                    progress.skip(blob)
+                else:
                     await self._download(store, record, path, blob, file)
                     upload(client, blob, file)
+                    progress.add(blob)
         return [record.files, *files.values()]
 
     async def _download(self, store: Store, record: Record, path: str, blob: Blob, file: Path) -> None:

@@ -70,4 +70,5 @@ def _health(summary: Summary | None, findings: Sequence[Finding]) -> Mapping[str
     if not listed["problems"] and not totals.get("count"):
         return None
     more = totals.get("problems", 0) - sum(bool(claim) for claim, *_ in listed["problems"])
+    more -= summary.merged if summary else 0
     return {"count": totals.get("count", 0), "recent": totals.get("recent", 0), **listed, "more": more}

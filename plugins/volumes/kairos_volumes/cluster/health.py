@@ -18,6 +18,8 @@ from kairos_volumes.volume import Report, Volume
 FIRST_REPORT = 120.0
 """Seconds in which a node reports on a new volume."""
 
+UNSUPPORTED = "volume-unsupported"
+
 
 class Problem(NamedTuple):
     """`reason` continues the words "the volume NAME". If it `is_wrong`, the status of the cluster fails.
@@ -45,6 +47,12 @@ _NO_KEY = Problem(
     "has no backup, because the network has no operator key",
     Command("kairos operator create"),
     code="volume-needs-key",
+)
+
+_SLOW_LINE = "its data changes faster than the line to its holder can carry within p2p.volumes.interval"
+_FASTER = (
+    "raise p2p.volumes.interval, or the holder's p2p.volumes.offsite_speed_mb if the line is faster than that. Or keep "
+    f"caches and logs in a claim with the annotation {BACKUP}=no"
 )
 
 
@@ -134,10 +142,8 @@ def _of_setup(it: Facts) -> Problem | None:
     """Return why no backup of a volume is even attempted."""
     volume = it.volume
     if volume.unsupported:
-        namespace, _, name = volume.claim.partition("/")
-        hide = Command(f"kubectl -n {namespace} annotate pvc {name} {BACKUP}=no")
-        remedy = Remedy("use the tools of its storage; to hide this note: ", hide)
-        return Problem(False, f"has no backup, because {volume.unsupported}", remedy, code="volume-unsupported")
+        remedy = Remedy("use the tools of its storage; to hide this note: ", _exclude(volume))
+        return Problem(False, f"has no backup, because {volume.unsupported}", remedy, code=UNSUPPORTED)
     if not it.has_key:
         return _NO_KEY
     if not it.is_enabled:
@@ -149,6 +155,11 @@ def _of_setup(it: Facts) -> Problem | None:
 def _either(condition: str, command: Command, *otherwise: str) -> Remedy:
     """Return advice with two ways. The first command is quoted, because a period could be read as a part of it."""
     return Remedy(f"{condition}, run `", command, "`. Otherwise, ", *otherwise)
+
+
+def _exclude(volume: Volume) -> Command:
+    namespace, _, name = volume.claim.partition("/")
+    return Command(f"kubectl -n {namespace} annotate pvc {name} {BACKUP}=no")
 
 
 def _restore(volume: Volume) -> Command:
@@ -166,7 +177,8 @@ def _of_data(it: Facts) -> Problem | None:
     if report.break_reason:
         accept = Command(f"kairos volume backup {volume.claim} --accept")
         restore = Command(f"{_restore(volume)} {report.before_break}".strip())
-        remedy = _either("if the present data is right", accept, "to get the earlier data back: ", restore)
+        exclude = Remedy("if it needs no backups, run `", _exclude(volume), "`. ")
+        remedy = _either("if the present data is right", accept, exclude, "To get the earlier data back: ", restore)
         return Problem(
             True, f"has a break in its data: {report.break_reason}", remedy, code=finding_kinds.DATA_BREAK.code
         )
@@ -202,6 +214,9 @@ def _of_backups(it: Facts) -> Problem | None:
             remedy = Command("kairos upgrade agent ARCHIVE")
         elif report.error or (report.time and not it.copies):
             reason = report.error or "its holders have left the cluster"
+        elif report.is_line_slow:
+            reason = _SLOW_LINE
+            remedy = Remedy(_FASTER)
         elif it.report and it.unix_now > report.deadline:
             reason = f"{it.owner} is late, or has p2p.volumes.enable off"
             remedy = Command(f"kairos logs {it.owner}")
@@ -210,12 +225,23 @@ def _of_backups(it: Facts) -> Problem | None:
             if reason
             else None
         )
+    return _of_recent_backup(it, report)
+
+
+def _of_recent_backup(it: Facts, report: Report) -> Problem | None:
+    again = _back_up_again(it.volume)
     if report.error:
         reason = f"has a backup, but the last attempt had a problem: {report.error}"
         return Problem(False, reason, again, code=finding_kinds.BACKUP_FAILED.code)
+    if report.is_line_slow:
+        return Problem(False, f"has copies that fall behind: {_SLOW_LINE}", _FASTER, code=finding_kinds.LINE_SLOW.code)
     if report.live and it.volume.mode != "live":
         reason = f"has a backup that may be inconsistent, because {report.live}"
         return Problem(False, reason, again, code="volume-backup-inconsistent")
+    if report.follower and it.is_online:  # otherwise the holder makes the copy, and reports if that fails
+        reason = f"has one copy of its newest backup. The second one is on its way to {report.follower}"
+        remedy = Remedy("to see which backups have arrived: ", Command(f"kairos volume list {it.volume.claim}"))
+        return Problem(False, reason, remedy, code="volume-copy-pending")
     if it.copies == [it.volume.owner[-8:]] and it.volume.claim not in it.outside:
         remedy = Remedy("add a machine, or run: ", Command("kairos backup mirror DESTINATION"))
         return Problem(False, "has backups only on its own machine", remedy, code="volume-no-copy")
@@ -237,6 +263,14 @@ def summarize(facts: Sequence[Facts]) -> Mapping[str, Any] | None:
 def _row(claim: str, problem: Problem) -> list[Any]:
     details = {"code": problem.code, "commands": problem.commands}
     return [claim, problem.is_wrong, f"the volume {claim} {problem.reason}", str(problem.remedy), details]
+
+
+def unsupported_row(reason: str, count: int) -> list[Any]:
+    """Return one row for several volumes that Kairos cannot back up for the same reason."""
+    hide = f"use the tools of their storage. To hide this note, annotate their claims with {BACKUP}=no. See: "
+    remedy = Remedy(hide, Command("kairos volume list"))
+    details = {"code": UNSUPPORTED, "subject": reason, "commands": list(remedy.commands)}
+    return ["", False, f"each of {count} volumes has no backup, because {reason}", str(remedy), details]
 
 
 def fitting_problems(rows: Iterable[Sequence[Any]]) -> dict[str, list[Any]]:

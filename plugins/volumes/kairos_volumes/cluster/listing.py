@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from kairos_core import Drop, PeerId, ProtocolError
-from kairos_sdk.errors import OperationError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.peers.masters import ask_a_master
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import VOLUMES, of_master
@@ -36,7 +36,7 @@ async def ask_master(parts: SharedParts, **query: object) -> dict[str, Any]:
     responsible = of_master(host, VOLUMES)[0]
     masters = sorted(host.online_masters(), key=lambda peer: peer != responsible)
     if not masters:
-        raise OperationError("no master is online. See: kairos status")
+        raise OutageError("no master is online. See: kairos status")
     # No timeout: only the responsible master knows the progress of restores, so a faster one must not overtake it.
     return await ask_a_master(host, partial(_read_pages, parts, query), "list the volumes", masters=masters)
 

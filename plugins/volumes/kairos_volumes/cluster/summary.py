@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from kairos_core import JobHost, Member
 from kairos_volumes import orders
 from kairos_volumes.cluster.discovery import Inventory
-from kairos_volumes.cluster.health import Facts, facts_of, summarize
+from kairos_volumes.cluster.health import UNSUPPORTED, Facts, facts_of, summarize, unsupported_row
 from kairos_volumes.outside_claims import current_claims
 from kairos_volumes.reports import read_reports
 from kairos_volumes.topics import report_key
@@ -46,6 +46,8 @@ class Summary:
 
     def __init__(self, host: JobHost, inventory: Inventory) -> None:
         self.totals: Counter[str] = Counter()
+        self.merged = 0
+        """The problems that share a row in `worst_problems`, such as the volumes of one CSI driver."""
         self._host = host
         self._inventory = inventory
         self._known: dict[str, _Known] = {}
@@ -100,9 +102,18 @@ class Summary:
     def worst_problems(self) -> list[Any]:
         """Return the first rows of the entry `volume-health`, each followed by its details."""
         if self._worst is None:
-            rows = (row for rows in self._rows.values() for row in rows)
+            rows = self._merged_rows()
             self._worst = heapq.nsmallest(MAX_ROWS, rows, key=lambda row: (not row[1], row[0]))
         return self._worst
+
+    def _merged_rows(self) -> list[Any]:
+        rows = [row for rows in self._rows.values() for row in rows]
+        unsupported = (claim for claim, *_, details in rows if details["code"] == UNSUPPORTED)
+        reasons = {claim: self._known[claim].volume.unsupported for claim in unsupported}
+        shared = {reason: count for reason, count in Counter(reasons.values()).items() if count > 1}
+        self.merged = sum(shared.values())
+        single = [row for row in rows if reasons.get(row[0]) not in shared]
+        return single + [unsupported_row(reason, count) for reason, count in sorted(shared.items())]
 
     def _version(self, digest: int) -> str:
         return hashlib.sha256(f"{digest} {self._shared['is_enabled']}".encode()).hexdigest()[:12]

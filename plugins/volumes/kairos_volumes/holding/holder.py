@@ -3,6 +3,7 @@
 {"request": "room", "needed", "uid"}           {"bytes", "used"}: the room for this claim, and the bytes of all files
 {"request": "take", "file", "sources", "uid"}  fetch one file of a running backup from other holders, or the caller
 {"request": "hold", "record", "sources"}       {"missing"}: fetch the rest, and keep the backup. Repeat it until 0
+{"request": "received", "uid"}                 {"done", "total"}: bytes of the new files of a running backup
 {"request": "abandon", "uid"}                  delete the files of a backup that has failed
 
 "room" with a UID starts a backup. Version 0.3.0 sends no UID, so all its running backups count as one.
@@ -121,6 +122,11 @@ class Holder:
         holders = read_peers(request.get("sources", []))
         await self._room.fetch(self._upload(caller, _uid_in(request)), blob, [*holders, caller])
         return {}
+
+    async def on_received(self, caller: PeerId, request: Message) -> Message:
+        await self._admit(caller)
+        done, total = await self._room.progress(caller, _uid_in(request))
+        return {"done": done, "total": total}
 
     async def on_abandon(self, caller: PeerId, request: Message) -> Message:
         await self._admit(caller)

@@ -17,9 +17,10 @@ from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_volumes.backup.copies import too_large
 from kairos_volumes.holding.expiry import Expiry
-from kairos_volumes.holding.retention import DAY, Series
+from kairos_volumes.holding.retention import Series
 from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.record import Record, parse_files
+from kairos_volumes.settings import KEEP_UNFINISHED
 from kairos_volumes.shared_parts import SharedParts
 
 KEEP_FREE = 2_000_000_000
@@ -59,6 +60,8 @@ class Upload:
     series: Series | None
     is_copy: bool = False
     files: dict[str, Blob] = field(default_factory=dict)
+    expected: Collection[Blob] = ()
+    """All files of the backup, once its list has arrived."""
     size: int = 0
     touched: float = field(default_factory=lambda: time.monotonic())  # noqa: PLW0108 - tests replace the clock
     refusal: str = ""
@@ -96,7 +99,7 @@ class Room:
         return self._uploads[sender, name]
 
     def end(self, sender: PeerId, name: str) -> None:
-        """End a backup. Its unused files are deleted when another one needs the room, or after a day."""
+        """End a backup. Its unused files are deleted when another one needs the room, or after a week."""
         self._uploads.pop((sender, name), None)
 
     def forgive(self, sender: PeerId, name: str) -> None:
@@ -120,11 +123,11 @@ class Room:
         self._shelf.discard(files)
 
     def sweep(self) -> None:
-        """Delete the files that no backup has needed for a day."""
+        """Delete the files that no backup has needed for a week."""
         for upload in list(self._uploads.values()):
-            if time.monotonic() - upload.touched >= DAY:
+            if time.monotonic() - upload.touched >= KEEP_UNFINISHED:
                 self._release(upload)
-        self._store.sweep()
+        self._store.sweep(KEEP_UNFINISHED)
 
     async def available(self, upload: Upload, needed: int) -> int:
         """Return the bytes that a backup may add. If that is less than `needed`, first try to make room."""
@@ -147,10 +150,20 @@ class Room:
         with disk_errors(f"read from {self._store.directory}"):
             files = await asyncio.to_thread(lambda: parse_files(self._store.path(record.files).read_bytes()))
         blobs = {record.files, *files.values()}
+        upload.expected = blobs
         missing = set(await self.missing(blobs))
         upload.files |= {blob.digest: blob for blob in blobs - missing}  # making room must not delete them
         await self._require(upload, sum(blob.size for blob in missing))
         return blobs
+
+    async def progress(self, sender: PeerId, name: str) -> tuple[int, int]:
+        """Return how many bytes of a backup's new files have arrived, and the size of those that are known."""
+        if (upload := self._uploads.get((sender, name))) is None:
+            return 0, 0
+        new = {blob for blob in (*upload.files.values(), *upload.expected) if blob.digest not in self._shelf.uses}
+        missing = set(await self.missing(new))
+        partial = sum(map(self._store.received, missing.intersection(upload.files.values())))
+        return partial + sum(blob.size for blob in new - missing), sum(blob.size for blob in new)
 
     async def missing(self, blobs: Collection[Blob]) -> list[Blob]:
         """Return the files that are not here."""
@@ -160,9 +173,9 @@ class Room:
         """Fetch a file of a backup, and verify it."""
         upload.touched = time.monotonic()
         size = 0 if self._store.has(blob) else blob.size
-        await self._require(upload, size)
-        if blob.digest not in upload.files:
-            upload.size += size
+        await self._require(upload, max(0, size - self._store.received(blob)))
+        if blob.digest not in upload.files:  # a file from an interrupted attempt counts too
+            upload.size += size if blob.digest in self._shelf.uses else blob.size
         upload.files[blob.digest] = blob
         self._arriving.append(blob)
         try:

@@ -30,6 +30,8 @@ from kairos_sdk.offsite.ownership import claim_copy, network_of
 from kairos_sdk.offsite.store import Store, StoredFile
 from kairos_sdk.offsite_owner import copy_owner
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.transfers.meter import TransferMeter
+from kairos_sdk.transfers.watch import TransferState
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Backup, Document, format_time, read_backups
 from kairos_volumes.catalog.export_plan import wanted_ids
@@ -90,17 +92,19 @@ def network_time(parts: SharedParts) -> float:
     return time.time() + parts.host.clock_offset
 
 
-async def copy_volumes(
+async def copy_volumes(  # noqa: PLR0913 - its released parameters cannot move into a dataclass
     parts: SharedParts,
     settings: OffsiteSettings,
     store: Store,
     *,
     check: bool,
     report: Callable[[Coverage], None] = lambda _: None,
+    on_upload: Callable[[str, bool], None] = lambda *_: None,
 ) -> Outcome:
     """Bring the copy up to date. With `check`, first download one random file. Raises KairosError.
 
-    `report` learns what the copy has before each long upload.
+    `report` learns what the copy has before each long upload. `on_upload` gets its progress as text, and whether
+    a file has just been stored.
     """
     key = IndexKey.from_settings(settings)
     # First, so that it names no backup that is too new to be found.
@@ -115,6 +119,7 @@ async def copy_volumes(
         return Outcome()
     async with open_spool(parts) as spool:
         run = _Run(parts, store, spool, _Target(uid, name, key, search), report)
+        run.on_upload = on_upload
         await run.survey(check=check)
         await run.forget(keep_all=settings.keep_all)
         await run.add_newest(listing["volumes"])
@@ -147,6 +152,7 @@ class _Run:
     ) -> None:
         search = target.search
         self.outcome = Outcome(cluster_uid=target.cluster_uid)
+        self.on_upload: Callable[[str, bool], None] = lambda *_: None
         self._parts = parts
         self._store = store
         self._spool = spool
@@ -289,7 +295,7 @@ class _Run:
         self._unfinished_files.update(files)
         missing = [(name, blob) for name, blob in blobs.items() if not self._has(name, blob.size)]
         await self._save_before(sum(blob.size for _, blob in missing))
-        await self._spool.pass_on(missing, sources, self._put)
+        await self._put_all(record.claim, missing, sources)
         name = f"{repository_in(self._name, record)}/{record_of(record)}"
         if name not in self._files or not self._has(name, self._files[name].size):
             files[name] = await self._store.write(name, json.dumps(record.to_json()).encode())
@@ -307,8 +313,25 @@ class _Run:
             self._report(coverage_of(self._expected, self._readable(self._whole_groups)))
         self._unindexed_bytes += size
 
-    async def _put(self, name: str, blob: Blob, path: Path) -> None:
-        self._note(name, await self._store.put(name, path, sha256=blob.digest))
+    async def _put_all(self, claim: str, files: Sequence[tuple[str, Blob]], sources: Sequence[PeerId]) -> None:
+        total = sum(blob.size for _, blob in files)
+        done = 0
+        meter = TransferMeter()
+
+        def show(file: TransferState) -> None:
+            self.on_upload(f"{claim}: {meter.describe(done + file.done, total, is_waiting=file.is_waiting)}", False)
+
+        async def put(name: str, blob: Blob, path: Path) -> None:
+            nonlocal done
+            self._note(name, await self._store.put(name, path, sha256=blob.digest))
+            done += blob.size
+            self.on_upload(f"{claim}: {meter.describe(done, total)}", True)
+
+        self._store.on_progress = show
+        try:
+            await self._spool.pass_on(files, sources, put)
+        finally:
+            self._store.on_progress = lambda _: None
 
     def _blobs_of(self, record: Record, listed: bytes) -> dict[str, Blob]:
         """Return the files of a backup and its list, by their names in the store. Raises ProtocolError."""

@@ -4,6 +4,7 @@ Each machine with `p2p.offsite` has an entry with the fields that `kairos_sdk.of
 the result of its last run: {"time", "complete", "error", "undeleted", "unreadable", "invalid_index", "failed": [[claim,
 when it was last copied, reason], …], "damaged": [[claim, files], …], "more"}. Times are network time; 0 means never.
 It also adds "oldest" and "lacking" of a `Coverage`, which the plugin fleet reads for the age of the whole copy.
+During a long upload, "progress" describes it.
 """
 
 from __future__ import annotations
@@ -69,7 +70,9 @@ def offsite_summary(host: JobHost) -> str:
     """Say when a run has last found the copy complete, or return "" if no machine writes one."""
     if not (entries := candidates(host)):
         return ""
-    _, entry = last_run(entries, time.time() + host.clock_offset)
+    writer, entry = last_run(entries, time.time() + host.clock_offset)
+    if (progress := clean(entry.get("progress"), MAX_TEXT)) and host.is_online(writer):
+        return f"outside copy incomplete, uploading {progress}"
     if entry.get("failed") or entry.get("damaged") or entry.get("lacking"):
         return "outside copy incomplete"
     if entry["complete"]:

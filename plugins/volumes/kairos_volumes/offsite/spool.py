@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from kairos_core import KairosError, PeerId
+from kairos_sdk.blobs.downloads import Downloads
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import disk_errors
@@ -64,7 +66,7 @@ class Spool:
         for each in tuple(self._parts.stores):  # this machine may be a holder
             if await each.store.is_intact(blob):
                 return each.store.path(blob)
-        return await self._blobs.fetch(blob, sources)
+        return await Downloads(self._blobs).complete(blob, partial(self._blobs.fetch, blob, sources))
 
 
 @asynccontextmanager

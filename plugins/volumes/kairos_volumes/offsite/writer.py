@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from kairos_core import KairosError, PeerId
+from kairos_sdk.errors import is_outage
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.ownership import require_copy
 from kairos_sdk.offsite.store import Store
@@ -40,6 +41,12 @@ FIRST_RETRY = 30.0
 LAST_RETRY = 3600.0
 """The longest pause after a failure. Each attempt lists the whole copy, and providers charge for that."""
 
+RETRY_IN_OUTAGE = 120.0
+"""The longest pause while the destination is unreachable. Those attempts cost nothing."""
+
+PROGRESS_INTERVAL = 30.0
+"""Seconds between two reports on a long upload. Each goes to all members."""
+
 CHECK_INTERVAL = 86400.0
 """Seconds between two downloads of a random file."""
 
@@ -52,6 +59,8 @@ class Writer:
         self._host = parts.host
         self._settings = settings
         self._next_check = 0.0
+        self._next_progress = 0.0
+        self._retry = FIRST_RETRY
         self._setup = setup_id(settings)
         self._known_orders: Mapping[str, Any] = {}
         self._known_reports: Mapping[tuple[PeerId, str], Report] = {}
@@ -59,7 +68,6 @@ class Writer:
     async def run(self) -> None:
         if self._entry().get("setup") != self._setup:
             publish_entry(self._host, OFFSITE, {"setup": self._setup, "since": self._now()})
-        retry = FIRST_RETRY
         while True:
             await self._host.wait_until(self._is_writer)
             await asyncio.sleep(SETTLE)
@@ -70,28 +78,38 @@ class Writer:
             self._known_orders = self._orders()
             self._known_reports = self._reports()
             if await self.copy():
-                retry = FIRST_RETRY
+                self._retry = FIRST_RETRY
                 await self._rest(INTERVAL, recent)
             else:
                 self._move_to(back_position(self._queue(), self._parts.me))
-                await self._rest(retry, recent)
-                retry = min(2 * retry, LAST_RETRY)
+                await self._rest(self._retry, recent)
+                self._retry = min(2 * self._retry, LAST_RETRY)
 
     async def copy(self) -> bool:
         """Make one run, and publish its result. Return True if nothing is left to copy."""
         settings = self._settings
         check = time.monotonic() >= self._next_check
+        self._next_progress = time.monotonic() + PROGRESS_INTERVAL
         try:
             destination = Destination.from_settings(settings)
             async with Store(destination, limit_mbit=settings.limit_mbit, clock=self._clock) as store:
                 if self._entry().keys() & {"complete", "oldest"}:
                     await require_copy(store)
-                outcome = await copy_volumes(self._parts, settings, store, check=check, report=self._publish_coverage)
+                outcome = await copy_volumes(
+                    self._parts,
+                    settings,
+                    store,
+                    check=check,
+                    report=self._publish_coverage,
+                    on_upload=self._note_upload,
+                )
         except KairosError as error:
             text = str(error)[:MAX_TEXT]
             if text != self._entry().get("error"):
                 logger.warning("cannot copy the volumes out of the cluster: %s", text)
-            self._publish({**self._entry(), "error": text})
+            self._publish({**self._entry(), "error": text, "progress": ""})
+            if is_outage(error):
+                self._retry = min(self._retry, RETRY_IN_OUTAGE)
             return False
         if check and not outcome.unreadable:
             self._next_check = time.monotonic() + CHECK_INTERVAL
@@ -156,6 +174,15 @@ class Writer:
         entry = self._entry()
         queue = {"setup": self._setup, "since": entry.get("since", self._now()), "position": entry.get("position", 0)}
         publish_entry(self._host, OFFSITE, {**result, **queue, "time": self._now()})
+
+    def _note_upload(self, progress: str, has_stored_file: bool) -> None:
+        if time.monotonic() >= self._next_progress and progress != self._entry().get("progress"):
+            self._next_progress = time.monotonic() + PROGRESS_INTERVAL
+            self._publish({**self._entry(), "progress": progress[:MAX_TEXT]})
+        if has_stored_file:
+            self._retry = FIRST_RETRY
+            if self._entry().get("progress") and self._entry().get("error"):  # it would last as long as the upload
+                self._publish({**self._entry(), "error": ""})
 
     def _publish_coverage(self, coverage: Coverage) -> None:
         self._publish({**self._entry(), **coverage._asdict()})

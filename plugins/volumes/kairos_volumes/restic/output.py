@@ -45,6 +45,11 @@ def summary_of(log: Path, command: str, code: int) -> Mapping[str, Any]:
     return summary
 
 
+def is_unknown_flag(log: Path, flag: str) -> bool:
+    """Return True if restic has not started, because it is too old for a flag."""
+    return any(_text_of(message) == f"unknown flag: {flag}" for message in _messages(log))
+
+
 class Touched(NamedTuple):
     """A relative path that a restore writes or deletes. restic does not compare links, and calls each one new."""
 

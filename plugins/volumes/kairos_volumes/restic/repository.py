@@ -7,27 +7,36 @@ import hashlib
 import os
 import sys
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from kairos_core import PeerId
+from kairos_sdk.blobs.downloads import Downloads
 from kairos_sdk.blobs.store import Blob, spare_space
 from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory, private
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.host.trees import delete_tree
+from kairos_sdk.transfers.meter import TransferMeter
 from kairos_volumes.record import Record, parse_files
 from kairos_volumes.restic import sandbox
-from kairos_volumes.restic.output import Touched, summary_of, touched_paths
+from kairos_volumes.restic.output import Touched, is_unknown_flag, summary_of, touched_paths
 from kairos_volumes.restic.program import restic_program
 from kairos_volumes.restic.rest_server import serving
 from kairos_volumes.shared_parts import SharedParts
 
 KEPT_PACKS = 8
 """Fetched files that stay on the disk, because restic may read another part of them. Each has about 16 MB."""
+
+_TIMEOUT_FLAG = "--stuck-request-timeout"
+"""By default, restic repeats a request after five minutes, and the agent may wait much longer for a holder.
+
+restic 0.17.0 has only a feature flag for that. Source: restic's internal/backend/http_transport.go.
+"""
 
 _SCRATCH = ("spool", "tmp")
 
@@ -49,6 +58,12 @@ class Repository:
         self.sources: Sequence[PeerId] = ()
         self.on_saved: Callable[[str, Blob], Awaitable[None]] = _nothing
         self.before: Callable[[str, str], Awaitable[None]] = _nothing
+        self.max_outage = 0.0
+        """Seconds to wait for sources that are unreachable."""
+        self._has_timeout_flag = True
+        self._headers: dict[str, Callable[[], BinaryIO]] = {}
+        self._downloads = Downloads(spool)
+        self._meter = TransferMeter()
         self._parts = parts
         self._work = work
         self._program = program
@@ -62,7 +77,24 @@ class Repository:
 
     async def open(self, path: str) -> BinaryIO:
         """Open a verified file of the repository. Raises KairosError or OSError."""
+        if path in self._headers:
+            return await asyncio.to_thread(self._headers[path])
         return await self._open(self.files[path])
+
+    async def index(self, packs: Collection[str], open_header: Callable[[str, Blob], BinaryIO]) -> None:
+        """Add packs to restic's index, which needs only their headers. Raises KairosError or OSError."""
+        self._headers = {path: partial(open_header, path, self.files[path]) for path in packs}
+        try:
+            await self.restic(self._work / "tmp", "repair", "index")
+        finally:
+            self._headers = {}
+
+    def describe_progress(self) -> str:
+        """Say how much of the repository has been read. A restore may need less than all of it."""
+        running = self._downloads.state()
+        done = sum(blob.size for blob in self._verified) + running.done
+        total = sum(blob.size for blob in self.files.values())
+        return self._meter.describe(min(done, total), total, is_waiting=running.is_waiting)
 
     async def _open(self, blob: Blob) -> BinaryIO:
         with suppress(KeyError, FileNotFoundError):
@@ -71,7 +103,8 @@ class Repository:
             if await each.store.is_intact(blob):
                 self._verified[blob] = each.store.path(blob)
                 return self._verified[blob].open("rb")
-        self._verified[blob] = await self.spool.fetch(blob, self.sources)
+        fetch = partial(self.spool.fetch, blob, self.sources)
+        self._verified[blob] = await self._downloads.complete(blob, fetch, seconds=self.max_outage, has_source=True)
         file = self._verified[blob].open("rb")
         self._fetched.append(blob)
         if len(self._fetched) > KEPT_PACKS:
@@ -119,6 +152,14 @@ class Repository:
 
     async def _run(self, directory: Path, *arguments: str, nice: int) -> tuple[Path, int]:
         """Return the file with restic's output, and its exit code."""
+        if self._has_timeout_flag:
+            log, code = await self._execute(directory, *arguments, f"{_TIMEOUT_FLAG}=8760h", nice=nice)
+            if not (code and await asyncio.to_thread(is_unknown_flag, log, _TIMEOUT_FLAG)):
+                return log, code
+            self._has_timeout_flag = False
+        return await self._execute(directory, *arguments, nice=nice)
+
+    async def _execute(self, directory: Path, *arguments: str, nice: int) -> tuple[Path, int]:
         environment = {
             "RESTIC_REPOSITORY": "rest:http+unix:///state/socket:/",
             "RESTIC_PASSWORD": self.password,
@@ -126,6 +167,8 @@ class Repository:
             "TMPDIR": "/state/tmp",
             "TZ": "UTC",
         }
+        if not self._has_timeout_flag:
+            environment["RESTIC_FEATURES"] = "backend-error-redesign=false"
         places = map(str, (self._program, self._work, directory))
         command = (sys.executable, "-I", "-S", sandbox.__file__, *places, *arguments)
         log = self._work / "tmp/output"
@@ -145,12 +188,16 @@ class Repository:
 
 
 @asynccontextmanager
-async def open_repository(parts: SharedParts, work: Path) -> AsyncIterator[Repository]:
-    """Provide an empty repository. Only restic's cache stays in `work`. Raises KairosError, also for an OSError."""
+async def open_repository(parts: SharedParts, work: Path, *, keeps_spool: bool = False) -> AsyncIterator[Repository]:
+    """Provide an empty repository. Raises KairosError, also for an OSError.
+
+    Only restic's cache stays in `work`. If it `keeps_spool`, so do the last files that were fetched, complete or not.
+    """
 
     def clean_up() -> None:
-        for name in _SCRATCH:
-            delete_tree(work / name, ignore_errors=True)
+        delete_tree(work / "tmp", ignore_errors=True)
+        if not keeps_spool:
+            delete_tree(work / "spool", ignore_errors=True)
 
     program = await restic_program(parts)
     spool = parts.open_store(work / "spool")

@@ -28,11 +28,13 @@ from functools import partial
 from itertools import permutations
 
 from kairos_core import EngineError, KairosError, PeerId, TransportError
-from kairos_sdk.errors import OperationError
+from kairos_sdk.errors import OperationError, OutageError, is_outage
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.machines import read_machine
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
+from kairos_sdk.transfers.meter import WAITING
+from kairos_sdk.transfers.retry import MAX_OUTAGE
 from kairos_volumes import orders, places
 from kairos_volumes.claims import MACHINES, Object, path_of, successor_of, users_of, with_owner
 from kairos_volumes.older_agents import is_unknown_request
@@ -60,6 +62,7 @@ ROUNDS = 3
 """Attempts to keep the pods stopped while another program creates their PersistentVolume again."""
 
 _CANCELLED = "the operator has cancelled it"
+_CONTINUES = "When the connection is back, run the command again. It continues from the files that have arrived"
 
 
 class Refused(OperationError):
@@ -95,6 +98,7 @@ class Director:
         self._claims = ", ".join(each.claim for each in group)
         self._target = PeerId.parse(self._first.target)
         self._must_finish = False  # the target may have begun to replace a directory
+        self._has_stopped_pods = False
         self._swapped: dict[str, str] = {}  # by order, what the target has set aside
 
     @property
@@ -134,6 +138,7 @@ class Director:
             self.progress = ""
             return
         self._must_finish = any(each.is_swapping for each in switches)
+        self._has_stopped_pods = any(each.is_saved for each in switches)
         for each in filter(self._is_behind, switches):
             await each.correct()
         try:
@@ -156,10 +161,11 @@ class Director:
         if not self._must_finish and orders.is_cancelled(self._parts.host, self._first):
             error = Refused(_CANCELLED, orders.CANCELLED)  # the target may have been the first to notice
         logger.warning("the restore of %s has failed: %s", self._claims, error)
-        self.progress = "deleting the restored files"
+        self.progress = "giving up" if is_outage(error) else "deleting the restored files"
+        request = {"request": "abort", "keep": is_outage(error)}
         for each in switches:
             with suppress(KairosError):
-                await self._parts.ask(self._target, {"request": "abort", "order": each.order.id})
+                await self._parts.ask(self._target, {**request, "order": each.order.id})
         await self._wait_for_deleted_pods(api, [each for each in switches if each.is_saved])
         return [self._unchanged(each, error) for each in switches]
 
@@ -397,6 +403,7 @@ class Director:
         heard = time.monotonic()
         name = self._parts.name_of(peer)
         doing = self.progress
+        patience = PATIENCE
         while True:
             self._require_not_cancelled()
             try:
@@ -408,21 +415,32 @@ class Director:
                     raise Refused(clean(reply.get("message"), 400))
                 if reply.get("state") == "working":
                     heard = time.monotonic()
+                    patience = PATIENCE if self._has_stopped_pods else MAX_OUTAGE
                 why = clean(reply.get("message"), 400) or ("" if reply.get("state") == "working" else "it is not ready")
             except KairosError as error:
-                if isinstance(error, Refused) or not (self._must_finish or isinstance(error, TransportError)):
-                    raise OperationError(f"{name}: {error}") from None
+                self._require_repeatable(name, error)
                 why = str(error)
             if self._is_gone(peer) and not self._must_finish:
                 raise OperationError(f"{name} has left the cluster")
-            if time.monotonic() - heard > PATIENCE and not self._must_finish:
-                raise OperationError(f"{name} does not answer: {why}")
+            if time.monotonic() - heard > patience and not self._must_finish:
+                raise OutageError(f"{name} does not answer: {why.rstrip('.')}. {_CONTINUES}")
+            if not self._parts.host.is_online(peer):
+                why = WAITING
             self.progress = f"{doing} ({name}: {why})" if why else doing
             await asyncio.sleep(PAUSE)
+
+    def _require_repeatable(self, name: str, error: KairosError) -> None:
+        """Raise OperationError unless a machine should be asked again after this error."""
+        if not isinstance(error, Refused) and (self._must_finish or isinstance(error, TransportError)):
+            return
+        if is_outage(error):  # the machine has waited already
+            raise OutageError(f"{name}: {str(error).rstrip('.')}. {_CONTINUES}") from None
+        raise OperationError(f"{name}: {error}") from None
 
     async def _withdraw(self, api: KubernetesClient, switches: Sequence[Switch]) -> None:
         """Delete the PersistentVolumes and the pods, and wait until those have stopped."""
         self.progress = "stopping the pods"
+        self._has_stopped_pods = True
         deadline = time.monotonic() + STOP_TIME
         doomed: set[str] = set()
         is_first = True

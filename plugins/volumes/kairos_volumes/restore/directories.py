@@ -37,6 +37,11 @@ class Replacement:
         """Create the staging directory. New parents are private too, because everyone may write to many volumes."""
         make_directory(self.staging)
 
+    def take_over(self, earlier: Replacement) -> None:
+        """Start from the files of an earlier restore of this volume. restic checks their content."""
+        if not earlier.staging.is_symlink():
+            earlier.staging.rename(self.staging)
+
     def sync(self) -> None:
         """Make the restored files survive a power cut. Source: syncfs(2)."""
         handle = os.open(self.staging / "data", os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)  # a backup may be hostile

@@ -3,7 +3,7 @@
 {"request": "check", "order", …}                    {"found"}: the data here that the backup lacks
 {"request": "stage", "order", "record", "sources"}  restore the files beside the volume, while its pods may run
 {"request": "swap", "order"}                        put them in place, after the pods have stopped
-{"request": "abort", "order"}                       delete them
+{"request": "abort", "order", "keep"}               delete them, or keep them for the next order after an outage
 
 This machine saves the state of each order, and never carries one out twice. That matters after a restore of the
 cluster, when Kubernetes no longer knows that the volume has moved. Nor does it ever stage an older backup over a newer
@@ -16,7 +16,7 @@ import asyncio
 import json
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -30,16 +30,21 @@ from kairos_sdk.host.processes import uninterrupted
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import format_size
+from kairos_sdk.transfers.retry import MAX_OUTAGE
 from kairos_volumes import orders
 from kairos_volumes.orders import Restore
 from kairos_volumes.record import PASSWORD_CONTEXT, Record, read_peers
 from kairos_volumes.restic.repository import Repository, open_repository
 from kairos_volumes.restore.comparison import describe_files, has_files, newer_files
 from kairos_volumes.restore.directories import Replacement, provide_directory
+from kairos_volumes.settings import KEEP_UNFINISHED
 from kairos_volumes.shared_parts import SharedParts
-from kairos_volumes.steps import Steps, require_stopped
+from kairos_volumes.steps import OUTAGE_WHILE_STOPPED, Steps, require_stopped
 
 SELINUX = Path("/sys/fs/selinux/enforce")
+
+SWEEP_INTERVAL = 86400.0
+"""Seconds between two searches for the files of restores that were never finished."""
 
 # The states of a restore on its target. They are saved on disk.
 STAGING = "staging"
@@ -53,6 +58,11 @@ _KEPT = {"state": "done", "is_kept": True}
 _GONE = {"state": "refused", "message": "the restored files are gone. Run the command again"}
 
 
+def has_staged_files(saved: Mapping[str, Any]) -> bool:
+    """Return True if the saved state of a restore may have files that are not in use."""
+    return saved.get("state") in (STAGING, STAGED) or (saved.get("state") == FAILED and "path" in saved)
+
+
 class Target:
     """Restores volumes on this machine."""
 
@@ -60,21 +70,59 @@ class Target:
         self._parts = parts
         self._directory = parts.directory / "target"
         self._steps = Steps()
+        self._aborting: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._reading: dict[str, Repository] = {}
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # two masters may ask for steps
 
     async def run(self) -> None:
         """Delete the files of restores that a later order has replaced, or that the operator has cancelled."""
         seen: set[str] = set()
         seen_cancelled: set[str] = set()
-        async with self._steps:
+        async with self._steps, asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._sweep())
             async for _ in self._parts.host.changes():
                 if (current := set(orders.restores(self._parts.host))) != seen:
                     seen = current
-                    for name in {file.stem for file in self._directory.glob("*.json")} - current:
-                        await self._abort(name)
+                    await self._abort_replaced()
                 if (cancelled := orders.cancellations(self._parts.host)) != seen_cancelled:
                     seen_cancelled = cancelled
                     await self._abort_cancelled()
+
+    async def _sweep(self) -> None:
+        while True:
+            await self.expire()
+            await asyncio.sleep(SWEEP_INTERVAL)
+
+    async def expire(self) -> None:
+        """Delete the files that no order has continued for KEEP_UNFINISHED. A master's "abort" may never arrive."""
+        current = orders.restores(self._parts.host)
+        for file in list(self._directory.glob("*.json")):
+            group = current[file.stem].group if file.stem in current else ()
+            is_needed = any(
+                name in self._reading or self._saved(name).get("state") in (SWAPPING, DONE)
+                for name in (file.stem, *group)
+            )
+            if not is_needed and time.time() - file.stat().st_mtime >= KEEP_UNFINISHED:
+                await self._abort(file.stem)
+
+    def _former_orders(self) -> set[str]:
+        return {file.stem for file in self._directory.glob("*.json")} - set(orders.restores(self._parts.host))
+
+    async def _abort_replaced(self) -> None:
+        current = orders.restores(self._parts.host).values()
+        paths = {each.path for each in current if each.target == str(self._parts.me)}
+        for name in self._former_orders():
+            await self._abort(name, keeps_files=self._saved(name).get("path") in paths)
+
+    async def _take_over_files(self, order: Restore) -> None:
+        """Continue from the files of an earlier order for the same directory."""
+        for name in self._former_orders() - {order.id}:
+            if has_staged_files(saved := self._saved(name)) and saved["path"] == order.path:
+                await self._abort(name, keeps_files=True)
+                with suppress(OSError):
+                    Replacement(order.path, order.id).take_over(Replacement(order.path, name))
+                    (self._directory / name).rename(self._directory / order.id)
+                await self._abort(name)
 
     async def _abort_cancelled(self) -> None:
         """Do not rely on the master, which may not reach this machine. Only it knows if complete files are needed."""
@@ -110,9 +158,11 @@ class Target:
         if record != ordered and not is_last:
             raise OperationError("the operator has not ordered this backup")
         sources = read_peers(request.get("sources"))
-        return await self._steps.poll(
-            f"{order.id} {record.id} {record.time}", lambda: self._stage(order, record, sources)
-        )
+        step = f"{order.id} {record.id} {record.time}"
+        reply = await self._steps.poll(step, lambda: self._stage(order, record, sources))
+        if reply["state"] == "working" and (repository := self._reading.get(order.id)):
+            return {**reply, "message": repository.describe_progress()}
+        return reply
 
     async def on_swap(self, caller: PeerId, request: Message) -> Message:
         if (order := self._order(caller, request)) is None:
@@ -121,7 +171,7 @@ class Target:
 
     async def on_abort(self, caller: PeerId, request: Message) -> Message:
         if order := self._order(caller, request):
-            await self._abort(order.id)
+            await self._abort(order.id, keeps_files=request.get("keep") is True)
         return {"state": "done"}
 
     def _order(self, caller: PeerId, request: Message, *, is_for_target: bool = True) -> Restore | None:
@@ -183,15 +233,22 @@ class Target:
 
     @asynccontextmanager
     async def _opened(self, order: Restore, record: Record, sources: list[PeerId]) -> AsyncIterator[Repository]:
-        async with open_repository(self._parts, self._directory / order.id) as repository:
+        await self._take_over_files(order)
+        async with open_repository(self._parts, self._directory / order.id, keeps_spool=True) as repository:
             try:
                 password = unseal(self._parts.host.identity, bytes.fromhex(order.password), PASSWORD_CONTEXT)
             except ProtocolError:
                 raise OperationError("this machine cannot decrypt the password in the order") from None
             repository.password = password.decode()
             repository.sources = sources
-            await repository.load(record)
-            yield repository
+            are_pods_stopped = record.order == order.id or self._saved(order.id).get("state") == STAGED
+            repository.max_outage = OUTAGE_WHILE_STOPPED if are_pods_stopped else MAX_OUTAGE
+            self._reading[order.id] = repository
+            try:
+                await repository.load(record)
+                yield repository
+            finally:
+                del self._reading[order.id]
 
     async def _restore_files(self, order: Restore, record: Record, sources: list[PeerId]) -> None:
         async with self._opened(order, record, sources) as repository:
@@ -242,13 +299,18 @@ class Target:
         await asyncio.to_thread(delete_tree, self._directory / order.id, ignore_errors=True)
         return {"state": "done", "replaced": str(place.replaced) if place.replaced.exists() else ""}
 
-    async def _abort(self, order: str) -> None:
-        if self._saved(order).get("state") in (STAGING, STAGED):
-            await self._steps.cancel(order)
-        if (saved := self._saved(order)).get("state") in (STAGING, STAGED):
-            await asyncio.to_thread(lambda: Replacement(saved["path"], order).discard())
-            await asyncio.to_thread(delete_tree, self._directory / order, ignore_errors=True)
-            await self._save(order, state=FAILED)
+    async def _abort(self, order: str, *, keeps_files: bool = False) -> None:
+        async with self._aborting[order]:
+            if self._saved(order).get("state") in (STAGING, STAGED):
+                await self._steps.cancel(order)
+            if not has_staged_files(saved := self._saved(order)):
+                return
+            if not keeps_files:
+                await asyncio.to_thread(lambda: Replacement(saved["path"], order).discard())
+                await asyncio.to_thread(delete_tree, self._directory / order, ignore_errors=True)
+                await self._save(order, state=FAILED)
+            elif saved["state"] != FAILED:
+                await self._save(order, state=FAILED, path=saved["path"])
 
     def _saved(self, order: str) -> Any:
         with suppress(OSError, ValueError):
