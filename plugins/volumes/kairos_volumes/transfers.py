@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
-from kairos_core import KairosError, PeerId, ProtocolError, safe_name
+from kairos_core import KairosError, Member, PeerId, ProtocolError, safe_name
 from kairos_volumes.holding.listing import pages
 from kairos_volumes.record import Record
 from kairos_volumes.settings import NAME
@@ -14,6 +14,10 @@ from kairos_volumes.shared_parts import SharedParts
 
 PATIENCE = 8.0
 """Seconds for the whole list. A command must not wait long for a machine that is slow, or has just died."""
+
+FAR_PATIENCE = 25.0
+"""The same for a machine at another site. A busy line delays each of several round trips by seconds.
+It is below the API client's timeout."""
 
 AT_ONCE = 64
 """Machines that are asked at the same time. Each open stream needs 0.6 MB of buffers."""
@@ -40,9 +44,7 @@ class Transfers:
         members = {each.peer: each for each in host.members() if each.cluster == host.me.cluster}
         online = {peer for peer in members if host.is_online(peer)}
         search = _Search(self._parts, claim)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE):
-                await asyncio.gather(*(search.ask(peer) for peer in members if peer in online))
+        await asyncio.gather(*(search.ask(member) for peer, member in members.items() if peer in online))
         names = {peer: safe_name(each.name, peer) for peer, each in members.items() if each.role}
         return {
             "backups": [
@@ -65,13 +67,15 @@ class _Search:
         self._claim = claim
         self._slots = asyncio.Semaphore(AT_ONCE)
 
-    async def ask(self, peer: PeerId) -> None:
-        with suppress(KairosError):  # the machine is too old, or has just gone offline
-            async with self._slots:
-                async for reply in pages(self._parts, peer, self._claim):
+    async def ask(self, member: Member) -> None:
+        me = self._parts.host.me
+        is_far = bool(member.location) and not me.is_near(member)
+        with suppress(KairosError, TimeoutError):  # the machine is too old or too slow, or has just gone offline
+            async with asyncio.timeout(FAR_PATIENCE if is_far else PATIENCE), self._slots:
+                async for reply in pages(self._parts, member.peer, self._claim):
                     for value in reply["records"]:
-                        self._add(peer, value)
-            self.complete.add(peer)
+                        self._add(member.peer, value)
+            self.complete.add(member.peer)
 
     def _add(self, peer: PeerId, value: object) -> None:
         with suppress(ProtocolError):  # one bad record must not hide the others

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import json
 import os
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -264,6 +265,14 @@ async def test_the_list_of_one_claim_reads_no_record_of_another(node, holder, mo
     assert len(read) == 1
 
 
+async def test_a_search_waits_longer_for_a_holder_at_another_site(node, holder, monkeypatch):
+    await node.back_up([holder])
+    monkeypatch.setattr(transfers, "PATIENCE", 0)
+    assert not await node.parts.transfers.backups("default/db")
+    holder.me = replace(holder.me, site="office")
+    assert await node.parts.transfers.backups("default/db")
+
+
 async def test_a_search_returns_what_it_has_found_and_names_who_is_missing(site, node, holder, monkeypatch):
     slow = site.add()
     endless = site.add()
@@ -294,7 +303,7 @@ async def test_a_search_returns_what_it_has_found_and_names_who_is_missing(site,
     site.machines[slow.peer] = site.machines.pop(slow.peer)  # it is asked last
     search = asyncio.create_task(node.parts.transfers.search("default/db"))
     await has_asked_again.wait()
-    deadlines[0].reschedule(0)
+    deadlines[-1].reschedule(0)
     found = await search
     assert [list(each["holders"].values()) for each in found["backups"]] == [[holder.me.name], [slow.me.name]]
     assert (found["silent"], found["offline"]) == ([slow.me.name, endless.me.name], [offline.me.name])

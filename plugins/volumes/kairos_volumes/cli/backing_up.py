@@ -68,7 +68,7 @@ def take_backups(
             names.append(report["order"].partition("-")[0])  # 0.3.0 reports the whole signed value
             found = _taken_for(client, volume, names[-1:])
         if found is None:
-            failures.append(f"cannot back up {claim}: {report['error'] or _NOT_LISTED}")
+            failures.append(f"cannot back up {claim}: {report['error'] or _why_not_listed(client)}")
             continue
         if move and report.get("follower") and not _is_near_target(client, found, move):
             report = _wait_for_second_copy(client, claim, wait, move)
@@ -82,7 +82,10 @@ def take_backups(
     return taken
 
 
-_NOT_LISTED = "no holder lists the backup. Check that the clocks of this machine and the node agree"
+def _why_not_listed(client: VolumeClient) -> str:
+    if client.silent:
+        return f"{', '.join(client.silent)} may have the backup, but did not answer in time"
+    return "no holder lists the backup. Check that the clocks of this machine and the node agree"
 
 
 def _report_on(client: VolumeClient, claim: str) -> Document:
