@@ -13,7 +13,7 @@ from kairos_testing.fleets import KEY_FILE
 from kairos_testing.images import oci_archive
 from kairos_testing.small_s3 import BUCKET
 from kairos_testing.virtual import run
-from kairos_testing.volumes import fake_kubectl
+from kairos_testing.volumes import add_fake_volume, fake_kubectl
 from kairos_testing.webhook import Webhook
 from tests.offsite.mirrored import ACCESS_KEY, FETCH, Mirrored
 
@@ -164,13 +164,15 @@ def test_a_drill_disturbs_nothing_becomes_the_real_cluster_and_is_rebuilt_in_tur
 
 async def go_back_in_time(lab):
     old = await shop(lab)
+    for name in ("music", "photos"):
+        await add_fake_volume(old.nodes[0].machine, name, "", "", local=None, nodeAffinity=None, csi={"driver": "nas"})
     clean = await write_and_copy(old, "good")
     await old.kairos("image", "remove", "shop:1")
     await write_and_copy(old, "ENCRYPTED")
     await burn(old)
     start = len(old.s3.changes())
     new = await successor(old, "new")
-    await restore(new, "--drill")
+    assert "Not restored: the data of default/music, default/photos." in await restore(new, "--drill")
     assert (data(new).read_text(), await held_images(new)) == ("ENCRYPTED", [])
     said = await restore(new, "--backup", clean)
     assert (data(new).read_text(), await held_images(new)) == ("good", ["shop:1"]), said

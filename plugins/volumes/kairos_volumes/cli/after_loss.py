@@ -42,11 +42,22 @@ def restore_lost_volumes(recovery: Recovery) -> None:
         chosen = OutsideSource(client, copy, name=recovery.copy, before=recovery.time)
         for claim in sorted(copy.claims_of(recovery.copy) - {each["claim"] for each in volumes}):
             say(f"The cluster has no claim {claim}. For its backup: {_command(claim, chosen)} --into NEW_CLAIM")
+        _name_unsupported_volumes(volumes)
         if recovery.time is not None and recovery.rebuild is None:
             _name_later_volumes(volumes, chosen)
         if recovery.rebuild:  # only the listing of one claim says where its data has come from
             volumes = [it for each in volumes for it in client.listing(each["claim"], is_fresh=False)["volumes"]]
         _restore_all(client, volumes, recovery, copy)
+
+
+def _name_unsupported_volumes(volumes: Sequence[Document]) -> None:
+    """Name the claims that have come back without their data, in one line for each reason."""
+    claims: dict[str, list[str]] = {}
+    for volume in volumes:
+        if volume["unsupported"]:
+            claims.setdefault(volume["unsupported"], []).append(volume["claim"])
+    for reason, names in sorted(claims.items()):
+        say(f"Not restored: the data of {', '.join(sorted(names))}. Kairos does not back up a volume if {reason}.")
 
 
 def _name_later_volumes(volumes: Sequence[Document], source: Source) -> None:
