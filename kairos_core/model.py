@@ -262,11 +262,15 @@ class Inbound:
 
     Ports are written as firewalls do ("6443/tcp", "2379-2380/tcp"), networks as prefixes ("10.42.0.0/16").
     `api` are the ports that clients and joining nodes use at an elastic IP.
+    `has_custom_cni` means that the user installs the pod network, so that `ports` lacks those of its tunnels.
+    `bindings` are the settings that choose an address or an interface for traffic between nodes, each with its value.
     """
 
     ports: tuple[str, ...] = ()
     networks: tuple[str, ...] = ()
     api: tuple[str, ...] = (f"{API_PORT}/tcp",)
+    has_custom_cni: bool = field(default=False, kw_only=True)
+    bindings: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -436,7 +440,8 @@ class EngineStatus:
 
     `worker_token` is the join token of workers where they have one of their own; it grants less than `join_token`.
     `pods` is None while the engine does not know them: the last reported ones stay in effect. An empty `PodNetworks`
-    withdraws them.
+    withdraws them. `lacks_pod_network` qualifies the state `ready`: Kubernetes runs, but the Node is not Ready until
+    the pod network that the user installs runs here.
     """
 
     state: EngineState
@@ -447,6 +452,7 @@ class EngineStatus:
     nodes: tuple[str, ...] = ()
     port: int = API_PORT  # of the API server, as in `kubeconfig`; kubectl and `Join.server` use it
     pods: PodNetworks | None = None
+    lacks_pod_network: bool = field(default=False, kw_only=True)
 
 
 class Reachability(StrEnum):

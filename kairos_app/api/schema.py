@@ -48,6 +48,7 @@ class MachineShape:
     state: str
     silent_since: float | None
     has_voted: bool
+    lacks_pod_network: bool = field(default=False, kw_only=True)
     reach: dict[str, list[str]]
     details: dict[str, str | int] = field(default_factory=dict, kw_only=True)
 

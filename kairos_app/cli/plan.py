@@ -12,6 +12,7 @@ from kairos_app.cli.options import PLACES, json_option
 from kairos_app.cli.output import print_json
 from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.doctor.plugin_settings import as_the_agent
+from kairos_app.health.summary import as_warning
 from kairos_app.install.network_files import with_applied
 from kairos_core.agent.plan_preview import possible_roles, preview_roles
 from kairos_core.config import Config
@@ -22,6 +23,7 @@ from kairos_core.registry.builtin_names import wants_firewall
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_sdk.firewall.port_filter import port_filter_of
+from kairos_sdk.firewall.rules import examine_bindings
 
 _HEADS = {StepKind.ARGUMENT: "arguments", StepKind.VARIABLE: "environment", StepKind.FILE: "files"}
 
@@ -46,8 +48,10 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     if as_json:
         print_json([_document(*each) | {"firewall": firewall} for each in previews])
         return
-    conflicts = (f"{each.message}. To fix it: {each.remedy}" for each in examine_host_networks(config, plugins))
-    for warning in (*config.warnings, *plugins.warnings, *conflicts):
+    conflicts = list(examine_host_networks(config, plugins))
+    if firewall:
+        conflicts += examine_bindings(ports)
+    for warning in (*config.warnings, *plugins.warnings, *map(as_warning, conflicts)):
         click.echo(f"Warning: {warning}", err=True)
     if not previews:
         click.echo("This machine joins the network but does not run Kubernetes.")

@@ -62,6 +62,7 @@ class MachineStatus:
     has_voted: bool = False
     reach: Connectivity = field(default_factory=Connectivity)
     details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)  # `Job.machine_details`
+    lacks_pod_network: bool = field(default=False, kw_only=True)  # see `EngineStatus`
 
     def names(self, *, preference: int = 0) -> MachineNames:
         """Describe the machine for `find_machine`."""

@@ -61,6 +61,7 @@ class MachineTable:
             underlay=str(member.address) if member and member.address else None,
             alive=peer in view.alive,
             engine=report.engine,
+            lacks_pod_network=report.lacks_pod_network,
             message=self._names.insert(report.message),
             os=node.os,
             arch=node.arch,

@@ -14,6 +14,7 @@ from typing import Any
 from kairos_app.doctor.file_permissions import Document, public_documents, secrecy
 from kairos_app.doctor.forwarding import examine_forwarding
 from kairos_app.doctor.kairos_image import examine_image
+from kairos_app.doctor.native_routing import examine_native_routing
 from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.doctor.plugin_settings import PluginProblems, as_the_agent, plugin_problems
 from kairos_app.doctor.reserved_ports import configured_ports, examine_reserved
@@ -25,7 +26,7 @@ from kairos_core.agent.state_directory import DEFAULT_STATE
 from kairos_core.config import Config
 from kairos_core.errors import ConfigError, KairosError, PluginError
 from kairos_core.host.lan_addresses import LanAddress, attachment_of, is_linked, lan_addresses
-from kairos_core.host.netlink import interface_addresses
+from kairos_core.host.netlink import all_routes, interface_addresses
 from kairos_core.interfaces import Engine
 from kairos_core.model import Command, EngineState, Finding, NodePlan, Preview, Remedy, Role, Severity
 from kairos_core.registry.builtin_names import (
@@ -195,13 +196,16 @@ def examine_guests(machine: MachineFacts, config: Config, port: int) -> Iterator
 def examine_kubernetes_ports(
     machine: MachineFacts, config: Config, plugins: PluginRegistry, previews: Sequence[tuple[NodePlan, Preview]]
 ) -> Iterator[Finding]:
-    """Yield a finding that says whether Kubernetes' ports are reachable only through the VPN."""
+    """Yield findings on whether Kubernetes' ports are reachable only through the VPN, and pods at all."""
     if previews:
         ports = port_filter_of(config, plugins, previews)
         if wants_firewall(config) and ports.is_effective:
             yield examine_closed(ports, machine.ruleset, has_nft=machine.has_nft)
         else:
             yield from examine_open(ports, machine.ruleset, machine.lan)
+        if ports.interface and ports.inbound.has_custom_cni:
+            filtered = ports.uplinks(machine.lan, None) if wants_firewall(config) else ()
+            yield from examine_native_routing(ports, all_routes(), filtered)
 
 
 def examine_reserved_ports(
@@ -320,6 +324,9 @@ async def _health(engine: Engine) -> Finding | None:
     service = await engine.service()
     if service is None or status.state is EngineState.ABSENT:
         return None
+    if status.lacks_pod_network:
+        advice = "install your CNI plugin, or check its pods"
+        return Finding("Kubernetes", Severity.WRONG, "this node has no pod network", advice, code="pod-network-missing")
     if status.state is EngineState.READY:
         return Finding("Kubernetes", Severity.OK, status.message)
     start = Command("kairos engine start")

@@ -35,6 +35,7 @@ _FIRST_MASTER_OFFLINE = FindingKind("first-master-offline", cause=Cause.OFFLINE_
 _MASTERS_OFFLINE = FindingKind("masters-offline", cause=Cause.OFFLINE_MASTER)
 _KUBERNETES_FAILED = FindingKind("kubernetes-failed", cause=Cause.ANY_PROBLEM)
 _MORE_KUBERNETES_FAILED = FindingKind("more-kubernetes-failed", cause=Cause.ANY_PROBLEM)
+_NO_POD_NETWORK = FindingKind("pod-network-missing", delay=600, cause=Cause.ANY_PROBLEM)
 _OLD_CONTROL_PLANE = FindingKind("old-control-plane", is_per_machine=True)
 CLOCK_SKEW = FindingKind("clock-skew", cause=Cause.NONE, is_per_machine=True)
 _PLUGINS_BROKEN = FindingKind("plugins-broken", is_per_machine=True)
@@ -314,6 +315,19 @@ def _engines(it: ClusterFacts) -> Iterator[Finding]:
         yield Finding("other nodes", Severity.WRONG, message, Command("kairos status"), kind=_MORE_KUBERNETES_FAILED)
 
 
+def _pod_network(it: ClusterFacts) -> Finding | None:
+    """Check that the pod network that the user installs runs on all live nodes."""
+    reports = {peer: each for peer, each in it.view.reports.items() if peer in it.view.alive}
+    ready = {peer for peer, each in reports.items() if each.engine == EngineState.READY} & it.situation.nodes
+    lacking = {peer for peer in ready if reports[peer].lacks_pod_network}
+    if not lacking:
+        return None
+    message = f"there is no pod network on {it.situation.names_of(lacking)}, so pods cannot start there"
+    advice = "install your CNI plugin, or check its pods" if lacking == ready else "check the pods of your CNI plugin"
+    remedy = Remedy(f"{advice}: ", Command("kubectl get pods -A -o wide"))
+    return Finding("pod network", Severity.WRONG, message, remedy, kind=_NO_POD_NETWORK)
+
+
 def _held(it: ClusterFacts) -> Finding | None:
     """Check whether this machine's disk holds the control plane of an abandoned cluster."""
     served = it.actions.local.durable.served
@@ -402,6 +416,7 @@ CHECKS: tuple[Callable[[ClusterFacts], Finding | Iterable[Finding] | None], ...]
     _engines,
     _held,
     _engine,
+    _pod_network,
     _forced,
     _clock,
     _plugins,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import chain
 
@@ -107,11 +107,23 @@ def closed_ports_of(
             _union(each.ports for each in inbounds),
             _union(each.networks for each in inbounds),
             _union(each.api for each in inbounds),
+            has_custom_cni=any(each.has_custom_cni for each in inbounds),
+            bindings=tuple(dict.fromkeys(chain.from_iterable(_bindings_of_user(*each) for each in listed))),
         ),
         endpoints=_union((elastic_ips(config), filter(None, (plan.attachment.endpoint for plan, _ in listed)))),
         vpn_networks=(str(vpn.pool),) if vpn else (),
         offered_networks=tuple(str(route) for route in vpn.routes if route.prefixlen) if vpn else (),
     )
+
+
+def _bindings_of_user(plan: NodePlan, preview: Preview) -> Iterator[tuple[str, str]]:
+    """Yield the bindings that differ from the plan. Of two addresses, nodes connect to the first."""
+    place = plan.attachment
+    for setting, values in preview.inbound.bindings:
+        first = values.partition(",")[0]
+        is_placeholder = first.startswith("<")
+        if first and not is_placeholder and first not in (place.node_ip, place.interface, place.endpoint):
+            yield setting, first
 
 
 def _union(groups: Iterable[Iterable[str]]) -> tuple[str, ...]:

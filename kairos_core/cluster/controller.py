@@ -388,7 +388,7 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
     """Publish this master's API server, and share the encrypted join tokens with the nodes.
 
     The first master does so before it is ready, so that workers start in parallel: they wait for the server themselves.
-    Once the server is ready, masters and bridges also get the kubeconfig.
+    Once the server answers, masters and bridges also get the kubeconfig, with which a Node can be repaired.
     """
     local = base.local
     is_ready = local.engine.state is EngineState.READY
@@ -404,7 +404,7 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
         value["node_ip"] = local.attachment.node_ip
     server = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", value)
     share = dict(tokens_to_share(view, decision, local))
-    if is_ready:
+    if is_ready or local.engine.nodes:  # only an API server that answers lists them
         share[KUBECONFIG] = tuple(sorted((roles.masters(view, decision) | operators(view)) & set(view.nodes)))
     return replace(base, publish=(*base.publish, server), share=share)
 

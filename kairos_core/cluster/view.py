@@ -80,6 +80,7 @@ class Report:
     message: str = ""
     address: str = ""
     needed: int = field(default=0, kw_only=True)  # the number of nodes that it waits for before the election, or 0
+    lacks_pod_network: bool = field(default=False, kw_only=True)  # see `EngineStatus`
 
 
 def shortened(message: str) -> str:

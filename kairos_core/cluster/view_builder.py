@@ -376,7 +376,8 @@ def _read_report(entry: Entry, _: str) -> Row | None:
     texts = {name: str(entry.content.get(name, ""))[:MAX_SENTENCE] for name in names}
     needed = entry.content.get("needed")
     is_valid = type(needed) is int and 0 < needed <= MAX_NEEDED
-    return entry.author, Report(**texts, needed=needed if is_valid else 0)
+    lacks_pod_network = entry.content.get("lacks_pod_network") is True
+    return entry.author, Report(**texts, needed=needed if is_valid else 0, lacks_pod_network=lacks_pod_network)
 
 
 def _read_prepare(entry: Entry, election: str) -> Row | None:

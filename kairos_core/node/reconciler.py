@@ -369,6 +369,8 @@ class Reconciler:
         }
         if actions.needed:
             content["needed"] = actions.needed
+        if actions.local.engine.lacks_pod_network:
+            content["lacks_pod_network"] = True
         before = self.report
         self.report = Report(**content, message=message)
         if (before.phase, shortened(before.message)) != (phase, shortened(message)):

@@ -52,6 +52,7 @@ STATE_FILES = (
     "dht-nodes",
     "dht-nodes.new",
     "firewall",
+    "firewall-open-ports",
     "fleet/",
     f"images/{_DIGEST}",
     f"images/{_DIGEST}.part",

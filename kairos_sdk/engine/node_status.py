@@ -23,6 +23,7 @@ from kairos_core.kubernetes.api_requests import silence
 from kairos_core.kubernetes.connections import current_pool
 from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
 from kairos_sdk.engine.health import ask_server
+from kairos_sdk.engine.node_conditions import lacks_only_pod_network
 from kairos_sdk.engine.services import ServiceCheck
 
 __all__ = ["NodeHealth", "OwnNode"]
@@ -71,6 +72,7 @@ class NodeHealth:
     `pod_networks` are the prefixes that Kubernetes has assigned to its pods (`spec.podCIDRs`), as last seen.
     `has_stale_proxy` means that `trouble` is about kube-proxy and ends with the fix, so do not append log lines to it.
     `is_unready` means that an API server has answered with a Node that is not Ready.
+    `lacks_pod_network` means that the Node waits only for the user's own pod network, which is no `trouble`.
     """
 
     trouble: str = ""
@@ -78,6 +80,7 @@ class NodeHealth:
     pod_networks: tuple[str, ...] = field(default=(), kw_only=True)
     has_stale_proxy: bool = field(default=False, kw_only=True)
     is_unready: bool = field(default=False, kw_only=True, compare=False)
+    lacks_pod_network: bool = field(default=False, kw_only=True)
 
 
 class OwnNode:
@@ -108,12 +111,15 @@ class OwnNode:
         self._unix_exited = time.time()
         self._report_deadline: float | None = None
 
-    async def health(self, kubeconfig: Path) -> NodeHealth:
-        """Return the health of the node; `kubeconfig` is the file of its kubelet."""
+    async def health(self, kubeconfig: Path, *, has_custom_cni: bool = False) -> NodeHealth:
+        """Return the health of the node; `kubeconfig` is the file of its kubelet.
+
+        With `has_custom_cni`, the user installs the pod network, and needs a working cluster to do so.
+        """
         self._kubeconfig = kubeconfig
         if self._clock() >= self._until or (self._watched and _watched_node(*self._watched) is None):
             began = self._clock()
-            self._health = await self._ask(kubeconfig)
+            self._health = await self._ask(kubeconfig, has_custom_cni)
             pause = max(POLL_INTERVAL if self._health.trouble else TRUSTED, BACKOFF * (self._clock() - began))
             self._until = self._clock() + min(pause, MAX_POLL_INTERVAL)
             if not self._health.trouble:  # a report that is due must not wait for the pause
@@ -140,7 +146,7 @@ class OwnNode:
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise EngineError(f"cannot read this machine's Node from Kubernetes: {error!r}") from None
 
-    async def _ask(self, kubeconfig: Path) -> NodeHealth:
+    async def _ask(self, kubeconfig: Path, has_custom_cni: bool) -> NodeHealth:
         missing_since = self._missing_since
         self._missing_since = None
         is_watchable = self._is_watchable
@@ -156,23 +162,25 @@ class OwnNode:
             if isinstance(error, TimeoutError):  # the server may have been paused while the watch was trusted
                 self._ready_at = min(self._ready_at, self._answered_at)
             is_spared = self._clock() < self._ready_at + GRACE
-            if is_spared and self._health.has_stale_proxy:
+            if is_spared and (self._health.has_stale_proxy or self._health.lacks_pod_network):
                 return self._health
             return NodeHealth("" if is_spared else silence(error), pod_networks=self._health.pod_networks)
         if status == 404:
             self._missing_since = self._clock() if missing_since is None else missing_since
             return self._missing(name, self._clock() - self._missing_since)
-        trouble = _not_ready_reason(name, status, text)
+        lacks_network = has_custom_cni and _waits_for_pod_network(text)
+        trouble = "" if lacks_network else _not_ready_reason(name, status, text)
         if not trouble and self._is_from_old_kubelet(text):
             trouble = f"the restarted kubelet has not reported the status of the node {name} yet"
         self._is_known = self._is_known or status == 200
         self._ready_at = self._ready_at if trouble else self._clock()
-        self._is_watchable = not trouble
+        self._is_watchable = not (trouble or lacks_network)
         pod_networks = _pod_networks(text) if status == 200 else self._health.pod_networks
         if not trouble and await self._services.is_stale(credentials):
             trouble = f"kube-proxy does not see new Services. Restart it: {self._restart_proxy.replace('{node}', name)}"
             return NodeHealth(trouble, pod_networks=pod_networks, has_stale_proxy=True)
-        return NodeHealth(trouble, pod_networks=pod_networks, is_unready=bool(trouble) and status == 200)
+        is_unready = bool(trouble) and status == 200
+        return NodeHealth(trouble, pod_networks=pod_networks, is_unready=is_unready, lacks_pod_network=lacks_network)
 
     async def _read_node(self, credentials: Credentials, name: str, is_watchable: bool) -> tuple[int, str]:
         """Return a status code and the Node, from the watch if that can be trusted. Raises OSError."""
@@ -243,6 +251,13 @@ def _pod_networks(text: str) -> tuple[str, ...]:
         return tuple(map(str, json.loads(text)["spec"]["podCIDRs"]))
     except (ValueError, KeyError, TypeError):
         return ()
+
+
+def _waits_for_pod_network(text: str) -> bool:
+    try:
+        return lacks_only_pod_network(json.loads(text))
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return False
 
 
 def _ready_condition(text: str) -> dict[str, str]:

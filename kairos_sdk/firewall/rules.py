@@ -6,16 +6,16 @@ The rules are in a table of their own and only drop packets, so any other firewa
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Any
 
 from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.interfaces.job import ClosedPorts
-from kairos_core.model import Command, Finding, Remedy, Severity
+from kairos_core.model import Cause, Command, Finding, FindingKind, Remedy, Severity
 from kairos_sdk.host.nftables import Packet, Passage, Ruleset, first_port, passage
 
-__all__ = ["INSTALL_NFT", "POD_INTERFACES", "TABLE", "PortFilter", "format_chains"]
+__all__ = ["INSTALL_NFT", "POD_INTERFACES", "TABLE", "PortFilter", "examine_bindings", "format_chains"]
 
 TABLE_NAME = "kairos_firewall"
 TABLE = f"inet {TABLE_NAME}"
@@ -25,9 +25,13 @@ DELETE_TABLE = f"add table {TABLE}\ndelete table {TABLE}\n"
 POD_INTERFACES = ("cni*", "kube-*", "flannel*", "cali*", "cilium*", "lxc*")
 """The interfaces of common CNI plugins. They are trusted by name, since a plugin may have its own pod range."""
 
+TUNNEL_PORTS = (4789, 6081, 8472)
+"""The UDP ports of unauthenticated tunnels: VXLAN (RFC 7348), Geneve (RFC 8926), and Linux' default for VXLAN."""
+
 INSTALL_NFT = Remedy("install the package nftables (for example: ", Command("apt install nftables"), ")")
 
 _CHECK = "VPN firewall"
+_BLOCKS_NODES = FindingKind("vpn-firewall-blocks-nodes", cause=Cause.NONE)
 _OUTSIDE = "203.0.113.1"
 """The address of sample packets from outside the VPN (RFC 5737). They are evaluated, not sent."""
 
@@ -39,6 +43,9 @@ class PortFilter(ClosedPorts):
     waiting_interfaces: tuple[str, ...] = ()
     """Hardware without an address. It may get one at any moment, and a neighbor can send packets to it even now."""
 
+    open_tunnels: tuple[int, ...] = ()
+    """The ports that stay open, because the user's pod network may need them outside the VPN."""
+
     @classmethod
     def of(cls, ports: ClosedPorts) -> PortFilter:
         return cls(**{each.name: getattr(ports, each.name) for each in fields(ClosedPorts)})
@@ -48,8 +55,28 @@ class PortFilter(ClosedPorts):
         """Whether the firewall has any effect: there are ports to close, and Kubernetes uses a VPN."""
         return bool(self.interface and self.inbound.ports)
 
+    @property
+    def ports(self) -> tuple[str, ...]:
+        """The ports that the rules close."""
+        tunnels = TUNNEL_PORTS if self.inbound.has_custom_cni and not self.outside_bindings else ()
+        return (*self.inbound.ports, *(f"{port}/udp" for port in tunnels if port not in self.open_tunnels))
+
+    @property
+    def outside_bindings(self) -> list[str]:
+        """The settings that move traffic between nodes out of the VPN, as NAME=VALUE."""
+        return [f"{name}={value}" for name, value in self.inbound.bindings if self._is_outside_vpn(value)]
+
+    def _is_outside_vpn(self, place: str) -> bool:
+        """Judge an address or the name of an interface. Without the VPN's range, an address counts as inside."""
+        try:
+            address = ip_address(place)
+        except ValueError:
+            return place != self.interface
+        ranges = [each for each in map(ip_network, self.vpn_networks) if each.version == address.version]
+        return bool(ranges) and not any(address in each for each in ranges)
+
     def __str__(self) -> str:
-        text = f"{', '.join(self.inbound.ports)} accept only {self.interface}, this machine and its pods"
+        text = f"{', '.join(self.ports)} accept only {self.interface}, this machine and its pods"
         if self.endpoints and self.inbound.api:
             return f"{text}; {', '.join(self.inbound.api)} stays open at {', '.join(self.endpoints)}"
         return text
@@ -60,7 +87,7 @@ class PortFilter(ClosedPorts):
         hook = "type filter hook {} priority filter - 10; policy accept;"
         chains = {
             "restrict": self._restrictions(uplinks),
-            "input": (hook.format("input"), *(f"{_match(port)} jump restrict" for port in self.inbound.ports)),
+            "input": (hook.format("input"), *(f"{_match(port)} jump restrict" for port in self.ports)),
             "forward": (hook.format("forward"), *self._service_rules(self.networks)),
             "routed": self.routed_rules(lan, default_interface),
         }
@@ -168,7 +195,9 @@ def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool
             if port not in kept_open and passage(ruleset, each) is not Passage.SHUT
         ]
         if not ports:
-            return Finding(_CHECK, Severity.OK, str(wanted))
+            tunnels = {port: Packet("udp", port, "outside", _OUTSIDE, destination=_OUTSIDE) for port in TUNNEL_PORTS}
+            left_open = tuple(port for port, each in tunnels.items() if passage(ruleset, each) is not Passage.SHUT)
+            return Finding(_CHECK, Severity.OK, str(replace(wanted, open_tunnels=left_open)))
         message = f"the nftables table {TABLE} is loaded, but it leaves {', '.join(ports)} open"
         return Finding(
             _CHECK,
@@ -185,6 +214,17 @@ def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool
         "start or restart the agent to load the firewall rules",
         code="vpn-firewall-not-loaded",
     )
+
+
+def examine_bindings(wanted: PortFilter) -> Iterator[Finding]:
+    """Yield a finding if the user's settings make nodes connect where the firewall blocks them."""
+    if wanted.is_effective and wanted.outside_bindings:
+        message = (
+            f"with {' and '.join(wanted.outside_bindings)}, other nodes connect to this one outside the VPN, where "
+            "p2p.vpn.firewall blocks them"
+        )
+        remedy = "set p2p.vpn.firewall: false, or let Kubernetes use the VPN. Then restart the agent"
+        yield Finding(_CHECK, Severity.WRONG, message, remedy, kind=_BLOCKS_NODES)
 
 
 def examine_open(possible: PortFilter, ruleset: Ruleset | None, lan: Sequence[LanAddress]) -> Iterator[Finding]:

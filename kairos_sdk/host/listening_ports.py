@@ -79,6 +79,11 @@ def check_ports(
     )
 
 
+def bound_udp_ports() -> set[int]:
+    """Return the UDP ports that have a socket in this network namespace. The kernel's tunnels have one too."""
+    return {port for (protocol, port), _ in _sockets(Path("/")) if protocol == "udp"}
+
+
 def is_listening(address: str, port: int) -> bool:
     """Return True if a TCP socket of this network namespace listens on a port of an IPv4 address."""
     listeners = {_endpoint(row[1]) for row in _tcp_rows() if row[3] == _LISTENS}

@@ -276,6 +276,12 @@ def test_the_kubeconfig_is_shared_only_with_masters_and_kairos_bridge() -> None:
     )
 
 
+def test_the_kubeconfig_is_shared_once_the_api_server_answers_although_the_node_is_not_ready() -> None:
+    answering = EngineStatus(EngineState.STARTING, join_token=SecretStr("K10"), nodes=("n0",))
+    actions = reconcile(view(A), spec(), replace(serving(DECISION), engine=answering), MOMENT)
+    assert actions.share["kubeconfig"] == (A,)
+
+
 def test_only_workers_may_join_before_the_first_master_is_ready() -> None:
     token = SecretStr("K10")
     starting = replace(serving(DECISION), engine=EngineStatus(EngineState.STARTING, join_token=token))

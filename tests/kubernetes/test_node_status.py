@@ -23,6 +23,7 @@ from kairos_sdk.engine.node_status import (
 )
 from kairos_sdk.engine.services import ServiceCheck
 from kairos_testing.k3s.authority import issue, new_authority
+from kairos_testing.k3s.custom_cni import NO_NETWORK
 from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
 
 NAME = "a-machine.with-a-long-name." + "x" * 120
@@ -192,3 +193,22 @@ async def test_a_slow_api_server_is_asked_less_often(watched: Watched, monkeypat
     assert watched.asked == 1
     await watched.after(1.0)
     assert watched.asked == 2
+
+
+@pytest.mark.parametrize(
+    ("status", "message", "is_enough"),
+    [
+        ("False", NO_NETWORK, True),
+        ("False", NO_NETWORK.replace("cni plugin not initialized", "no CNI configuration file"), True),  # CRI-O
+        ("False", f"[PLEG is not healthy, {NO_NETWORK}]", False),
+        ("False", "container runtime is down", False),
+        ("Unknown", NO_NETWORK, False),
+    ],
+)
+async def test_a_custom_cni_excuses_only_the_missing_pod_network(
+    watched: Watched, kubeconfig: Path, status: str, message: str, is_enough: bool
+) -> None:
+    watched.answer = _answer(status, message)
+    health = await OwnNode().health(kubeconfig, has_custom_cni=True)
+    assert (not health.trouble, health.lacks_pod_network) == (is_enough, is_enough)
+    assert (await OwnNode().health(kubeconfig)).is_unready

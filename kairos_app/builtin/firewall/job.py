@@ -6,18 +6,23 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import Finding, Job, JobHost, NetworkError, Role
 from kairos_core.host.lan_addresses import default_interface, lan_addresses
+from kairos_sdk.firewall.open_tunnels import OpenTunnels
 from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, MARKER, check_interval, remove_port_filter, with_interfaces
-from kairos_sdk.firewall.rules import INSTALL_NFT, TABLE, PortFilter
+from kairos_sdk.firewall.rules import INSTALL_NFT, TABLE, PortFilter, examine_bindings
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import run_nft
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 
 logger = logging.getLogger(__name__)
+
+TUNNEL_INTERVAL = 2.0
+"""Seconds between two reads of the user's tunnels. A new one outside the VPN is blocked for at most this long."""
 
 
 class PortFilterJob(Job):
@@ -29,9 +34,17 @@ class PortFilterJob(Job):
     def __init__(self, config: object = None, plugins: object = None) -> None:
         """The arguments are ignored: 0.2.0 needed them, and now the job asks its host."""
         self._kernel = KernelReconciler()
+        self._host: JobHost | None = None
+        self._loaded: PortFilter | None = None
+        self._tunnels: OpenTunnels | None = None
 
     def examine(self) -> Sequence[Finding]:
-        return tuple(self._kernel.examine(explained={TABLE}))
+        findings = list(self._kernel.examine(explained={TABLE}))
+        if self._tunnels:
+            findings += self._tunnels.examine()
+        if self._host and self._loaded and _has_other_nodes(self._host):
+            findings += examine_bindings(self._loaded)
+        return tuple(findings)
 
     async def run(self, host: JobHost) -> None:
         if host.engine is None:  # a bridge must not touch the table of an agent on the same machine
@@ -39,6 +52,7 @@ class PortFilterJob(Job):
         if not host.wants_firewall:
             await remove_port_filter(host.state_directory)
             return
+        self._host = host
         try:
             async with self._kernel.running():
                 await self._maintain(host)
@@ -57,7 +71,7 @@ class PortFilterJob(Job):
             role = host.me.role
             wanted = PortFilter.of(await host.closed_ports())
             while host.me.role == role:
-                interval = check_interval(wanted)
+                interval = TUNNEL_INTERVAL if wanted.inbound.has_custom_cni else check_interval(wanted)
                 await self._ensure(wanted, host.state_directory)
                 await _wait_for_role_change(host, role, interval)
 
@@ -66,8 +80,14 @@ class PortFilterJob(Job):
             self._kernel.want("firewall", DesiredState())
             await self._kernel.load_tables()
             await remove_port_filter(state)
-        elif await self._load(with_interfaces(wanted).script(lan_addresses(), default_interface()), state):
+            return
+        wanted = with_interfaces(wanted)
+        if wanted.inbound.has_custom_cni:
+            self._tunnels = self._tunnels or OpenTunnels(state, wanted.interface)
+            wanted = replace(wanted, open_tunnels=self._tunnels.find())
+        if await self._load(wanted.script(lan_addresses(), default_interface()), state):
             logger.info("firewall: %s", wanted)
+        self._loaded = wanted
 
     async def _load(self, script: str, state: Path) -> bool:
         """Keep the firewall's nftables table loaded. Return True if that changed the table. Raises KairosError."""
@@ -87,6 +107,12 @@ class PortFilterJob(Job):
                 "set p2p.vpn.firewall: false"
             )
         return self._kernel.has_table(TABLE)
+
+
+def _has_other_nodes(host: JobHost) -> bool:
+    me = host.me
+    others = (each for each in host.members() if each.peer != me.peer and each.cluster == me.cluster)
+    return any(each.role not in (None, Role.NONE) for each in others)
 
 
 async def _wait_for_role_change(host: JobHost, role: Role | None, seconds: float) -> None:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
+from kairos_apps.lan_only import examine_lan_only
 from kairos_apps.listing import (
     NOT_SERVED,
     PRIVATE_PORTS,
@@ -94,6 +95,7 @@ class AppsJob(Job):
             verdict = Severity.WRONG if _count(entry, "down") > len(outages) else Severity.NOTE
             findings.append(Finding(_OUTAGES, verdict, message, Command("kairos open"), code="more-outages"))
         findings += _notes_in(health_entry(self._host, WORKLOAD_HEALTH))
+        findings += examine_lan_only(self._host)
         broken = {(NOT_SERVED, each.host) for each in outages}  # the outage gives this problem as its reason
         problems = _problems_in(responsible_master(self._host)[1])
         return [*findings, *(each for each in problems if (each.code, each.subject) not in broken)]

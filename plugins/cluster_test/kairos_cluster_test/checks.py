@@ -84,7 +84,10 @@ class Checks:
         names = {}
         for number, (node, facts) in enumerate(self._survey.nodes.items(), 1):
             name = f"{WEB}-{number}"
-            if not facts.is_ready:
+            if facts.lacks_pod_network:
+                remedy = "Install your CNI plugin, or check its pods: kubectl get pods -A -o wide"
+                self._report.fail(Check.POD, [node], "the node has no pod network", remedy)
+            elif not facts.is_ready:
                 remedy = f"Start the machine. If it is running, see: kairos doctor {node}"
                 self._report.fail(Check.POD, [node], "the node is not Ready", remedy)
             elif await self._add(Check.POD, manifests.web_pod(name, node, self._options), [node]):

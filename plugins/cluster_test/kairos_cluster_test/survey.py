@@ -10,6 +10,7 @@ from ipaddress import ip_address
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_cluster_test.report import Check
 from kairos_core import ControlError
+from kairos_sdk.engine.node_conditions import lacks_only_pod_network
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.overlay.entries import VPN_TOPIC
 
@@ -28,6 +29,7 @@ class Node:
 
     addresses: Sequence[str]
     is_ready: bool = True
+    lacks_pod_network: bool = False
     is_tainted: bool = False
     has_host_port: bool = False
 
@@ -101,6 +103,7 @@ def _read_node(item: Object, lan: LanAddresses, serving: Collection[str]) -> Nod
     return Node(
         addresses=list(dict.fromkeys((own[0], *lan.get(own[0], ())))) if own else (),
         is_ready=any((each["type"], each["status"]) == ("Ready", "True") for each in status.get("conditions", ())),
+        lacks_pod_network=lacks_only_pod_network(item),
         is_tainted=bool(item.get("spec", {}).get("taints")),
         has_host_port=item["metadata"]["name"] in serving,
     )

@@ -151,6 +151,14 @@ class Deployment:
         await self._masters.name_spares(bridge)
         await self._offer_growth(config, bridge)
         await set_up_kubectl(bridge, cluster_id, self._options.bridge)
+        self._print_next_steps(bridge)
+
+    def _print_next_steps(self, bridge: Bridge) -> None:
+        if any(machine.status.lacks_pod_network for machine in self._machines):
+            click.echo(
+                "Next, install your CNI plugin, unless the cluster has one. Nodes are NotReady until it runs on them.\n"
+                "Let it use a tunnel, such as VXLAN, between the nodes' internal IPs."
+            )
         if "test" in plugin_command_names("cluster"):
             click.echo(f"To test the network, DNS, storage and Ingress, run: {bridge.shell_command('cluster test')}")
 

@@ -56,6 +56,7 @@ class AgentStatus:
     name: str = field(default="", kw_only=True)
     lost_masters: tuple[str, ...] = field(default=(), kw_only=True)  # not answering, if too few others are online
     has_master: bool = field(default=True, kw_only=True)  # online or not
+    lacks_pod_network: bool = field(default=False, kw_only=True)
 
     @classmethod
     def parse(cls, text: str) -> AgentStatus:
@@ -63,7 +64,8 @@ class AgentStatus:
             status = json.loads(text)
             me = status["me"]
             verdict = status.get("verdict") or {}
-            is_wrong = verdict.get("verdict") == "wrong"
+            # A missing pod network is expected, and the deployment ends with that step.
+            is_wrong = verdict.get("verdict") == "wrong" and verdict.get("code") != "pod-network-missing"
             problem = ". To fix it: ".join(filter(None, (verdict["message"], verdict["remedy"]))) if is_wrong else ""
             values = (me["peer"], me["role"], me["engine"], status["phase"], me["message"], status["cluster_id"])
             nodes = sum(1 for each in status["machines"] if each["alive"] and each["kind"] == "node")
@@ -78,6 +80,7 @@ class AgentStatus:
                 name=str(me.get("name", "")),
                 lost_masters=lost if 2 * len(lost) >= len(masters) else (),
                 has_master=bool(masters),
+                lacks_pod_network=me.get("lacks_pod_network") is True,
             )
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             return cls()
@@ -88,7 +91,8 @@ class AgentStatus:
 
     def __str__(self) -> str:
         if self.is_ready:
-            return f"ready ({self.role.partition('/')[0]})"
+            state = "joined, without a pod network" if self.lacks_pod_network else "ready"
+            return f"{state} ({self.role.partition('/')[0]})"
         return ": ".join(filter(None, (self.phase, self.message))) or "the agent does not answer"
 
 

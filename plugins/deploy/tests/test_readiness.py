@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from pathlib import Path
 from types import SimpleNamespace
@@ -138,3 +139,11 @@ async def seconds_until_deploy_gives_up(_lab: Lab, bridge: Bridge) -> list[float
 @pytest.mark.simulation
 def test_deploy_waits_45_seconds_for_a_failed_machine_and_30_for_a_missing_one(bridge: Bridge) -> None:
     assert run(seconds_until_deploy_gives_up, bridge).result == pytest.approx([45, 30, 30], abs=4)
+
+
+def test_a_machine_without_a_pod_network_is_deployed_without_a_warning() -> None:
+    me = {"peer": "a", "role": "master", "engine": "ready", "message": "", "lacks_pod_network": True}
+    verdict = {"verdict": "wrong", "code": "pod-network-missing", "message": "no pod network", "remedy": ""}
+    document = {"me": me, "verdict": verdict, "phase": "ready", "cluster_id": "c", "machines": []}
+    status = AgentStatus.parse(json.dumps(document))
+    assert (status.is_ready, status.problem, str(status)) == (True, "", "joined, without a pod network (master)")

@@ -76,6 +76,7 @@ class Spec:
     konnectivity_port: int = 8132
     has_etcd: bool = True
     has_sqlite: bool = False
+    api_address: str = ""
     peer_address: str = ""
     provider: str = "kuberouter"
     vxlan_port: int = 4789
@@ -105,6 +106,7 @@ def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
         konnectivity_port=port_of(value_at(spec, "konnectivity", "agentPort"), usual.konnectivity_port),
         has_etcd=kind == "etcd" and not value_at(storage, "etcd", "externalCluster"),
         has_sqlite=kind == "kine" and source.startswith(("sqlite:", "file:")),
+        api_address=str(value_at(spec, "api", "address") or ""),
         peer_address=str(value_at(storage, "etcd", "peerAddress") or ""),
         provider=str(provider),
         vxlan_port=port_of(value_at(network, "calico", "vxlanPort"), usual.vxlan_port),

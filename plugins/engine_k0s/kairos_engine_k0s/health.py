@@ -1,4 +1,4 @@
-"""Checks the health of k0s on this machine. k0s counts as ready when its Kubernetes node is Ready."""
+"""Checks the health of k0s on this machine."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class HealthChecker:
         if is_kubelet_down:
             message = "the kubelet does not answer" if self.failure.was_ready else "the kubelet has not started yet"
             return await self._not_ready(launch, message, self.failure.note_fault())
-        node = await self.node.health(self._kubeconfig(launch))
+        node = await self.node.health(self._kubeconfig(launch), has_custom_cni=launch.spec.provider == "custom")
         if node.is_deleted:
             message = f"{node.trouble}. To let it join again: kairos engine restart"
             return Health(status=EngineStatus(EngineState.FAILED, message))
@@ -87,6 +87,7 @@ class HealthChecker:
             return Health(status=EngineStatus(EngineState.STARTING, node.trouble), pod_networks=node.pod_networks)
         if not node.trouble:
             self.failure.note_ready()
+            ready = replace(ready, lacks_pod_network=node.lacks_pod_network)
             return Health(status=ready, pod_networks=node.pod_networks)
         state = self.failure.note_fault() if node.is_unready else EngineState.STARTING
         return replace(await self._not_ready(launch, node.trouble, state), pod_networks=node.pod_networks)

@@ -48,4 +48,10 @@ def inbound_of(launch: Launch) -> Inbound:
     if launch.runs_pods and spec.provider in of_provider:
         ports.append(of_provider[spec.provider])
     api = (f"{spec.api_port}/tcp", f"{spec.join_port}/tcp") if launch.is_controller else ()
-    return Inbound(tuple(ports), (*spec.pod_ranges, *spec.service_ranges), api)
+    bindings = (
+        ("--node-ip", kubelet_value(launch.arguments, "node-ip") or ""),
+        ("spec.api.address", spec.api_address),
+        ("spec.storage.etcd.peerAddress", spec.peer_address),
+    )
+    ranges = (*spec.pod_ranges, *spec.service_ranges)
+    return Inbound(tuple(ports), ranges, api, has_custom_cni=spec.provider == "custom", bindings=bindings)

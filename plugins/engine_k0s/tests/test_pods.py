@@ -93,7 +93,7 @@ async def test_other_nodes_can_join_a_master_that_has_no_pod_network_yet(machine
     for each, role in ((machine("master"), Role.MASTER), (machine("worker"), Role.WORKER)):
         engine = each.engine(network={"provider": "custom"})
         await engine.apply(each.plan(role, join))
-        status = await each.says(engine, "cni plugin not initialized")
-        assert status.state is EngineState.STARTING
+        status = await each.says(engine, "k0s serves" if role.is_master else "k0s runs")
+        assert (status.state, status.lacks_pod_network) == (EngineState.READY, True)
         assert "cni plugin not initialized" in (await each.engine().status()).message  # as the doctor asks
         join = join or each.join(status)

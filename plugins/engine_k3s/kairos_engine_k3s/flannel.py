@@ -53,9 +53,15 @@ def stale_files(disk: Disk, launch: Launch) -> tuple[str, ...]:
     A Node that was deleted may get another pod subnet when it registers again. The kubelet starts pods before flannel
     updates the file, so they would get unreachable addresses. Without the file, the CNI plugin fails and is retried.
     """
-    flags = replace(launch, configured=(*launch.of_masters, *launch.configured))
-    is_off = argument_value(flags.effective, "flannel-backend") == "none" or flags.is_on("no-flannel")
-    return (SUBNETS,) if not is_off and _read(disk, f"{launch.data_directory}/{BACKEND}") else ()
+    return (SUBNETS,) if runs_flannel(disk, launch) else ()
+
+
+def runs_flannel(disk: Disk, launch: Launch) -> bool:
+    """Return True if k3s has set up its own flannel here, which it does before it starts the kubelet.
+
+    The file also tells a worker whose configuration lacks the flags of the masters.
+    """
+    return not launch.has_custom_cni and bool(_read(disk, f"{launch.data_directory}/{BACKEND}"))
 
 
 def carrier_of(launch: Launch, attachment: Attachment) -> str:

@@ -1,4 +1,4 @@
-"""Checks the health of k3s on this machine. k3s counts as ready when its Kubernetes node is Ready."""
+"""Checks the health of k3s on this machine."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from dataclasses import replace
 from urllib.parse import urlsplit
 
 from kairos_core import EngineState, EngineStatus, ask_kubelet, keep_old_names, server_health
+from kairos_engine_k3s.flannel import runs_flannel
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_sdk.engine.health import ElasticIp, FailureTimer
-from kairos_sdk.engine.node_status import OwnNode
+from kairos_sdk.engine.node_status import NodeHealth, OwnNode
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.log_parser import is_same_message
@@ -145,11 +146,12 @@ class HealthChecker:
                 return await self._not_ready(launch, EngineState.STARTING, trouble)
         if is_kubelet_down:
             return await self._not_ready(launch, EngineState.STARTING, "k3s is joining the cluster")
-        if launch.runs_node and (status := await self._node_error(launch)):
-            return status
+        node = await self._node_health(launch)
+        if node.trouble:
+            return replace(await self._node_error(launch, node), nodes=nodes)
         self.failure.note_ready()
         message = "k3s serves the cluster" if launch.is_server else "k3s runs as an agent of the cluster"
-        return EngineStatus(EngineState.READY, message, nodes=nodes)
+        return EngineStatus(EngineState.READY, message, nodes=nodes, lacks_pod_network=node.lacks_pod_network)
 
     async def _not_running(self, launch: Launch) -> EngineStatus:
         """Return the status of a k3s that is not running, with the reason."""
@@ -164,12 +166,14 @@ class HealthChecker:
         token = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/server/node-token")
         return (token and await asyncio.to_thread(self._disk.read, launch.kubeconfig)) or ""
 
-    async def _node_error(self, launch: Launch) -> EngineStatus | None:
-        """Return why this machine's node is not ready; None when it is."""
+    async def _node_health(self, launch: Launch) -> NodeHealth:
+        if not launch.runs_node:
+            return NodeHealth()
         kubeconfig = self._disk.path(f"{launch.data_directory}/agent/kubelet.kubeconfig")
-        node = await self.node.health(kubeconfig)
-        if not node.trouble:
-            return None
+        return await self.node.health(kubeconfig, has_custom_cni=not runs_flannel(self._disk, launch))
+
+    async def _node_error(self, launch: Launch, node: NodeHealth) -> EngineStatus:
+        """Return why this machine's node is not ready."""
         if node.has_stale_proxy:
             return EngineStatus(EngineState.STARTING, node.trouble)
         state = self.failure.note_fault() if node.is_unready else EngineState.STARTING

@@ -138,6 +138,12 @@ class Launch:
         return not self.is_on("disable-agent")
 
     @property
+    def has_custom_cni(self) -> bool:
+        """True if flannel is turned off, so that the user installs a pod network."""
+        flags = replace(self, configured=(*self.of_masters, *self.configured))
+        return argument_value(flags.effective, "flannel-backend") == "none" or flags.is_on("no-flannel")
+
+    @property
     def secrets(self) -> list[str]:
         """The secrets to hide in the k3s log. The address of the server that this node joins is not hidden."""
         configured = [argument_value(self.configured, name) for name in SECRET]

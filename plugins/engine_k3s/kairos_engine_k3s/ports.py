@@ -72,7 +72,15 @@ def inbound_of(launch: Launch) -> Inbound:
     ports += [f"{number}/tcp" for number in _registry_ports(launch)]
     networks = (launch.of_cluster("cluster-cidr"), launch.of_cluster("service-cidr"))
     given = (text or usual for text, usual in zip(networks, ("10.42.0.0/16", "10.43.0.0/16"), strict=True))
-    return Inbound(tuple(ports), tuple(each for text in given for each in text.split(",") if is_network(each)), api)
+    ranges = tuple(each for text in given for each in text.split(",") if is_network(each))
+    return Inbound(tuple(ports), ranges, api, has_custom_cni=launch.has_custom_cni, bindings=_bindings(launch))
+
+
+def _bindings(launch: Launch) -> tuple[tuple[str, str], ...]:
+    flags = ["node-ip", "advertise-address"]
+    if not launch.has_custom_cni:
+        flags.append("node-external-ip" if launch.master.is_on("flannel-external-ip") else "flannel-iface")
+    return tuple((f"--{flag}", value) for flag in flags if (value := argument_value(launch.effective, flag)))
 
 
 def _number(text: str | None, usual: int) -> int:

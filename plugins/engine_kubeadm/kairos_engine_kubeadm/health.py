@@ -1,4 +1,4 @@
-"""Checks the health of Kubernetes on this machine. The engine counts as ready when its Kubernetes node is Ready."""
+"""Checks the health of Kubernetes on this machine."""
 
 from __future__ import annotations
 
@@ -97,7 +97,8 @@ class Health:
         )
 
     async def _node_status(self, work: Reconciler | None, ready: str) -> EngineStatus:
-        node = await self.node.health(self._disk.path(paths.KUBELET_KUBECONFIG))
+        has_custom_cni = work is not None and work.settings.pod_network == "none"
+        node = await self.node.health(self._disk.path(paths.KUBELET_KUBECONFIG), has_custom_cni=has_custom_cni)
         warning = (work.errors.get("addons") or work.pod_network.warning) if work else ""
         if node.is_deleted:
             return EngineStatus(EngineState.FAILED, f"{node.trouble}. To let it join again: kairos engine restart")
@@ -107,7 +108,8 @@ class Health:
             state = self.failure.note_fault() if node.is_unready else EngineState.STARTING
             return await self._explained(state, "; ".join(filter(None, (warning, node.trouble))))
         self.failure.note_ready()
-        return EngineStatus(EngineState.READY, f"{ready}, but {warning}" if warning else ready)
+        message = f"{ready}, but {warning}" if warning else ready
+        return EngineStatus(EngineState.READY, message, lacks_pod_network=node.lacks_pod_network)
 
     async def _explained(self, state: EngineState, message: str) -> EngineStatus:
         return JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(SERVICE))

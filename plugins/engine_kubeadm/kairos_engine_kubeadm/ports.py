@@ -6,6 +6,7 @@ from pathlib import Path
 from kairos_core import API_PORT, Finding, Inbound, NodePlan
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_sdk.host.listening_ports import Port, check_ports
+from kairos_sdk.service.arguments import argument_value
 
 _OURS = frozenset(("kubelet", "kube-apiserver", "etcd"))
 _KUBELET_PORT = 10250
@@ -15,7 +16,14 @@ def inbound(plan: NodePlan, settings: KubeadmSettings) -> Inbound:
     """Return the ports that a firewall must allow. Source: kubernetes.io, reference/networking/ports-and-protocols."""
     api = (f"{API_PORT}/tcp",) if plan.role.is_master else ()
     control_plane = (*api, "2379-2380/tcp") if api else ()
-    return Inbound((*control_plane, f"{_KUBELET_PORT}/tcp"), (settings.pod_range, settings.service_range), api)
+    node_ip = argument_value(settings.kubelet_args, "node-ip")
+    return Inbound(
+        (*control_plane, f"{_KUBELET_PORT}/tcp"),
+        (settings.pod_range, settings.service_range),
+        api,
+        has_custom_cni=settings.pod_network == "none",
+        bindings=(("--node-ip", node_ip),) if node_ip else (),
+    )
 
 
 def examine_ports(root: Path, plans: Sequence[NodePlan]) -> Finding:

@@ -18,6 +18,7 @@ from kairos_core.model import Command, Remedy
 from kairos_failover.enabling import OWNER, Switch, connect
 from kairos_failover.losses import NOT_READY, NodeView, Silence, observe, suspects
 from kairos_failover.taints import LOST, change_taint, read_renewals, readiness_of, taint_of
+from kairos_sdk.engine.node_conditions import lacks_only_pod_network
 from kairos_sdk.kubernetes.cache import Query, cache_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.machines import follow_nodes
@@ -38,7 +39,8 @@ class _NodeState(NamedTuple):
 
 
 def _state_of(node: Object) -> _NodeState:
-    readiness = readiness_of(node)
+    # A node without a pod network is not lost, and the taint could keep away the pod that installs one.
+    readiness = "True" if lacks_only_pod_network(node) else readiness_of(node)
     return _NodeState(readiness == "True", readiness == "False", taint_of(node))
 
 

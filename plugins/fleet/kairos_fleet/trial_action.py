@@ -17,7 +17,7 @@ from kairos_app.install.trial import Trial, TrialStep
 from kairos_core import EngineState, KairosError, PeerId, Role
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.reachability import PROBLEMS, passed_checks
-from kairos_fleet.rollout.health import require_accepted_arguments
+from kairos_fleet.rollout.health import has_pod_network, require_accepted_arguments, why_not_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.datastore.operations import finish_in_thread
@@ -158,6 +158,7 @@ class TrialAction(Action):
             "peers": sorted(map(str, peers)),
             "witnesses": {str(peer): each for peer, each in zip(witnesses, checks, strict=True) if len(each) == most},
             "was_ready": is_ready,
+            "had_pod_network": await has_pod_network(self._host),
             "arguments_error": self._host.arguments_error,
         }
 
@@ -204,8 +205,8 @@ class TrialAction(Action):
             return ""
         assert self._host.engine is not None
         status = await self._host.engine.status()
-        if status.state is not EngineState.READY:
-            return f"Kubernetes is not ready: {status.message or status.state}"
+        if problem := why_not_ready(status, needs_pod_network=before.get("had_pod_network", True)):
+            return f"Kubernetes is not ready: {problem}"
         # The old Kubernetes process is ready too, until the agent has applied the new settings.
         return "" if self._host.engine_state is EngineState.READY else "the agent cannot start Kubernetes; see its log"
 

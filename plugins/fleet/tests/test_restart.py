@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,9 +17,10 @@ from kairos_fleet.rollout import health
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
 
-from kairos_core import EngineState
+from kairos_core import EngineState, EngineStatus
 from kairos_testing.engines import PLAN, FakeEngine
 from kairos_testing.jobs import FakeJobHost
+from tests.virtual_clock import virtual_clock
 
 
 class AgentEnded(BaseException):
@@ -126,3 +128,18 @@ async def test_a_restart_fails_if_it_makes_kubernetes_reject_its_arguments(node:
     node.host.arguments_error = "invalid value"
     with pytest.raises(FleetError, match="did not start with its new arguments: invalid value"):
         await node.action.apply(order)
+
+
+@pytest.mark.parametrize("had_one", [True, False])
+async def test_a_reboot_waits_for_a_pod_network_only_if_the_node_had_one(node: FakeMachine, had_one: bool) -> None:
+    status = EngineStatus(EngineState.READY, lacks_pod_network=not had_one)
+    node.host.engine.status = lambda: asyncio.sleep(0, status)
+    for attempt in (1, 2):
+        order = replace(order_for("machine"), attempt=attempt)
+        await node.action.prepare(order)
+        with pytest.raises(AgentEnded):
+            await node.action.apply(order)
+        status = replace(status, lacks_pod_network=True)
+        outcome = pytest.raises(FleetError, match="pod network has not come back") if had_one else nullcontext()
+        with virtual_clock(), outcome:
+            await node.action.apply(order)

@@ -84,6 +84,7 @@ class Machine:
 def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(action, "HANDOVER", 0)
     monkeypatch.setattr(action, "wait_until_ready", AsyncMock())
+    monkeypatch.setattr(action, "has_pod_network", AsyncMock(return_value=True))
     return Machine(tmp_path)
 
 

@@ -29,10 +29,6 @@ NO_CREDENTIALS = "the server has asked for the client to provide credentials"
 UNKNOWN_AUTHORITY = "tls: failed to verify certificate: x509: certificate signed by unknown authority"
 
 _ETCD = "etcd/member/snap/db"
-_NO_NETWORK = (
-    "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady message:Network plugin "
-    "returns error: cni plugin not initialized"
-)
 
 
 class _Controller(Server):
@@ -69,23 +65,18 @@ class _Controller(Server):
         write_private(front.pki / "admin.conf", kubeconfig)
 
     def _be_node(self, api: Api, stop: threading.Event) -> None:
+        api.has_custom_cni = self._network.get("provider") == "custom"
         nodes = api.nodes
         api.nodes = lambda: _with_pod_networks(nodes(), self._network)  # type: ignore[method-assign]
         super()._be_node(api, stop)
 
 
 def _with_pod_networks(nodes: dict[str, Any], network: dict[str, Any]) -> dict[str, Any]:
-    """Add a /24 pod subnet to each node in a node list, based on the last byte of the node's address.
-
-    With a custom CNI, the nodes are also reported as NotReady.
-    """
+    """Add a /24 pod subnet to each node in a node list, based on the last byte of the node's address."""
     pods = ip_network(network.get("podCIDR", "10.244.0.0/16"))
     for node in nodes["items"]:
         number = ip_address(node["status"]["addresses"][0]["address"]).packed[-1]
         node["spec"]["podCIDRs"] = [f"{pods.network_address + (number << 8) % pods.num_addresses}/24"]
-        ready = node["status"]["conditions"][0]
-        if network.get("provider") == "custom" and ready["status"] == "True":
-            ready |= {"status": "False", "reason": "KubeletNotReady", "message": _NO_NETWORK}
     return nodes
 
 

@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 
 from kairos_testing.k3s import flannel, running_version
 from kairos_testing.k3s.access import Access
+from kairos_testing.k3s.custom_cni import require_pod_network
 from kairos_testing.k3s.identity import issue_identity
 from kairos_testing.k3s.log import log
 from kairos_testing.k3s.store import Heartbeat, Store
@@ -65,6 +66,7 @@ class Api:
         self.rotate: Callable[[str], None] = lambda new: None  # raises ErrorAnswer
         self._passwords = {"server": passwords[:1], "node": passwords[1:]}
         self.critical: Mapping[str, str] = {}
+        self.has_custom_cni = False
         self.port = 6443
         self.heard: dict[str, float] = {}
 
@@ -116,6 +118,8 @@ class Api:
         if not self.has_quorum():
             raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, "etcdserver: no leader")
         items = [_node(name, node, ready) for name, node, ready in self.store.nodes(self._grace)]
+        if self.has_custom_cni:
+            require_pod_network(items, self.store)
         return {"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersion": "1"}, "items": items}
 
     def node_leases(self) -> list[dict[str, Any]]:

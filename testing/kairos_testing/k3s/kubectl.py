@@ -252,8 +252,8 @@ def _what_holds(line: _Line, node: Mapping[str, Any]) -> str:
         why = "Cannot evict pod as it would violate the pod's disruption budget."
         print(f"{evicting} (will retry after 5s): {why}", file=sys.stderr)
         return f"{evicting}: global timeout reached: {time}"
-    is_ready = node["status"]["conditions"][0]["status"] == "True"
-    if not is_ready and int(line.flags.get("skip-wait-for-delete-timeout", "0")) <= 0:
+    is_silent = node["status"]["conditions"][0]["status"] == "Unknown"
+    if is_silent and int(line.flags.get("skip-wait-for-delete-timeout", "0")) <= 0:
         waiting = 'error when waiting for pod "metrics" in namespace "kube-system" to terminate'
         return f"{waiting}: global timeout reached: {time}"
     return ""

@@ -92,6 +92,7 @@ class Server:
         api.rotate = self._rotate
         api.port = self._port
         api.critical = critical_settings(self._options)
+        api.has_custom_cni = self._options.value("flannel-backend") == "none"
         listener = listen(self._options.value("bind-address"), self._port, api, self._tls)
         threading.Thread(target=listener.serve_forever, daemon=True).start()
         api.is_member = False

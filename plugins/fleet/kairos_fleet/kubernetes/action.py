@@ -25,7 +25,7 @@ from kairos_fleet.definition.kubernetes_target import (
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.fleet import Fleet
-from kairos_fleet.rollout.health import wait_until_ready
+from kairos_fleet.rollout.health import has_pod_network, wait_until_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
@@ -187,6 +187,7 @@ class KubernetesUpgrade(Action):
     async def _change(self, order: Order, version: str, *, migrates: bool) -> bool:
         """Change to a version, and wait until it is ready. Return False if a restore has made that wrong."""
         upgrader = self._upgrader(Target.from_json(order.target))
+        had_pod_network = await has_pod_network(self._host)
         try:
             async with asyncio.timeout(SWITCH_TIMEOUT), self._host.engine_maintenance(f"changing to {version}"):
                 # Maintenance waits for a restore, whose data may not suit this version. A worker may still go back.
@@ -200,7 +201,9 @@ class KubernetesUpgrade(Action):
         except TimeoutError:
             raise FleetError(f"{version} is not installed after {SWITCH_TIMEOUT / 60:.0f} min") from None
         await upgrader.confirm(version)
-        await wait_until_ready(self._host, READY_TIMEOUT, longest_failure=LONGEST_FAILURE)
+        await wait_until_ready(
+            self._host, READY_TIMEOUT, longest_failure=LONGEST_FAILURE, needs_pod_network=had_pod_network
+        )
         return True
 
     async def _stage(self, order: Order | None, target: Target, *, waits: bool = False) -> None:

@@ -16,7 +16,7 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.fleet import Fleet
 from kairos_fleet.restart.machine import current_boot, reboot_command, start_time
-from kairos_fleet.rollout.health import READY_TIMEOUT, require_accepted_arguments, wait_until_ready
+from kairos_fleet.rollout.health import READY_TIMEOUT, has_pod_network, require_accepted_arguments, wait_until_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
@@ -73,7 +73,8 @@ class Restart(Action):
         elif is_due:
             await _end_this_agent(what)
         if await self._service():
-            await wait_until_ready(self._host, BOOT_TIMEOUT if what == "machine" else READY_TIMEOUT)
+            timeout = BOOT_TIMEOUT if what == "machine" else READY_TIMEOUT
+            await wait_until_ready(self._host, timeout, needs_pod_network=saved.get("had_pod_network", True))
             require_accepted_arguments(self._host, saved.get("arguments_error"))
 
     async def revert(self, order: Order) -> None:
@@ -101,8 +102,9 @@ class Restart(Action):
             return {}
 
     async def _save(self, order: Order, mark: str) -> None:
-        error = self._saved(order).get("arguments_error", self._host.arguments_error)  # that of the first attempt
-        text = json.dumps({"id": order.id, "attempt": order.attempt, "mark": mark, "arguments_error": error})
+        before = {"arguments_error": self._host.arguments_error, "had_pod_network": await has_pod_network(self._host)}
+        before |= self._saved(order)  # the state before the first attempt counts
+        text = json.dumps({**before, "id": order.id, "attempt": order.attempt, "mark": mark})
         with disk_errors(f"write {self._file}"):
             await asyncio.to_thread(write_file, self._file, text.encode())
 

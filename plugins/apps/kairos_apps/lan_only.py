@@ -1,0 +1,50 @@
+"""Finds the applications whose names resolve to an address that the VPN does not reach."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv4Network
+
+from kairos_apps.listing import Application, applications
+from kairos_core import MAX_ROUTES, Finding, JobHost, Severity
+from kairos_sdk.overlay.entries import VPN_TOPIC
+from kairos_sdk.text import clean
+
+
+def examine_lan_only(host: JobHost) -> Iterator[Finding]:
+    """Yield one note for all applications whose load balancer has only a private address outside the VPN."""
+    listed = applications(host)
+    if not listed or host.vpn_subnet is None or not any(each.is_in_vpn for each in host.members()):
+        return
+    reachable = [host.vpn_subnet, *_advertised_subnets(host)]
+    found = {each.host: address for each in listed if (address := _lan_address(each, reachable))}
+    if not found:
+        return
+    name, address = min(found.items())
+    message = f"{clean(name, 253)} resolves to {address}, which is outside the VPN, so it works only in that LAN"
+    if len(found) > 1:
+        message += f" ({len(found)} applications have such an address)"
+    remedy = f"to use it from elsewhere, add a subnet route for {address}/32: see p2p.vpn.routes and accept_routes"
+    yield Finding("applications", Severity.NOTE, message, remedy, code="applications-lan-only")
+
+
+def _lan_address(application: Application, reachable: Sequence[IPv4Network]) -> IPv4Address | None:
+    """Return an application's first IPv4 address, unless it has one that works everywhere."""
+    addresses = []
+    for text in application.addresses:
+        with suppress(ValueError):
+            addresses.append(IPv4Address(text))
+    for address in addresses:
+        if address.is_global or any(address in each for each in reachable):
+            return None
+    return min(addresses, default=None)
+
+
+def _advertised_subnets(host: JobHost) -> Iterator[IPv4Network]:
+    for entry in host.published(VPN_TOPIC).values():
+        routes = entry.get("routes")
+        for text in routes[:MAX_ROUTES] if isinstance(routes, list) else ():
+            with suppress(ValueError):
+                if (subnet := IPv4Network(str(text))).prefixlen:  # an exit node leads to the internet
+                    yield subnet
