@@ -60,6 +60,11 @@ class ClusterObjects:
             raise EngineError(f"cannot use the kubeconfig of this master: {error}. See: kairos doctor") from None
         self._owner = owner
 
+    @property
+    def field_manager(self) -> str:
+        """The owner's name, which this client's writes have in `managedFields`."""
+        return self._owner
+
     async def list(self, kind: str, selector: str = "", *, only_metadata: bool = False) -> Sequence[Object]:
         """Return the objects of a kind in all namespaces that match a label selector."""
         query = {"labelSelector": selector, "limit": str(PAGE_SIZE)}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime, timedelta
 
 from kairos_apps import authority
@@ -14,6 +15,7 @@ from kairos_apps.states import ENABLE, NO_AUTHORITY, Problem
 from kairos_core import SecretStr
 from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.ownership import Reverts
 
 URGENT_RENEWAL = timedelta(days=90)
 """How long before the end of the cluster's CA the note about it becomes an error, as for the CAs of Kubernetes."""
@@ -52,7 +54,9 @@ class Issuer:
             return Signer(problem=self.problems[0])
         return Signer(fingerprint=fingerprint(self._authority.certificate))
 
-    async def fill(self, api: KubernetesClient, secret: Target, hosts: Sequence[str]) -> None:
+    async def fill(
+        self, api: KubernetesClient, secret: Target, hosts: Sequence[str], reverts: Reverts | None = None
+    ) -> None:
         """Write a certificate into a Secret, unless it has a current one or is the user's. Raises EngineError."""
         if present := await api.get(*secret):
             certificate = read_secret(present)
@@ -62,7 +66,12 @@ class Issuer:
             chain, key = self._authority.issue(hosts, self._now)
             metadata = {"namespace": secret.namespace, "name": secret.name}
             data = _encode({"tls.crt": chain, "tls.key": key})
-            await api.apply({"kind": "Secret", "type": "kubernetes.io/tls", "metadata": metadata, "data": data})
+            counting: AbstractContextManager[None] = nullcontext()
+            if present and reverts:  # a tool may keep restoring a copy of an earlier certificate
+                replaced = (present.get("data") or {}).get("tls.crt")
+                counting = reverts.counting(present["metadata"]["uid"], replaced)
+            with counting:
+                await api.apply({"kind": "Secret", "type": "kubernetes.io/tls", "metadata": metadata, "data": data})
 
 
 async def create_key(api: KubernetesClient, secret: Target) -> None:

@@ -24,6 +24,7 @@ from kairos_core.model import Command, Remedy
 from kairos_sdk.firewall.reserved_ports import purposes_of, reserved_ports
 from kairos_sdk.kubernetes.cache import Cache, Query, findings_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.ownership import FieldConflictError
 from kairos_sdk.text import clean
 
 CHECK = "load balancers"
@@ -240,7 +241,12 @@ class LoadBalancers(Controller):
             status = {"loadBalancer": {"ingress": [{"ip": each} for each in addresses]}}
             reason = ""
             try:
-                await client.patch_status("Service", namespace, name, status)
+                if not addresses:  # a withdrawal protects the nodes' own ports, so it is never given up
+                    self.reverts.forget(key)
+                with self.reverts.counting(key, (service.created, addresses)):
+                    await client.patch_status("Service", namespace, name, status)
+            except FieldConflictError as error:
+                reason = f"{error}. If another load balancer serves it, give it a loadBalancerClass"
             except EngineError as error:
                 reason = clean(str(error), 400)
             last = _Write(service, addresses, time.monotonic(), reason)

@@ -131,7 +131,7 @@ class ServicePorts(Controller):
             return
         try:
             for item in policies(self._reserved, self._pool):
-                await client.apply(item)
+                await self.reverts.apply(client, item)
             self._policy_error = ""
         except ApiServerUnavailableError:
             raise

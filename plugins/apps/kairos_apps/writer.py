@@ -14,6 +14,7 @@ from kairos_apps.changes import Action, Change, Target
 from kairos_apps.ingresses import read_ingress
 from kairos_core import ApiServerUnavailableError, EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.ownership import Reverts
 from kairos_sdk.text import clean
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class Writer:
         self._queue: deque[Change] = deque()
         self._failures: dict[Target, _Failure] = {}
         self._applied: dict[Target, float] = {}
+        self._reverts = Reverts()
         self._has_plan = asyncio.Event()
 
     @property
@@ -105,14 +107,14 @@ class Writer:
         target = change.target
         match change.action:
             case Action.APPLY:
-                await _apply(api, change)
+                await _apply(api, change, self._reverts)
             case Action.APPLY_ONCE:
-                await _apply(api, change)
+                await _apply(api, change, self._reverts)
                 self._applied[target] = time.monotonic()
             case Action.DELETE:
                 await api.delete(*target)
             case Action.ISSUE if self._issuer is not None:
-                await self._issuer.fill(api, target, change.body["hosts"])
+                await self._issuer.fill(api, target, change.body["hosts"], self._reverts)
             case Action.CREATE_KEY:
                 from kairos_apps.issuer import create_key  # noqa: PLC0415 - the X.509 library is large
 
@@ -123,11 +125,12 @@ class Writer:
                     await api.amend(present, {"spec": {"tls": None}})
 
 
-async def _apply(api: KubernetesClient, change: Change) -> None:
+async def _apply(api: KubernetesClient, change: Change, reverts: Reverts) -> None:
     target = change.target
     version, _, kind = target.kind.rpartition("/")
     metadata = {**change.body.get("metadata", {}), "name": target.name}
     if target.namespace:
         metadata["namespace"] = target.namespace
-    if not await api.apply({**change.body, "apiVersion": version or "v1", "kind": kind, "metadata": metadata}):
+    wanted = {**change.body, "apiVersion": version or "v1", "kind": kind, "metadata": metadata}
+    if not await reverts.apply(api, wanted):
         raise EngineError(f"the {target} exists, and is not managed by Kairos")

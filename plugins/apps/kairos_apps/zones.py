@@ -10,6 +10,7 @@ from kairos_apps.controller import Controller, internal_addresses, is_in_cloud
 from kairos_core import EngineError, Finding, Member, Severity
 from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.ownership import FieldConflictError, tool_of_field
 from kairos_sdk.text import clean
 
 ZONE = "topology.kubernetes.io/zone"
@@ -64,14 +65,21 @@ class Zones(Controller):
     async def _set_zone(self, client: KubernetesClient, name: str, node: Node, site: str) -> list[Finding]:
         try:
             if (present := await client.get("Node", "", name)) and _managed_node(present) == node:
-                await client.amend(present, {"metadata": {"labels": dict.fromkeys((ZONE, OWN_ZONE), site or None)}})
+                labels = dict.fromkeys((ZONE, OWN_ZONE), site or None)
+                with self.reverts.counting(name, (present["metadata"].get("uid"), site)):
+                    await client.amend(present, {"metadata": {"labels": labels}})
         except EngineError as error:
-            self.retry_soon()
+            remedy = ""
+            if isinstance(error, FieldConflictError):
+                remedy = f"Add the label {ZONE}={site} in the tool that manages the Node's labels"
+            else:
+                self.retry_soon()
             return [
                 Finding(
                     "zones",
                     Severity.NOTE,
                     f"cannot set the zone of {name}: {clean(str(error), 400)}",
+                    remedy,
                     code="zone-not-set",
                     subject=name,
                 )
@@ -82,6 +90,8 @@ class Zones(Controller):
 def _managed_node(node: Object) -> Node | None:
     labels = node["metadata"].get("labels", {})
     if is_in_cloud(node) or labels.get(ZONE) not in (None, labels.get(OWN_ZONE)):
+        return None
+    if tool_of_field(node, "metadata", "labels", ZONE):
         return None
     return Node(labels.get(ZONE, ""), internal_addresses(node))
 

@@ -9,6 +9,7 @@ from kairos_apps.controller_jobs import LoadBalancersJob, ZonesJob
 from kairos_apps.zones import OWN_ZONE, ZONE, Zones
 
 from kairos_core import ClusterInfo, EngineError, Member, PeerId, SecretStr
+from kairos_sdk.kubernetes.ownership import MAX_ATTEMPTS
 from kairos_testing.jobs import FakeJobHost, check_job
 
 ONE, TWO = (Member(PeerId(bytes([n]) * 32), f"n{n}", "kairos", f"127.0.1.{n}", is_in_vpn=True) for n in (1, 2))
@@ -112,6 +113,15 @@ async def test_a_node_that_cannot_be_labelled_does_not_stop_the_others(host):
     host.others = [replace(TWO, site="home")]
     changes, findings = await reconcile(Zones(host), node(ONE, {"locked": ""}), node(TWO))
     assert (list(changes), findings) == (["n2"], "cannot set the zone of n1: a webhook refuses it")
+
+
+async def test_a_zone_that_another_tool_keeps_removing_is_given_up(host):
+    host.others = [replace(TWO, site="home")]
+    zones = Zones(host)
+    for _ in range(MAX_ATTEMPTS):
+        assert (await reconcile(zones, node(TWO)))[0]
+    changes, findings = await reconcile(zones, node(TWO))
+    assert (changes, "keeps reverting" in findings) == ({}, True)
 
 
 def test_only_the_first_live_master_acts(host):

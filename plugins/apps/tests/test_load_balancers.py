@@ -423,3 +423,12 @@ async def test_a_service_gets_its_port_when_a_program_releases_it(cluster, monke
             await until(lambda: "the nodes themselves use port" in master.said)
             program.close()
             await cluster.until_addresses("shop/web", BOTH)
+
+
+async def test_addresses_that_another_controller_keeps_clearing_are_given_up(cluster):
+    await cluster.create(service())
+    async with cluster.master() as master, asyncio.timeout(60):
+        while "keeps reverting" not in master.said:
+            await cluster.api.patch_status("Service", "shop", "web", {"loadBalancer": {"ingress": []}})
+            await asyncio.sleep(0.05)
+        assert "loadBalancerClass" in master.said

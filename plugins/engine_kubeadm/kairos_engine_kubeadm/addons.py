@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import logging
+import re
 
 from kairos_core import API_PORT, EngineError, NodePlan
 from kairos_engine_kubeadm import paths
@@ -20,9 +22,13 @@ DIRECTORY = f"{paths.HOME.state}/manifests"
 """Copies of the applied manifests. When a network withdraws a manifest, the copy is used to delete its objects."""
 
 _OWN = "kairos.yaml"
+_APPLY = ("apply", "--server-side", "--field-manager=kairos", "--validate=false")
+_CONFLICT = re.compile(r"Apply failed with \d+ conflict")
 
 KUBECTL_TIMEOUT = 60.0
 """Seconds for one kubectl command. It may wait for a slow admission webhook."""
+
+logger = logging.getLogger(__name__)
 
 
 def network_manifests(plan: NodePlan) -> tuple[File, ...]:
@@ -46,8 +52,25 @@ async def apply_addons(disk: Disk, plan: NodePlan, secrets: JoinSecrets, revocat
         path.unlink()
     for file in wanted.values():
         disk.write(file)
-    flags = ("--server-side", "--force-conflicts", "--field-manager=kairos", "--validate=false")
-    await _kubectl(disk, "apply", *flags, *(f"--filename={path}" for path in wanted))
+    # No node could join without these objects, so Kairos insists on them.
+    await _kubectl(disk, *_APPLY, "--force-conflicts", f"--filename={disk.path(own.path)}")
+    for file in network_manifests(plan):
+        await _apply_unless_managed(disk, file)
+
+
+async def _apply_unless_managed(disk: Disk, file: File) -> None:
+    """Apply a manifest, except for the objects in which somebody else has changed one of its fields."""
+    try:
+        await _kubectl(disk, *_APPLY, f"--filename={disk.path(file.path)}")
+    except EngineError as error:
+        if not _CONFLICT.search(str(error)):
+            raise
+        logger.warning(
+            "an object of %s is not updated, because it has another manager. Make your change in Kairos' settings "
+            "instead, or copy that file's values into your own manifest: %s",
+            file.path,
+            error,
+        )
 
 
 async def reset_kubelet_keys(disk: Disk, config: KubeletConfig) -> None:

@@ -8,7 +8,7 @@ from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.membership import Action, Membership
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
-from kairos_core import Address, EngineError, Role
+from kairos_core import Address, EngineError, Manifest, Role
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.k3s.in_process import api_server
@@ -57,6 +57,16 @@ async def test_a_failure_of_kubectl_is_an_error_only_while_the_api_server_is_rea
     disk.write(File("/usr/bin/kubectl", f"#!/bin/sh\necho $@ >> {tmp_path}/calls", 0o755))
     await work._keep_addons()
     assert "apply" in (tmp_path / "calls").read_text()
+
+
+async def test_a_network_manifest_does_not_take_a_field_from_another_manager(work, tmp_path, caplog):
+    conflict = "error: Apply failed with 1 conflict: conflict with sync"
+    script = f'#!/bin/sh\ncase "$*" in *--force-conflicts*) ;; *vip.yaml) echo "{conflict}" >&2; exit 1;; esac'
+    Disk(paths.HOME, tmp_path).write(File("/usr/bin/kubectl", script, 0o755))
+    work.plan = replace(MASTER, attachment=replace(MASTER.attachment, manifests=(Manifest("vip.yaml", "{}"),)))
+    work._is_member.set()
+    await work._apply_addons()
+    assert "vip.yaml is not updated, because it has another manager" in caplog.text
 
 
 async def test_a_join_waits_for_its_old_node_but_reports_other_failures(work, monkeypatch):

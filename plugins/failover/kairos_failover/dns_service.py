@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 from kairos_core import EngineError, Finding
 from kairos_failover import site_dns
-from kairos_failover.enabling import NAMESPACE, disown
+from kairos_failover.enabling import NAMESPACE
 from kairos_failover.site_dns import FIELD, SERVICE
-from kairos_failover.spreading import Attempts
 from kairos_sdk.kubernetes.cache import Query
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.ownership import Attempts, disown
 from kairos_sdk.text import clean
 
 DELAY = 1.0

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from kairos_core import EngineError, JobHost, keep_old_names
 from kairos_failover.settings import NAME, FailoverSettings
 from kairos_sdk.kubernetes.cache import Query, cache_of
-from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.new_clusters import on_by_default
 from kairos_sdk.kubernetes.tables import Table
 
@@ -30,19 +30,6 @@ def connect(host: JobHost) -> KubernetesClient:
     if (kubeconfig := host.kubeconfig) is None:
         raise EngineError("Kubernetes is not ready on this master")
     return KubernetesClient(kubeconfig.get_secret_value(), OWNER)
-
-
-async def disown(api: KubernetesClient, item: Object) -> bool:
-    """Give up the fields that Kairos has written, and return True if there were any.
-
-    Helm 4 applies on the server. It would fail to upgrade Traefik if the count had another manager.
-    """
-    entries = item["metadata"].get("managedFields") or ()
-    others = [each for each in entries if each.get("manager") != OWNER]
-    if not others or len(others) == len(entries):
-        return False
-    await api.amend(item, {"metadata": {"managedFields": others}})
-    return True
 
 
 class Switch:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from kairos_failover import spreading
 from kairos_sdk.kubernetes.client import Object
+from kairos_sdk.kubernetes.ownership import tool_of_field
 from kairos_sdk.kubernetes.pods import Pod
 
 PREFERS_WORKERS = "kairos.io/prefers-workers"
@@ -84,7 +85,9 @@ def prefers_workers(deployment: Object) -> bool:
 
 
 def is_preference_ours(deployment: Object) -> bool:
-    """Return True if Kairos has added the preference for workers."""
+    """Return True if Kairos has added the preference for workers, and no tool has adopted it since."""
+    if tool_of_field(deployment, "spec", "template", "spec", "affinity", "nodeAffinity", _PREFERRED):
+        return False
     return prefers_workers(deployment) and PREFERS_WORKERS in (deployment["metadata"].get("annotations") or {})
 
 

@@ -22,6 +22,7 @@ from kairos_failover import spreading
 from kairos_failover.enabling import NAMESPACE
 from kairos_failover.placement import Layout
 from kairos_sdk.kubernetes.client import Object
+from kairos_sdk.kubernetes.ownership import managers_of
 from kairos_sdk.text import clean
 
 SERVICE = "kube-dns"
@@ -66,7 +67,7 @@ def service_patch(service: Object, *, is_wanted: bool) -> Object | None:
     is_recorded = RECORD in _annotations(service)
     if is_wanted and not (is_recorded or prefers_own_site(service) or has_other_routing(service)):
         return _patch(SAME_ZONE)
-    is_ours = is_recorded and service["spec"].get(FIELD) == SAME_ZONE and not spreading.managers_of(service, FIELD)
+    is_ours = is_recorded and service["spec"].get(FIELD) == SAME_ZONE and not managers_of(service, "spec", FIELD)
     return _patch(None) if is_ours and not is_wanted else None
 
 

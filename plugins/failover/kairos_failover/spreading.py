@@ -8,10 +8,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 
+from kairos_core import keep_old_names
 from kairos_failover.enabling import OWNER
 from kairos_sdk.kubernetes.client import Object
+from kairos_sdk.kubernetes.ownership import managers_of
 from kairos_sdk.kubernetes.pods import Pod
 
 DNS = "coredns"
@@ -20,54 +21,7 @@ INGRESS = "traefik"
 RECORD = "kairos.io/replicas"
 """The annotation with the count that Kairos has set last. Any other count is somebody else's."""
 
-MAX_ATTEMPTS = 5
-"""Changes in a row that do not last. After that many, something else has the last word."""
-
-LASTING = 600.0
-"""Seconds after which a change has lasted, so that the attempts are counted from zero."""
-
 _WITHOUT_DATA = frozenset(("configMap", "downwardAPI", "emptyDir", "projected", "secret"))
-
-
-@dataclass
-class Attempts:
-    """Limits the attempts to reach a goal. The first waits for `delay` seconds, and each further one twice as long."""
-
-    delay: float
-    count: int = 0
-    _needed_since: float | None = None
-    _reached_since: float | None = None
-
-    @property
-    def is_exhausted(self) -> bool:
-        """True if no further attempt is allowed."""
-        return self.count >= MAX_ATTEMPTS
-
-    def wait(self, now: float) -> float | None:
-        """Note that an attempt is needed. Return the seconds until it is due, or None if none is allowed."""
-        if self._reached_since is not None and now - self._reached_since >= LASTING:
-            self.count = 0
-        self._reached_since = None
-        if self._needed_since is None:
-            self._needed_since = now
-        if self.is_exhausted:
-            return None
-        return max(0.0, self._needed_since + self.delay * (1 << self.count) - now)
-
-    def made(self) -> None:
-        """Count an attempt."""
-        self.count += 1
-        self.postpone()
-
-    def postpone(self) -> None:
-        """Note that no attempt is possible now. The delay starts again afterwards."""
-        self._needed_since = None
-
-    def reached(self, now: float) -> None:
-        """Note that the goal is reached."""
-        self.postpone()
-        if self._reached_since is None:
-            self._reached_since = now
 
 
 def replicas_of(deployment: Object) -> int:
@@ -77,8 +31,8 @@ def replicas_of(deployment: Object) -> int:
 
 def is_count_ours(deployment: Object) -> bool:
     """Return True if a Deployment has the count that Kairos has set, or the single replica of k3s."""
-    managers = managers_of(deployment, "replicas")
-    if not all(each == OWNER or _is_of_k3s(each) for each in managers):
+    managers = managers_of(deployment, "spec", "replicas")
+    if not all(each == OWNER or _is_of_k3s(each, deployment) for each in managers):
         return False
     replicas = replicas_of(deployment)
     if (deployment["metadata"].get("annotations") or {}).get(RECORD) == str(replicas):
@@ -87,20 +41,9 @@ def is_count_ours(deployment: Object) -> bool:
     return replicas == 1 and bool(managers)
 
 
-def managers_of(item: Object, name: str) -> set[str]:
-    """Return the managers of a field in an object's spec."""
-    entries = item["metadata"].get("managedFields") or ()
-    return {each.get("manager", "") for each in entries if f"f:{name}" in _spec_fields(each)}
-
-
-def _spec_fields(entry: Object) -> Object:
-    fields: Object = (entry.get("fieldsV1") or {}).get("f:spec") or {}
-    return fields
-
-
-def _is_of_k3s(manager: str) -> bool:
-    """k3s applies its manifests as deploy@NODE, and installs its charts with Helm."""
-    return manager == "helm" or manager.startswith("deploy@")
+def _is_of_k3s(manager: str, deployment: Object) -> bool:
+    """k3s applies its manifests as deploy@NODE, and installs Traefik with Helm. A chart of CoreDNS is the user's."""
+    return manager.startswith("deploy@") or (manager == "helm" and deployment["metadata"]["name"] == INGRESS)
 
 
 def wanted_replicas(deployment: Object, *, is_on: bool, nodes: int, places: int, sites: int = 0) -> int:
@@ -174,3 +117,6 @@ def pod_to_evict(pods: Sequence[Pod], places: Collection[str]) -> Pod | None:
         return None
     # If two masters act at once, both choose the same pod.
     return max(pods, key=lambda pod: (pod.unix_created, pod.name))
+
+
+keep_old_names(__name__)

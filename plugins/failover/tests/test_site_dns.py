@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 from kairos_failover.site_dns import FIELD, RECORD, SAME_ZONE, SERVICE, ZONE
 from kairos_failover.spreader import outline_of
-from kairos_failover.spreading import MAX_ATTEMPTS
 
 from kairos_core import EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.ownership import MAX_ATTEMPTS
 from plugins.failover.tests.test_spreader import ONE, SYSTEM, cluster, deployment, item, pod  # noqa: F401 - a fixture
 
 

@@ -10,11 +10,12 @@ from kairos_failover import spreader
 from kairos_failover.enabling import OWNER
 from kairos_failover.placement import preference_patch, prefers_workers
 from kairos_failover.spreader import DEPLOYMENT, Spreader, outline_of
-from kairos_failover.spreading import LASTING, MAX_ATTEMPTS, RECORD, has_state, is_count_ours
+from kairos_failover.spreading import RECORD, has_state, is_count_ours
 
 from kairos_core import ClusterInfo, EngineError, Member, PeerId, SecretStr
 from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.ownership import LASTING, MAX_ATTEMPTS
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.k3s.in_process import api_server
 
@@ -122,7 +123,7 @@ async def cluster(tmp_path, monkeypatch):
     ],
 )
 def test_only_the_counts_of_k3s_and_of_kairos_may_change(replicas, managers, record, is_ours):
-    assert is_count_ours(deployment("coredns", replicas, managers, record)) == is_ours
+    assert is_count_ours(deployment("traefik", replicas, managers, record)) == is_ours
 
 
 @pytest.mark.parametrize(
@@ -368,3 +369,8 @@ async def test_a_pod_returns_to_the_master_when_no_worker_is_ready(home):
     await home.create(pod("c"))
     await home.settle()
     assert await home.pods() == ["b", "c"]
+
+
+async def test_the_count_of_a_coredns_from_the_users_chart_is_left_alone(cluster):
+    await cluster.create(deployment(managers=["helm"]))
+    assert await cluster.settle() == 1

@@ -1,7 +1,8 @@
 """Adds a server block for .kairos to the cluster's CoreDNS, so that pods can resolve these names.
 
-The block goes into the ConfigMap `coredns-custom` if the Corefile imports it (k3s since pull request 4397) and it was
-not created by someone else. Otherwise it goes into the Corefile, as marked lines. It never stays in both: CoreDNS does
+The block goes into the Corefile, as marked lines, unless another tool manages that. If the Corefile imports the
+ConfigMap `coredns-custom` (k3s since pull request 4397), and that has this plugin's key, the block goes there. Kairos
+does not create that ConfigMap, because a chart could then not install it. The block never stays in both: CoreDNS does
 not start with two blocks for one zone.
 """
 
@@ -9,18 +10,32 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any
 
 from kairos_core import Address, ClusterObjects, EngineError
 from kairos_names.block import with_block
 from kairos_names.zone import DOMAIN, TTL, Zone
 from kairos_sdk.kubernetes.mirrors import Scope, mirrored
+from kairos_sdk.kubernetes.ownership import (
+    FieldConflictError,
+    Reverts,
+    disown,
+    is_engine,
+    managers_of,
+    tool_of_field,
+    tool_of_object,
+)
+
+if TYPE_CHECKING:
+    from kairos_sdk.kubernetes.client import Object
 
 OWNER = "kairos-names"
 _NAMESPACE = "kube-system"
 _MAIN = "coredns"
 _CUSTOM = "coredns-custom"
 _KEY = "kairos-names.server"
+_COREFILE = ("data", "Corefile")
 _IMPORT = re.compile(r"^[ \t]*import /etc/coredns/custom/\*\.server", re.MULTILINE)
 _ZONE = re.compile(rf"^([^#\n]*[ \t,/])?{DOMAIN}\.?(:53)?([ \t,][^#\n]*)?\{{", re.MULTILINE | re.IGNORECASE)
 
@@ -39,29 +54,63 @@ def server_block(zone: Zone, servers: Sequence[Address]) -> list[str]:
     return [f"{DOMAIN}:53 {{", "    hosts /dev/null {", *(f"        {line}" for line in hosts), "    }", *forward, "}"]
 
 
+def manual_remedy(servers: Sequence[Address]) -> str:
+    """Return what users must add to a Corefile of their own. It has no names, so it stays valid when they change."""
+    if not servers:
+        return "set p2p.names.port, so that the masters have a DNS server to which CoreDNS can forward"
+    forward = f"forward . {' '.join(map(str, servers[:MAX_SERVERS]))}"
+    return f"add these three lines to the Corefile in your chart or manifest: '{DOMAIN}:53 {{', '{forward}', '}}'"
+
+
+class ManagedCorefileError(EngineError):
+    """Another tool decides about CoreDNS' configuration. With `has_block`, an earlier block is still in it."""
+
+    def __init__(self, reason: str, *, has_block: bool) -> None:
+        effect = "can lose the" if has_block else "cannot resolve"
+        super().__init__(f"pods {effect} .{DOMAIN} names: {reason}")
+        self.has_block = has_block
+
+
 class CoreDns:
     """Keeps a server block in CoreDNS' configuration, and sends no requests while watches see no change."""
 
     def __init__(self) -> None:
         self._checked: object = None
+        self._reverts = Reverts()
+        self._conflict: ManagedCorefileError | None = None
+        self._had_block = False
+
+    @property
+    def has_lost_block(self) -> bool:
+        """True if another tool has removed a block that this agent has seen, so names have stopped resolving."""
+        return self._had_block and self._conflict is not None and not self._conflict.has_block
 
     async def update(self, kubeconfig: str, block: Sequence[str], config_map: str = _MAIN) -> None:
-        """Call `configure`, unless the block and the ConfigMaps are as at its last success. Raises EngineError."""
+        """Call `configure`, unless the block and the ConfigMaps are as at its last result. Raises EngineError."""
         cluster = ClusterObjects(kubeconfig, OWNER)
         scopes = (Scope("ConfigMap", _NAMESPACE, fields=f"metadata.name={name}") for name in (config_map, _CUSTOM))
         versions = [mirrored(kubeconfig, scope, _version) for scope in scopes]
         state = (kubeconfig, block, versions)
         if None in versions or state != self._checked:
             self._checked = None
-            await configure(cluster, block, config_map)
+            try:
+                await configure(cluster, block, config_map, reverts=self._reverts)
+                self._conflict = None
+            except ManagedCorefileError as error:
+                self._conflict = error
+            self._had_block |= self._conflict is None or self._conflict.has_block
             self._checked = state
+        if self._conflict is not None:
+            raise self._conflict.with_traceback(None)
 
 
 def _version(config_map: Mapping[str, Any]) -> object:
     return config_map["metadata"]["resourceVersion"], _files(config_map)  # a restore can repeat a version
 
 
-async def configure(cluster: ClusterObjects, block: Sequence[str], config_map: str = _MAIN) -> None:
+async def configure(
+    cluster: ClusterObjects, block: Sequence[str], config_map: str = _MAIN, *, reverts: Reverts | None = None
+) -> None:
     """Write a server block into CoreDNS' configuration, or remove it if the block is empty. Raises EngineError."""
     main, custom = [await cluster.get("ConfigMap", _NAMESPACE, name) for name in (config_map, _CUSTOM)]
     corefile = _files(main).get("Corefile", "")
@@ -73,23 +122,61 @@ async def configure(cluster: ClusterObjects, block: Sequence[str], config_map: s
     foreign = (with_block(corefile, ()), *(text for key, text in files.items() if key != _KEY))
     if any(_ZONE.search(text) for text in foreign):  # the administrator already configured this zone
         block = ()
-    is_imported = bool(_IMPORT.search(corefile)) and (custom is None or _KEY in files)
-    wanted = with_block(corefile, () if is_imported else block)
-    if wanted != corefile:
-        await cluster.amend(main, {"data": {"Corefile": wanted}})
-    await _set_custom(cluster, custom, "\n".join(block) + "\n" if is_imported and block else None)
+    is_imported = bool(_IMPORT.search(corefile)) and _KEY in files
+    reverts = reverts or Reverts()
+    try:
+        if custom is not None and _KEY in files and not (is_imported and block):
+            await _remove_key(cluster, custom)
+        await _set_corefile(cluster, main, () if is_imported else block, reverts)
+        if custom is not None and is_imported and block:
+            await _set_key(cluster, custom, "\n".join(block) + "\n", reverts)
+    except FieldConflictError as error:
+        has_block = bool(_ZONE.search(files[_KEY] if is_imported else corefile))
+        raise ManagedCorefileError(str(error), has_block=has_block) from None
 
 
-async def _set_custom(cluster: ClusterObjects, custom: Mapping[str, Any] | None, text: str | None) -> None:
-    """Set or remove this plugin's key in the ConfigMap `coredns-custom`. Other keys are not changed."""
-    files = _files(custom)
-    if files.get(_KEY) == text:
+async def _set_corefile(cluster: ClusterObjects, main: Object, block: Sequence[str], reverts: Reverts) -> None:
+    """Set or remove the marked lines. Raises FieldConflictError if the block is missing or may not last.
+
+    Versions up to 0.5.0 also wrote into another tool's Corefile. Those lines stay current until the tool removes them.
+    """
+    name = main["metadata"]["name"]
+    corefile = _files(main)["Corefile"]
+    wanted = with_block(corefile, block)
+    managers = managers_of(main, *_COREFILE) - {OWNER}
+    # An engine that names another ConfigMap may install it with a chart of its own.
+    is_of_engine = name != _MAIN or (bool(managers) and all(map(is_engine, managers)))
+    tool = "" if is_of_engine else tool_of_object(main)
+    is_ours = corefile != with_block(corefile, ()) and not managers
+    is_removal = not block and not tool_of_field(main, *_COREFILE)
+    if wanted != corefile and (is_ours or is_removal or not tool):
+        # k3s resets the Corefile at each start, and frequent restarts must not cost the names.
+        is_expected = is_ours or any(each.startswith("deploy@") for each in managers)
+        with nullcontext() if is_expected else reverts.counting(_MAIN, block):
+            await cluster.amend(main, {"data": {"Corefile": wanted}})
+        main = await cluster.get("ConfigMap", _NAMESPACE, name) or main
+    await disown(cluster, main)
+    if tool and block:
+        raise FieldConflictError(f"{tool} manages the Corefile in the ConfigMap {_NAMESPACE}/{name}")
+
+
+async def _set_key(cluster: ClusterObjects, custom: Object, text: str, reverts: Reverts) -> None:
+    """Update this plugin's key in the ConfigMap `coredns-custom`. Other keys are not changed."""
+    if _files(custom)[_KEY] == text:
         return
-    if custom is None:
-        metadata = {"namespace": _NAMESPACE, "name": _CUSTOM}
-        await cluster.apply({"kind": "ConfigMap", "metadata": metadata, "data": {_KEY: text}})
-    elif text or len(files) > 1 or not await cluster.delete("ConfigMap", _NAMESPACE, _CUSTOM):
+    if tool := tool_of_field(custom, "data", _KEY):
+        raise FieldConflictError(f"{tool} manages the key {_KEY} of {_NAMESPACE}/{_CUSTOM}. Remove it there first")
+    is_ours = managers_of(custom, "data", _KEY) == {OWNER}
+    with nullcontext() if is_ours else reverts.counting(_CUSTOM, text):
         await cluster.amend(custom, {"data": {_KEY: text}})
+
+
+async def _remove_key(cluster: ClusterObjects, custom: Object) -> None:
+    """Remove this plugin's key. Delete the ConfigMap if an earlier version has created it, and it has no other key."""
+    if tool_of_field(custom, "data", _KEY):
+        return
+    if len(_files(custom)) > 1 or not await cluster.delete("ConfigMap", _NAMESPACE, _CUSTOM):
+        await cluster.amend(custom, {"data": {_KEY: None}})
 
 
 def _files(config_map: Mapping[str, Any] | None) -> Mapping[str, str]:

@@ -27,7 +27,7 @@ from kairos_core import (
 )
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_names.applications import application_records
-from kairos_names.coredns import OWNER, CoreDns, configure, server_block
+from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure, manual_remedy, server_block
 from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError
 from kairos_names.patterns import PATTERNS, Patterns
 from kairos_names.redirect import PortRedirect, remove_tables
@@ -164,13 +164,20 @@ class Publisher:
             except KairosError as error:
                 if check not in self._findings:
                     logger.info("%s: %s", check, error)
-                advice = error.remedy if isinstance(error, ReadOnlyHostsError) else remedy
-                self._findings[check] = Finding(
-                    check, Severity.NOTE, str(error), advice, kind=_NAMES_NOT_PUBLISHED, subject=check
-                )
+                self._findings[check] = self._finding(check, error, remedy)
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPAIR_INTERVAL):
                     await changed.wait()
+
+    def _finding(self, check: str, error: KairosError, remedy: str) -> Finding:
+        severity = Severity.NOTE
+        if isinstance(error, ReadOnlyHostsError):
+            remedy = error.remedy
+        elif isinstance(error, ManagedCorefileError):
+            remedy = manual_remedy(self._servers)
+            if self._coredns.has_lost_block:
+                severity = Severity.WRONG
+        return Finding(check, severity, str(error), remedy, kind=_NAMES_NOT_PUBLISHED, subject=check)
 
     def _report_faults(self) -> None:
         faults = [*self._zone.faults, *self._patterns.faults]

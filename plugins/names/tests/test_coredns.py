@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from kairos_names.coredns import OWNER, CoreDns, configure, server_block
+from kairos_names.block import with_block
+from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure, manual_remedy, server_block
 from kairos_names.zone import make_zone
 
 from kairos_core import Address, ClusterObjects, EngineError
 from kairos_core.kubernetes.connections import keep_connections
+from kairos_sdk.kubernetes.client import MANAGED_BY, KubernetesClient
+from kairos_sdk.kubernetes.ownership import MAX_ATTEMPTS, managers_of
 from kairos_testing.k3s import listener
 from kairos_testing.k3s.in_process import api_server
 
@@ -36,7 +40,7 @@ async def files(cluster: ClusterObjects) -> dict[str, dict[str, str]]:
 @pytest.mark.parametrize(
     ("corefile", "custom", "places"),
     [
-        pytest.param(IMPORTING, None, ["coredns-custom"], id="imported"),
+        pytest.param(IMPORTING, None, ["coredns"], id="coredns-custom stays free"),
         pytest.param(PLAIN, None, ["coredns"], id="not imported"),
         pytest.param(IMPORTING, "my.kairos {\n}\n", ["coredns"], id="the operator's ConfigMap"),
         pytest.param(IMPORTING, "lan kairos.:53 {\n}\n", [], id="the operator's block"),
@@ -45,7 +49,7 @@ async def files(cluster: ClusterObjects) -> dict[str, dict[str, str]]:
 async def test_the_coredns_server_block_can_be_added_and_completely_removed(
     kubeconfig: str, corefile: str, custom: str | None, places: list[str]
 ) -> None:
-    ours, theirs = ClusterObjects(kubeconfig, OWNER), ClusterObjects(kubeconfig, "them")
+    ours, theirs = ClusterObjects(kubeconfig, OWNER), ClusterObjects(kubeconfig, "k0s")
     before = {"coredns": {"Corefile": corefile}} | ({"coredns-custom": {"a.server": custom}} if custom else {})
     for name, data in before.items():
         await theirs.apply({"kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": name}, "data": data})
@@ -59,7 +63,7 @@ async def test_the_coredns_server_block_can_be_added_and_completely_removed(
 async def test_coredns_is_read_only_after_a_change_and_then_repaired(
     kubeconfig: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    theirs = ClusterObjects(kubeconfig, "them")
+    theirs = ClusterObjects(kubeconfig, "k0s")
     metadata = {"namespace": "kube-system", "name": "coredns"}
     original = {"kind": "ConfigMap", "metadata": metadata, "data": {"Corefile": PLAIN}}
     paths: list[str] = []
@@ -95,3 +99,72 @@ async def test_the_block_goes_into_the_config_map_that_the_engine_names(kubeconf
     await cluster.apply({"kind": "ConfigMap", "metadata": metadata, "data": {"Corefile": PLAIN}})
     await CoreDns().update(kubeconfig, block("10.1.0.5"), "other-dns")
     assert "10.1.0.5 db.kairos" in (await files(cluster))["other-dns"]["Corefile"]
+
+
+def owns_corefile(manager, operation="Update"):
+    return {"manager": manager, "operation": operation, "fieldsV1": {"f:data": {"f:Corefile": {}}}}
+
+
+async def write_corefile(api, text, **metadata):
+    """The fake API server does not track field managers, so the tests state them."""
+    fields = {"metadata": {"namespace": "kube-system", "name": "coredns", **metadata}, "data": {"Corefile": text}}
+    if present := await api.get("ConfigMap", "kube-system", "coredns"):
+        await api.amend(present, fields)
+    else:
+        await api.create({"kind": "ConfigMap", **fields})
+
+
+@pytest.mark.parametrize(
+    "metadata", [{"labels": {MANAGED_BY: "sync"}}, {"managedFields": [owns_corefile("sync", "Apply")]}]
+)
+async def test_a_corefile_of_another_tool_is_left_alone_and_the_advice_ends_the_report(kubeconfig, metadata):
+    api = KubernetesClient(kubeconfig, "sync")
+    coredns = CoreDns()
+    await write_corefile(api, PLAIN, **metadata)
+    with pytest.raises(ManagedCorefileError, match=r"cannot resolve .* sync manages the Corefile"):
+        await coredns.update(kubeconfig, block("10.1.0.5"))
+    assert await files(api) == {"coredns": {"Corefile": PLAIN}}
+    assert not coredns.has_lost_block
+    advised = PLAIN + "\n".join(re.findall("'(.*?)'", manual_remedy([Address("10.1.0.1", 7353)])))
+    await write_corefile(api, advised)
+    await coredns.update(kubeconfig, block("10.1.0.5"))
+    assert await files(api) == {"coredns": {"Corefile": advised}}
+
+
+async def test_a_corefile_that_an_older_version_has_taken_is_given_back_and_keeps_its_names(kubeconfig):
+    api = KubernetesClient(kubeconfig, "sync")
+    coredns = CoreDns()
+    rest = {"manager": "sync", "operation": "Apply", "fieldsV1": {"f:metadata": {}}}
+    await write_corefile(api, with_block(PLAIN, block("10.1.0.5")), managedFields=[rest, owns_corefile(OWNER)])
+    with pytest.raises(ManagedCorefileError, match="can lose"):
+        await coredns.update(kubeconfig, block("10.1.0.6"))
+    [found] = await api.list("ConfigMap")
+    assert "10.1.0.6 db.kairos" in found["data"]["Corefile"]
+    assert managers_of(found) == {"sync"}
+    await write_corefile(api, PLAIN, managedFields=[owns_corefile("sync", "Apply")])
+    with pytest.raises(ManagedCorefileError, match="cannot resolve"):
+        await coredns.update(kubeconfig, block("10.1.0.6"))
+    assert coredns.has_lost_block
+
+
+async def test_the_config_map_of_an_older_version_stays_in_use_until_names_are_turned_off(kubeconfig):
+    api = KubernetesClient(kubeconfig, OWNER)
+    await write_corefile(api, IMPORTING, labels={MANAGED_BY: "sync"})
+    metadata = {"namespace": "kube-system", "name": "coredns-custom"}
+    await api.apply({"kind": "ConfigMap", "metadata": metadata, "data": {"kairos-names.server": ""}})
+    await configure(api, block("10.1.0.5"))
+    assert [name for name, data in (await files(api)).items() if "db.kairos" in str(data)] == ["coredns-custom"]
+    await configure(api, ())
+    assert await files(api) == {"coredns": {"Corefile": IMPORTING}}
+
+
+async def test_reverts_end_the_repairs_but_restarts_of_k3s_do_not(kubeconfig):
+    api = KubernetesClient(kubeconfig, "script")
+    coredns = CoreDns()
+    for manager in ["deploy@node-1", "script"] * MAX_ATTEMPTS:
+        await write_corefile(api, PLAIN, managedFields=[owns_corefile(manager)])
+        await coredns.update(kubeconfig, block("10.1.0.5"))
+    await write_corefile(api, PLAIN)
+    with pytest.raises(ManagedCorefileError, match="keeps reverting"):
+        await coredns.update(kubeconfig, block("10.1.0.5"))
+    assert await files(api) == {"coredns": {"Corefile": PLAIN}}

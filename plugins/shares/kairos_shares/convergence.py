@@ -9,6 +9,7 @@ from typing import Any
 from kairos_core import EngineError, Finding, Severity, has_fields
 from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.ownership import FieldConflictError, Reverts
 from kairos_shares import manifests
 from kairos_shares.catalogue import MAX_CLUSTERS, MAX_PORTS, MAX_SERVICES, TOPIC, Share
 from kairos_shares.manifests import Key, Object
@@ -30,8 +31,10 @@ class Convergence:
     If one Service fails, the failure is reported to `kairos doctor`, and the other Services are still processed.
     """
 
-    def __init__(self, cluster: KubernetesClient, *, heard_from: Collection[str] | None = None) -> None:
-        """With `heard_from`, the imported Services of all other clusters stay."""
+    def __init__(
+        self, cluster: KubernetesClient, *, heard_from: Collection[str] | None = None, reverts: Reverts | None = None
+    ) -> None:
+        """With `heard_from`, the imported Services of all other clusters stay. `reverts` outlives this run."""
         self.exported: dict[str, list[list[Any]]] = {}
         self.imported = 0
         self.findings: list[Finding] = []
@@ -40,6 +43,7 @@ class Convergence:
         self.is_blocked = False
         """True if someone else's object has a name that a share needs. No watch shows when it is deleted."""
         self._cluster = cluster
+        self._reverts = reverts or Reverts()
         self._heard_from = heard_from
         self._owned: dict[Key, Object] = {}
         self._kept: set[Key] = set()
@@ -123,7 +127,7 @@ class Convergence:
         if has_fields(self._owned.get(key), wanted):
             return self._owned[key]
         try:
-            if not await self._cluster.apply(wanted):
+            if not await self._reverts.apply(self._cluster, wanted):
                 self.is_blocked = True
                 remedy = "Delete it, or rename the shared Service or its cluster"
                 self._note(
@@ -137,6 +141,9 @@ class Convergence:
                 self._owned[key] = found
                 if key.kind == "Namespace":
                     self._namespaces.add(key.name)
+        except FieldConflictError as error:
+            remedy = "Exclude it from the other tool, and delete it. Kairos then creates it again"
+            self._note(f"cannot write the {key}: {error}", remedy, code="share-not-written", subject=str(key))
         except EngineError as error:
             self.has_failed = True
             self._note(

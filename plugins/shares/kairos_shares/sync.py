@@ -12,6 +12,7 @@ from kairos_core import EngineError, Finding, JobHost, Member, Severity
 from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.cache import Query, cache_of
 from kairos_sdk.kubernetes.client import MANAGED_BY, KubernetesClient
+from kairos_sdk.kubernetes.ownership import Reverts
 from kairos_sdk.kubernetes.tables import Table
 from kairos_shares.catalogue import TOPIC, is_namespace, read_shares
 from kairos_shares.convergence import KINDS, Convergence
@@ -54,6 +55,7 @@ class ShareSync:
         self._last: Convergence | None = None
         self._inputs: object = None
         self._due = 0.0
+        self._reverts = Reverts()
         self._heard_from: set[str] = set()
         self._tables: dict[Query[Any], Table[Any]] = {}
         self._has_changed = False
@@ -101,7 +103,7 @@ class ShareSync:
         inputs = (exported, shares, heard_from)
         last = self._last
         if last is None or inputs != self._inputs or self._is_due(last):
-            last = Convergence(cluster, heard_from=heard_from)
+            last = Convergence(cluster, heard_from=heard_from, reverts=self._reverts)
             self._has_changed = False
             self._last = None  # if the run is interrupted, the next call starts another
             await last.run(exported, shares)

@@ -123,7 +123,8 @@ class Rollback:
             lines.append(f"- All machines return from Kubernetes {running.version} to {self._release.version}.")
             if minor_of(running.version) != minor_of(self._release.version) and len(self._client.machines()) > 1:
                 lines.append(f"- {general_warning('each worker')}")
-                lines.append(f"- {IGNORING_BUDGETS if self.ignore_budgets else UNKNOWN_BUDGETS}")
+                budgets = IGNORING_BUDGETS if self.ignore_budgets else UNKNOWN_BUDGETS
+                lines.append(f"- {budgets}")
         if self._settings not in (None, self.current.settings):
             lines.append("- The settings from `kairos apply` return to those in the backup.")
             if self.adapt_settings is None:
