@@ -111,6 +111,12 @@ def is_ephemeral(claim: Object) -> bool:
     return any(each.get("kind") == "Pod" for each in claim["metadata"].get("ownerReferences") or ())
 
 
+def controller_of(claim: Object) -> str:
+    """Return the UID of the object that controls a claim, or ""."""
+    owners = claim["metadata"].get("ownerReferences") or ()
+    return next((str(each.get("uid", "")) for each in owners if each.get("controller")), "")
+
+
 def mode_of(claim: Object) -> str:
     """Return a claim's `Volume.mode`."""
     value = annotations_of(claim).get(BACKUP, "")

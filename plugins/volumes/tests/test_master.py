@@ -10,7 +10,7 @@ import pytest
 from kairos_volumes.claims import BACKUP, MACHINES, successor_of
 from kairos_volumes.cluster import discovery, master, summary, tracker
 from kairos_volumes.cluster.listing import PAGE, ask_master
-from kairos_volumes.cluster.provisioned_claims import PROVISIONER, SELECTED_NODE, WANTED_PROVISIONER
+from kairos_volumes.cluster.provisioned_claims import PROVISIONED_BY, PROVISIONER, SELECTED_NODE, WANTED_PROVISIONER
 from kairos_volumes.holding.owners import Owners
 from kairos_volumes.parts import Parts
 from kairos_volumes.provisioning import directories, provisioner
@@ -320,6 +320,32 @@ async def test_a_saved_volume_in_another_namespace_is_ignored(world):
     [volume] = world.add_volumes("db")
     await world.cluster.add(saved(volume, "default"))
     assert not (await world.volumes())["db"]["is_switching"]
+
+
+def controlled_by(uid):
+    return {"ownerReferences": [{"kind": "Database", "uid": uid, "controller": True}]}
+
+
+async def test_the_claims_of_one_controller_on_one_machine_stay_together_while_they_have_no_pod(world):
+    world.add_volumes("db", "wal", metadata=controlled_by("shop"))
+    world.add_volumes("replica", owner=world.host.me, metadata=controlled_by("shop"))
+    world.add_volumes("other", metadata=controlled_by("blog"))
+    world.add_volumes("loose-1", "loose-2")
+    apart = dict.fromkeys(["db", "wal", "replica", "other", "loose-1", "loose-2"], "")
+    together = apart | {"db": "default/db", "wal": "default/db"}
+    await world.until_field("group", together)
+    await world.until_field("freeze_group", together)
+    await world.cluster.add(pod("db", template("db", "db")))
+    await world.until_field("group", apart)
+    await world.cluster.delete("Pod", "db")
+    await world.until_field("group", together)
+
+
+async def test_a_volume_is_static_unless_a_provisioner_has_created_it(world):
+    world.add_volumes("by-hand", "provided")
+    await world.api.patch(VOLUME, "", "provided", {"metadata": {"annotations": {PROVISIONED_BY: "example.com/disks"}}})
+    assert (await world.ask(claim="default/by-hand"))["volumes"][0]["is_static"]
+    assert not (await world.ask(claim="default/provided"))["volumes"][0]["is_static"]
 
 
 async def test_a_claim_is_lost_only_if_it_was_bound(world, monkeypatch):

@@ -55,6 +55,13 @@ def test_a_newer_backup_of_only_one_claim_is_never_the_default():
         choose_backups([DB, WAL], backups, None)
 
 
+@pytest.mark.parametrize(("is_static", "target", "is_named"), [(True, 2, True), (True, 1, False), (False, 2, False)])
+def test_a_plan_names_the_manifest_of_a_static_volume_that_changes_its_node(is_static, target, is_named):
+    described = claim("db", is_static=is_static) | {"name": "disk", "node": node(1)["node"]}
+    said = "".join(describe_restore(plan_of(backups_of(db=[10]), described, nodes=[target])))
+    assert ("your manifest of the PersistentVolume disk" in said) == is_named
+
+
 def test_backups_of_single_claims_restore_with_a_warning():
     backups = backups_of(db=[10, 20], wal=[12, 25])
     assert "from different moments" in "".join(describe_restore(plan_of(backups, DB, WAL)))

@@ -148,6 +148,7 @@ def describe_restore(plan: Plan) -> Iterator[str]:
         yield "- The claims will be from different moments. A database that spans them may not start."
     if restored:
         yield "- Later changes are not in a backup. No data is deleted: a directory that is replaced is renamed."
+    yield from describe_manifests([each.volume for each in plan.items], plan.target)
     yield from describe_pods(plan.application, plan.target)
 
 
@@ -173,6 +174,16 @@ def describe_excluded(volume: Document, target: Document) -> str:
         f"{volume['claim']} is excluded from backups. It starts empty on {target['name']}, unless "
         f"{volume['path']} is there."
     )
+
+
+def describe_manifests(volumes: Sequence[Document], target: Document) -> Iterator[str]:
+    """Yield a line for each PersistentVolume that will differ from the user's manifest."""
+    for volume in volumes:
+        if volume.get("is_static") and volume["node"] != target["node"]:
+            yield (
+                f"- Afterwards, set the node affinity in your manifest of the PersistentVolume {volume['name']} to "
+                f"{target['node']}. A manifest with the old node can no longer be applied."
+            )
 
 
 def describe_pods(application: Application, target: Document) -> Iterator[str]:

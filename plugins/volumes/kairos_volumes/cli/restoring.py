@@ -30,6 +30,7 @@ from kairos_volumes.cli.plans import (
     Plan,
     complete_plan,
     describe_excluded,
+    describe_manifests,
     describe_pods,
     describe_restore,
     newest_of,
@@ -277,7 +278,7 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
     for volume in volumes:
         way = f"This moves {volume['claim']} from {volume['node']} to {target['name']}, through a backup."
         say(way if volume in copied else describe_excluded(volume, target))
-    for line in describe_pods(application, target):
+    for line in (*describe_manifests(volumes, target), *describe_pods(application, target)):
         say(line)
     warn_of_other_work(client, application, target)
     claims = [each["claim"] for each in volumes]

@@ -17,10 +17,11 @@ from kairos_sdk.kubernetes.workloads import Use
 from kairos_sdk.peers.messages import Message, number
 from kairos_sdk.text import clean
 from kairos_volumes import orders
-from kairos_volumes.claims import path_of
+from kairos_volumes.claims import annotations_of, path_of
 from kairos_volumes.cluster.groups import taken_paths
 from kairos_volumes.cluster.health import problem_of
 from kairos_volumes.cluster.listing import PAGE
+from kairos_volumes.cluster.provisioned_claims import PROVISIONED_BY
 from kairos_volumes.cluster.tracker import Tracker
 from kairos_volumes.orders import Restore
 from kairos_volumes.places import place_of
@@ -83,6 +84,7 @@ class Answers:
                 node["conflict"] = taken.get(node["node"], "")
         for document in (*reply["volumes"], *reply.get("group", ())):
             document.update(self._history_of(document["claim"]))
+            document["is_static"] = self._is_static(document["name"])
         if request.get("with_pods"):
             from kairos_sdk.kubernetes.readiness import readiness_of  # noqa: PLC0415 - only commands need it
 
@@ -124,6 +126,11 @@ class Answers:
         cluster = self._host.cluster
         place = place_of(self._inventory.volumes[claim], order, cluster.generation if cluster else None)
         return {"order": described, "place": place.to_json()}
+
+    def _is_static(self, name: str) -> bool:
+        """Return True if no provisioner has created a PersistentVolume, so that the user has a manifest of it."""
+        volume = self._inventory.sources.volumes.objects.get(name)
+        return volume is not None and PROVISIONED_BY not in annotations_of(volume)
 
     def _taken_paths(self, group: Sequence[str]) -> dict[str, str]:
         """Say for each Node on which one of these claims would take the directory of another volume."""

@@ -25,11 +25,15 @@ from kairos_volumes.claims import (
     path_of,
 )
 from kairos_volumes.cluster.groups import closure, describe_group
+from kairos_volumes.cluster.outlines import sibling_term
 from kairos_volumes.restore.saved_volumes import is_current
 from kairos_volumes.volume import Volume
 
 LOST_AFTER = 3.0
 """Seconds for which a claim must lack its PersistentVolume to be lost. Watches may report a restore out of order."""
+
+MAX_SIBLINGS = 64
+"""Claims of one controller that can form groups without a pod. The work grows with the square of this number."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -158,7 +162,13 @@ class Inventory:
         def may_join(claim: str) -> bool:
             return self._is_local(claim) and bool(uses_of(claim))
 
+        @cache
+        def is_unused(claim: str) -> bool:
+            return self._is_local(claim) and not any(use.templates for use in uses_of(claim))
+
         def linked(claim: str) -> Iterator[str]:
+            if is_unused(claim):
+                return filter(is_unused, self._siblings_of(claim))
             templates = [template for use in uses_of(claim) for template in use.templates]
             others = filter(may_join, set[str]().union(*(each.claims for each in templates)))
             # A shared volume must not be restored or moved along with the volumes of one node.
@@ -166,7 +176,7 @@ class Inventory:
 
         while claims:
             claim = claims.pop()
-            if not may_join(claim):
+            if not self._is_local(claim):
                 self._store(claim, self._alone.get(claim))
                 continue
             group = closure(claim, linked)
@@ -174,6 +184,20 @@ class Inventory:
             uses = {each: uses_of(each) for each in group}
             for volume in describe_group({each: self._alone[each] for each in group}, uses):
                 self._store(volume.claim, volume)
+
+    def _siblings_of(self, claim: str) -> list[str]:
+        """Return the claims with the same controller on the same machine.
+
+        A controller that creates pods itself has no template. While its pod is gone, as after the loss of a machine,
+        nothing else shows that a database's data and log belong together.
+        """
+        claims = self.sources.claims
+        term = sibling_term(claims.objects[claim])
+        volume = self._alone[claim]
+        if volume.is_shared or not volume.owner or claims.count(term) > MAX_SIBLINGS:
+            return []
+        found = filter(None, map(self._alone.get, claims.find(term)))
+        return [each.claim for each in found if each.owner == volume.owner and not each.is_shared]
 
     def _uses_of(self, claim: str) -> list[Use]:
         try:

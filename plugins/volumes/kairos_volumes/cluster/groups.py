@@ -30,8 +30,11 @@ def describe_group(volumes: Mapping[str, Volume], uses: Mapping[str, Sequence[Us
     """Add the fields that depend on pods to the volumes of one whole group. Both mappings are by claim."""
 
     frozen = {claim for claim, volume in volumes.items() if not volume.mode}
+    is_unused = not any(use.templates for each in uses.values() for use in each)
 
     def written_with(claim: str) -> set[str]:
+        if is_unused:  # the claims of one controller, whose next pod may write to all of them
+            return frozen if claim in frozen else set()
         claims = [each.claims for use in uses[claim] for each in use.templates if each.claims.get(claim) is False]
         written = set[str]().union(*(filterfalse(is_read_only.get, is_read_only) for is_read_only in claims))
         return written & frozen if claim in frozen else set()

@@ -6,7 +6,16 @@ from collections.abc import Collection, Hashable, Iterator
 from typing import Any
 
 from kairos_sdk.kubernetes.cache import Query
-from kairos_volumes.claims import BACKUP, MACHINES, RESTORE, Object, annotations_of, claim_of, is_ephemeral
+from kairos_volumes.claims import (
+    BACKUP,
+    MACHINES,
+    RESTORE,
+    Object,
+    annotations_of,
+    claim_of,
+    controller_of,
+    is_ephemeral,
+)
 from kairos_volumes.cluster.provisioned_claims import (
     PROVISIONED_BY,
     SELECTED_NODE,
@@ -50,10 +59,24 @@ def outline_of_claim(claim: Object) -> Object:
     metadata = {
         "uid": claim["metadata"]["uid"],
         "annotations": {name: text.strip()[:MAX_TEXT] for name, text in annotations.items()},
-        "ownerReferences": ({"kind": "Pod"},) if is_ephemeral(claim) else (),
+        "namespace": claim["metadata"].get("namespace", ""),
+        "ownerReferences": _outline_of_owners(claim),
     }
     spec = {"volumeName": claim["spec"].get("volumeName", "")[:MAX_TEXT]}
     return {"metadata": metadata, "spec": spec, "status": _only(claim.get("status", {}), ("phase",))}
+
+
+def sibling_term(claim: Object) -> Hashable:
+    """Return the index term of the claims that have the same controller as this one. Without one, it finds none."""
+    return "controller", claim["metadata"]["namespace"], controller_of(claim)
+
+
+def _outline_of_owners(claim: Object) -> tuple[Object, ...]:
+    if is_ephemeral(claim):
+        return ({"kind": "Pod"},)
+    if uid := controller_of(claim):
+        return ({"controller": True, "uid": uid[:MAX_TEXT]},)
+    return ()
 
 
 def _outline_of_saved(config_map: Object) -> Object | None:
@@ -84,6 +107,8 @@ def _claim_terms(claim: Object) -> Iterator[Hashable]:
         yield WAITING
     if claim["status"].get("phase") == "Lost":
         yield LOST
+    if controller_of(claim):
+        yield sibling_term(claim)
 
 
 VOLUMES = Query("PersistentVolume", outline_of_volume, index=_volume_terms)

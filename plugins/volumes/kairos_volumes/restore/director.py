@@ -50,7 +50,10 @@ PATIENCE = 120.0
 """Seconds that a machine may be unreachable, and that the orders of one group may take to arrive."""
 
 STOP_TIME = 900.0
-"""Seconds that pods may take to stop."""
+"""Seconds that a deleted pod may remain after its grace period."""
+
+SLOW_STOP = 10.0
+"""Seconds after which the progress names the pod that has not stopped yet."""
 
 KILL_TIME = 15.0
 """Seconds after a pod's grace period in which the kubelet kills it. A finalizer may keep the object for longer."""
@@ -171,8 +174,7 @@ class Director:
 
     async def _wait_for_deleted_pods(self, api: KubernetesClient, switches: Sequence[Switch]) -> None:
         """Keep the volumes away while deleted pods stop. A ReplicaSet would start a second writer beside them."""
-        deadline = time.monotonic() + STOP_TIME
-        while switches and time.monotonic() < deadline:
+        while switches:
             listed = await api.list("Pod", namespace=self._first.claim.partition("/")[0])
             if not any(_is_stopping(pod) for each in switches for pod in users_of(each.order.claim, listed)):
                 return
@@ -438,10 +440,10 @@ class Director:
         raise OperationError(f"{name}: {error}") from None
 
     async def _withdraw(self, api: KubernetesClient, switches: Sequence[Switch]) -> None:
-        """Delete the PersistentVolumes and the pods, and wait until those have stopped."""
+        """Take the PersistentVolumes away, delete the pods, and wait until those have stopped."""
         self.progress = "stopping the pods"
         self._has_stopped_pods = True
-        deadline = time.monotonic() + STOP_TIME
+        began = time.monotonic()
         doomed: set[str] = set()
         is_first = True
         while switches:
@@ -454,8 +456,12 @@ class Director:
             is_first = False
             if not (pods := [pod for uid, pod in users.items() if uid in doomed]):
                 return
-            if time.monotonic() > deadline:
-                raise OperationError(f"the pod {pods[0]['metadata']['name']} does not stop")
+            slowest = max(pods, key=_grace_period)
+            name = slowest["metadata"]["name"]
+            if time.monotonic() - began > _grace_period(slowest) + STOP_TIME:
+                raise OperationError(f"the pod {name} does not stop")
+            if time.monotonic() - began > SLOW_STOP:
+                self.progress = f"stopping the pod {name}, whose grace period is {_grace_period(slowest)} s"
             await self._delete_pods(api, pods)
             await asyncio.sleep(PAUSE)
 
@@ -477,6 +483,12 @@ class Director:
 
 def _is_running(pod: Object) -> bool:
     return bool(pod.get("status", {}).get("phase") == "Running")
+
+
+def _grace_period(pod: Object) -> int:
+    """Return the seconds that a pod has to stop. Whoever deletes it may choose another time than its own."""
+    own = pod["spec"].get("terminationGracePeriodSeconds", 30)
+    return int(max(own, pod["metadata"].get("deletionGracePeriodSeconds", 0)))
 
 
 def _is_stopping(pod: Object) -> bool:
