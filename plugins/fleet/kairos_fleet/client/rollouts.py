@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from functools import cached_property
@@ -339,7 +339,7 @@ class RolloutClient:
         return followers
 
 
-def drained_for(version: str, machines: Sequence[Machine]) -> list[Machine]:
+def drained_for(version: str, machines: Iterable[Machine]) -> list[Machine]:
     """Return the machines that are drained for this version of Kubernetes, because they run another minor version."""
     return [each for each in machines if minor_of(each.kubernetes) not in (None, minor_of(version))]
 
