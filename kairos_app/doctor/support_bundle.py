@@ -18,6 +18,7 @@ from kairos_core.errors import ConfigError
 from kairos_core.host.redaction import redacted
 from kairos_core.registry.builtin_names import IMAGE_SERVICES
 from kairos_core.system.files import open_private
+from kairos_sdk.host.nftables import find_nft
 
 LINES = 5000
 """Number of lines to include from each log. Each line adds about 150 bytes."""
@@ -82,6 +83,8 @@ def _members(documents: Mapping[str, Any], services: Sequence[str], root: Path) 
 
 
 def _output(command: Sequence[str]) -> str | None:
+    if command[0] == "nft":
+        command = (find_nft() or "nft", *command[1:])
     try:
         done = subprocess.run(
             command, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT, errors="replace"

@@ -13,12 +13,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kairos_sdk.errors import OperationError
-from kairos_sdk.host.nftables import NFT_TIMEOUT
+from kairos_sdk.host.nftables import BUNDLES, NFT_TIMEOUT
 
 __all__ = ["delete_chains"]
-
-BUNDLES = (Path("/var/lib/rancher/k3s/data/current/bin/aux"), Path("/var/lib/k0s/bin"))
-"""Where the engines unpack iptables, unless they have another data directory."""
 
 
 class SavedRules(NamedTuple):

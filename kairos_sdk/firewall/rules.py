@@ -28,7 +28,11 @@ POD_INTERFACES = ("cni*", "kube-*", "flannel*", "cali*", "cilium*", "lxc*")
 TUNNEL_PORTS = (4789, 6081, 8472)
 """The UDP ports of unauthenticated tunnels: VXLAN (RFC 7348), Geneve (RFC 8926), and Linux' default for VXLAN."""
 
-INSTALL_NFT = Remedy("install the package nftables (for example: ", Command("apt install nftables"), ")")
+INSTALL_NFT = Remedy(
+    "install the package nftables (for example: ",
+    Command("apt install nftables"),
+    "; on an immutable OS, add it to the image)",
+)
 
 _CHECK = "VPN firewall"
 _BLOCKS_NODES = FindingKind("vpn-firewall-blocks-nodes", cause=Cause.NONE)

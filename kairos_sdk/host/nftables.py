@@ -14,12 +14,16 @@ from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from enum import Enum
 from ipaddress import ip_address, ip_network
+from pathlib import Path
 from typing import Any
 
 __all__ = ["find_nft"]
 
 NFT_TIMEOUT = 5.0
 """Timeout in seconds for running nft."""
+
+BUNDLES = (Path("/var/lib/rancher/k3s/data/current/bin/aux"), Path("/var/lib/k0s/bin"))
+"""Where the engines unpack their firewall programs, unless they have another data directory."""
 
 _DEPTH = 16
 """Maximum depth of jumps between chains, the same as the kernel's NFT_JUMP_STACK_SIZE."""
@@ -71,8 +75,9 @@ def first_port(port: str) -> tuple[str, int]:
 
 
 def find_nft() -> str | None:
-    """Return the path of nft, which is in sbin and so not on every PATH; None if it is not installed."""
-    return shutil.which("nft") or shutil.which("nft", path="/usr/sbin:/sbin")
+    """Return the path of nft, or None. On a host without one, it is the copy that k3s unpacks (k3s#11267)."""
+    places = ("/usr/sbin", "/sbin", *map(str, BUNDLES))  # sbin is not on every PATH
+    return shutil.which("nft") or shutil.which("nft", path=":".join(places))
 
 
 def read_ruleset() -> Sequence[Mapping[str, Any]] | None:
