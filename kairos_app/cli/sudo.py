@@ -41,6 +41,8 @@ def print_path_note(text: str) -> None:
 
 
 def _path_note(text: str) -> str:
+    if "kairos " in text and _needs_path(with_sudo=True) and (other := _other_program()):
+        return f"Note: {other} is another program. Run this one as: {shell_program(with_sudo=True)}"
     if "kairos " in text and _needs_path(with_sudo=False):
         return f"Note: kairos is not on your PATH. On this machine, run it as: {shell_program()}"
     if "sudo kairos " in text and _needs_path(with_sudo=True):
@@ -52,7 +54,7 @@ def _needs_path(*, with_sudo: bool) -> bool:
     if not sys.argv[0].endswith(("/kairos", "kairos_core/cli/__main__.py")):
         return False  # another program calls the command line
     if with_sudo:
-        return shutil.which("kairos", path=SUDO_PATH) is None
+        return not _is_on_path(SUDO_PATH)
     return not _is_on_shell_path()
 
 
@@ -61,7 +63,19 @@ def _is_on_shell_path() -> bool:
     path = os.environ.get("KAIROS_SHELL_PATH") or os.environ.get("PATH", "")
     if "UV" in os.environ:
         path = path.removeprefix(os.path.join(sys.prefix, "bin") + os.pathsep)
-    return shutil.which("kairos", path=path) is not None
+    return _is_on_path(path)
+
+
+def _is_on_path(path: str) -> bool:
+    found = shutil.which("kairos", path=path)
+    other = _other_program()
+    return found is not None and not (other and os.path.samefile(found, other))
+
+
+def _other_program() -> str | None:
+    """Return the `kairos` in the system's directories, unless it is this program. The Kairos OS has one of its own."""
+    found = shutil.which("kairos", path=SUDO_PATH)
+    return found if found and os.path.realpath(found) != os.path.realpath(_full_program()[0]) else None
 
 
 def _full_program() -> tuple[str, ...]:
@@ -91,7 +105,9 @@ def _belongs_to_root(path: Path) -> bool:
 def _program() -> list[str]:
     if sys.argv[0].endswith("__main__.py"):
         return [sys.executable, "-m", "kairos_core.cli"]
-    if shutil.which("kairos", path=SUDO_PATH):
+    if _other_program():
+        return list(_full_program())
+    if _is_on_path(SUDO_PATH):
         return ["kairos"]
     return [shutil.which("kairos") or os.path.abspath(sys.argv[0])]
 

@@ -104,3 +104,17 @@ def test_only_a_terminal_gets_the_line_with_the_path(command: str, is_terminal: 
         subprocess.run(argv, env=os.environ | {"KAIROS_SHELL_PATH": "/nowhere"}, stderr=writer, check=False)
         printed = reader.read(4096).decode()
     assert printed.count(str(program)) == int(is_terminal), printed
+
+
+def test_another_program_with_our_name_is_never_suggested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    ours = Path(sys.executable).with_name("kairos")
+    other = tmp_path / "kairos"
+    other.touch(0o755)
+    monkeypatch.setattr(sys, "argv", [str(ours)])
+    monkeypatch.setattr("kairos_app.cli.sudo.SUDO_PATH", str(tmp_path))
+    monkeypatch.setenv("KAIROS_SHELL_PATH", str(tmp_path))
+    assert (shell_program(), shell_program(with_sudo=True)) == (str(ours), f"sudo {ours}")
+    assert runnable("Run: sudo kairos join").endswith(f"{other} is another program. Run this one as: sudo {ours}")
+    other.unlink()
+    other.symlink_to(ours)
+    assert (shell_program(), shell_program(with_sudo=True)) == ("kairos", "sudo kairos")
