@@ -10,6 +10,7 @@ import click
 from kairos_app.cli.options import PLACES, json_option, state_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.doctor.effective_config import effective_settings
+from kairos_app.install.machine_config import agent_documents
 from kairos_app.install.network_files import with_applied
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import APPLIED_SETTINGS, read_documents
@@ -28,7 +29,7 @@ def config(files: tuple[Path, ...], with_defaults: bool, state: Path, as_json: b
     Reads cloud-config files as the agent does: it merges them and translates old setting names. Without arguments,
     reads the files of this machine, and what `kairos apply` has set. Secrets are shown as ***.
     """
-    documents = read_documents(files) if files else with_applied(read_documents(), state)
+    documents = read_documents(files) if files else with_applied(agent_documents(), state)
     if not documents:
         raise ConfigError(f"there is no configuration in {PLACES}. Name the files to show.")
     plugins = load_plugins()

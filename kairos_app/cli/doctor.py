@@ -13,7 +13,7 @@ from kairos_app.api.client import AgentError, ApiClient, LeftError
 from kairos_app.cli.doctor_requests import examine_operator_key, is_bridge, waiting_guest_port
 from kairos_app.cli.examples import examples
 from kairos_app.cli.local_agent import has_agent_identity
-from kairos_app.cli.options import PLACES, api_option, complete_nodes, config_option, json_option
+from kairos_app.cli.options import api_option, complete_nodes, config_option, json_option
 from kairos_app.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
 from kairos_app.cli.sudo import print_path_note, sudo_command
 from kairos_core import older_agents
@@ -35,7 +35,7 @@ _EXAMPLES = examples(
 @click.command(epilog=_EXAMPLES)
 @click.argument("node", required=False, shell_complete=complete_nodes)
 @click.option("--all", "all_nodes", is_flag=True, help="Check every machine of the cluster, and show the problems.")
-@config_option(f"Cloud-config of this machine; may be repeated.  [default: {PLACES}]")
+@config_option("Cloud-config of this machine; may be repeated.  [default: that of the installed agent]")
 @click.option(
     "--bundle",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -143,13 +143,18 @@ def _take_shared_note(found: dict[str, list[dict[str, Any]]]) -> list[dict[str, 
     return notes[:1]
 
 
-def _machine(paths: tuple[Path, ...], *, has_agent: bool, client: ApiClient | None = None) -> list[dict[str, Any]]:
-    """Check this machine. Without a configuration, as on an administrator's laptop, there are no findings."""
+def _read(paths: tuple[Path, ...]) -> list[tuple[str, str]]:
+    from kairos_app.install.machine_config import agent_documents
     from kairos_app.install.network_files import with_applied
     from kairos_core.host.files import read_documents
 
+    return with_applied(read_documents(paths) if paths else agent_documents())
+
+
+def _machine(paths: tuple[Path, ...], *, has_agent: bool, client: ApiClient | None = None) -> list[dict[str, Any]]:
+    """Check this machine. Without a configuration, as on an administrator's laptop, there are no findings."""
     try:
-        documents = with_applied(read_documents(paths))
+        documents = _read(paths)
     except ConfigError as error:
         return [
             _document(
@@ -174,9 +179,7 @@ def _machine(paths: tuple[Path, ...], *, has_agent: bool, client: ApiClient | No
 
 def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]], api: str | None) -> None:
     from kairos_app.doctor.support_bundle import write_bundle
-    from kairos_app.install.network_files import with_applied
     from kairos_core.agent.known_secrets import engine_secrets, known_secrets
-    from kairos_core.host.files import read_documents
     from kairos_core.registry.configuration import parse_with_plugins
     from kairos_core.registry.registry import Kind, load_plugins
 
@@ -185,7 +188,7 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
     plugins = load_plugins()
     config = None
     try:
-        config = parse_with_plugins(with_applied(read_documents(paths)), plugins, allow_missing=True)
+        config = parse_with_plugins(_read(paths), plugins, allow_missing=True)
         secrets = known_secrets(config)
         documents["configuration.txt"] = repr(config)  # unlike the files, the repr hides secrets
     except KairosError as error:

@@ -13,6 +13,7 @@ from kairos_app.cli.output import print_json
 from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.doctor.plugin_settings import as_the_agent
 from kairos_app.health.summary import as_warning
+from kairos_app.install.machine_config import agent_documents
 from kairos_app.install.network_files import with_applied
 from kairos_core.agent.plan_preview import possible_roles, preview_roles
 from kairos_core.config import Config
@@ -61,7 +62,7 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
 
 
 def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:
-    documents = read_documents(files) if files else with_applied(read_documents())
+    documents = read_documents(files) if files else with_applied(agent_documents())
     if not documents:
         raise ConfigError(f"there is no configuration in {PLACES}. Name the configuration files to preview.")
     return parse_with_plugins(documents, plugins)

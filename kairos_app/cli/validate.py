@@ -12,6 +12,7 @@ from kairos_app.cli.config_schema import config_schema
 from kairos_app.cli.options import PLACES, json_option
 from kairos_app.cli.output import print_json
 from kairos_app.doctor.plugin_settings import plugin_problems
+from kairos_app.install.machine_config import edited_documents
 from kairos_app.install.network_files import with_applied
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
@@ -38,7 +39,7 @@ def validate(files: tuple[Path, ...], as_json: bool, allow_missing_plugins: bool
     errors: list[str] = []
     warnings: list[str] = []
     try:
-        documents = read_documents(files) if files else with_applied(read_documents())
+        documents = read_documents(files) if files else with_applied(edited_documents())
         names = [name for name, _ in documents]
         if not documents:
             raise ConfigError(f"there is no configuration in {PLACES}. Name the files to check.")

@@ -18,9 +18,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from kairos_core.model import Command, Finding, Severity
-
-_SIGNS = ("etc/kairos-release", "system/oem")
-"""Paths that exist only in upstream Kairos images; the first since v3.3."""
+from kairos_sdk.host.kairos_os import is_kairos_os
 
 _IN_MEMORY = "run/overlay/etc/.overlay/upper"
 """The directory with all files written to /etc since the boot."""
@@ -36,7 +34,7 @@ _CONDITION = "ConditionPathExists=!/etc/systemd/system/kairos.service"
 
 def lasting_directory(root: Path = Path("/")) -> str:
     """Return a directory where configuration files survive a reboot."""
-    return "/oem" if any((root / sign).exists() for sign in _SIGNS) else "/etc/kairos"
+    return "/oem" if is_kairos_os(root) else "/etc/kairos"
 
 
 def examine_image(files: Iterable[Path], root: Path = Path("/")) -> Iterator[Finding]:

@@ -58,7 +58,7 @@ def write_whole(file: Path, content: bytes, *, owner: os.stat_result | None = No
 
 def _files(paths: Sequence[Path], defaults: Sequence[Path]) -> Iterator[Path]:
     for path in paths or [directory for directory in defaults if directory.is_dir()]:
-        if path.is_dir():
+        if os.path.isdir(path):  # Path.is_dir raises an error below a directory that only root may enter
             yield from _directory(path)
         else:
             yield path

@@ -117,6 +117,6 @@ def test_a_second_agent_does_not_move_the_files_of_the_running_one(state: Path) 
 
 @pytest.mark.parametrize(("documents", "is_shown"), [(HOME, True), (AWAY, False)], ids=["home", "away"])
 def test_kairos_config_shows_only_the_settings_of_the_configured_network(state, monkeypatch, documents, is_shown):
-    monkeypatch.setattr("kairos_app.cli.config.read_documents", lambda: documents)
+    monkeypatch.setattr("kairos_app.cli.config.agent_documents", lambda: documents)
     shown = json.loads(CliRunner().invoke(config, ["--state", str(state), "--json"]).stdout)
     assert any(each["value"] == "applied" for each in shown) == is_shown
