@@ -73,7 +73,7 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
 
 def _install(init: Init, service: AgentService | RelayService, root: Path, *, now: bool) -> None:
     is_live = root == HERE and running_init() is not None
-    _report(Installation(init, root, is_live=is_live).install(service, now=now), init)
+    _report(Installation(init, root, is_live=is_live).install(service, now=now), init, is_running=now and is_live)
 
 
 def _program(root: Path) -> tuple[str, ...]:
@@ -136,7 +136,7 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
         _warn(f"{found.message}. To fix it: {found.remedy}")
 
 
-def _report(outcome: Outcome, init: Init) -> None:
+def _report(outcome: Outcome, init: Init, *, is_running: bool) -> None:
     for path in outcome.written:
         click.echo(f"wrote {path}")
     if outcome.started:
@@ -147,6 +147,8 @@ def _report(outcome: Outcome, init: Init) -> None:
             f"The {init.program} is still running with its old options. "
             "To apply the change, run kairos install with these options and without --no-now"
         )
+    elif outcome.written and is_running:
+        click.echo(f"The {init.program} keeps running as a service of {init.name}")
     elif outcome.written:
         click.echo(f"The {init.program} starts at the next boot as a service of {init.name}")
     else:

@@ -131,7 +131,7 @@ async def test_the_providers_cluster_survives_a_reboot_that_resets_the_etc_direc
         first = lab.machines[0]
         pid = await agent_pid(first)
         assert (await boot(first, small))["state"] == "nothing to change"
-        assert "did you mean loglevel" in (await boot(first, f"{small} loglevl: debug\n"))["error"]
+        assert "did you mean loglevel" in (await boot(first, f"{small} loglevl: debug\n"))["state"]
         assert await agent_pid(first) == pid
         configs[first] = f"{small} loglevel: debug\n"
         assert "restarted the agent" in (await boot(first, configs[first]))["state"]

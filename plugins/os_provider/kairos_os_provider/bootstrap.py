@@ -17,11 +17,16 @@ import yaml
 
 from kairos_core import ConfigError, load_yaml
 from kairos_core.host.files import write_whole
-from kairos_os_provider import image, paths
+from kairos_os_provider import image, paths, rejection, sources
 from kairos_os_provider.stages import run_logged, run_stage
+from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.host.trees import delete_tree
 
 HOOK = Path("/usr/bin/kairos-agent.bootstrap.hook")
+
+_SAVED = "cloud-config.yaml"
+_NOT_CONFIGURED = "no p2p network or Kubernetes is configured"
+_VALIDATE = "For the file and line, run: sudo /usr/local/bin/kairos validate"
 
 _ENGINE_BLOCKS = {"k3s": "k3s", "k3s-agent": "k3s", "k0s": "k0s", "k0s-worker": "k0s"}
 """The engine that each block enables, in upstream's order of precedence."""
@@ -30,18 +35,52 @@ _ENGINE_BLOCKS = {"k3s": "k3s", "k3s-agent": "k3s", "k0s": "k0s", "k0s-worker": 
 def bootstrap(config: str) -> str:
     """Start the agent with this cloud-config, and return a message for the boot log. Raises ConfigError, OSError.
 
-    The agent restarts only if the configuration has changed. After an invalid one, it keeps the previous one.
+    The agent restarts only if the configuration has changed. After an invalid or incomplete one, it keeps the previous
+    one. That is no error, because systemd would then restart kairos-agent every five seconds.
     """
+    previous = _previous()
+    try:
+        directory = _accept(config, previous)
+    except ConfigError as error:
+        if previous is None:
+            raise
+        _refuse_upstream_installation()
+        rejection.record(str(error))
+        return f"Warning: {rejection.KEPT}: {error}\n{_start(previous)}"
+    if directory is None:
+        rejection.record(_NOT_CONFIGURED if previous else "")
+        return _NOT_CONFIGURED
+    rejection.record("")
+    return _start(directory)
+
+
+def _previous() -> Path | None:
+    """Return the directory of the configuration in use. A newer one is left from an interrupted run."""
+    oldest = min(paths.STATE.glob(f"config-*/{_SAVED}"), key=lambda file: file.stat().st_mtime, default=None)
+    return oldest.parent if oldest else None
+
+
+def _accept(config: str, previous: Path | None) -> Path | None:
+    """Save a cloud-config, and return its directory; None if it has nothing to run. Raises ConfigError, OSError."""
+    if previous and (before := read_or_empty(previous / _SAVED)) != config:
+        if name := sources.broken_file(config):
+            raise ConfigError(f"{name} is not valid YAML\n{_VALIDATE}")
+        if sources.has_lost_url(config, before):
+            raise ConfigError(rejection.LOST_URL)
     blocks = _blocks(config)
     has_network = blocks["p2p"] or any("network_token" in blocks[name] for name in ("kairos", "c3os"))
     enabled = [engine for name, engine in _ENGINE_BLOCKS.items() if _is_enabled(blocks[name])]
     if not has_network and not enabled:
-        return "no p2p network or Kubernetes is configured"
+        return None
     _refuse_upstream_installation()
-    files = {"cloud-config.yaml": config}
+    files = {_SAVED: config}
     if has_network and (enabled[0] if enabled else image.installed_engine()) == "k0s":
         files["00-defaults.yaml"] = "p2p: {plugins: {engine: k0s}}\n"
-    directory = _find_saved(files) or _save(files)
+    return _find_saved(files) or _save(files)
+
+
+def _start(directory: Path) -> str:
+    """Run the boot's stage, and install the service for a saved configuration. Raises ConfigError, OSError."""
     warnings = [asyncio.run(run_stage("kairos-agent.bootstrap"))]
     if HOOK.exists():
         warnings.append(asyncio.run(run_logged(str(HOOK))))
@@ -67,7 +106,7 @@ def _blocks(config: str) -> dict[str, Mapping[str, Any]]:
     except (yaml.YAMLError, ValueError, RecursionError):
         document = None  # the parser's message would quote the text, which holds secrets
     if not isinstance(document, dict):
-        raise ConfigError("the cloud-config from kairos-agent is not a YAML mapping. Check it: kairos validate /oem")
+        raise ConfigError(f"the cloud-config from kairos-agent is not a YAML mapping. {_VALIDATE}")
     found = {name: document.get(name) for name in ("p2p", "kairos", "c3os", *_ENGINE_BLOCKS)}
     return {name: _as_mapping(block) for name, block in found.items()}
 
@@ -111,6 +150,6 @@ def _save(files: Mapping[str, str]) -> Path:
         delete_tree(directory)
         if isinstance(error, OSError):
             raise
-        problems = str(error).replace(str(directory / "cloud-config.yaml"), "the merged cloud-config")
-        raise ConfigError(f"{problems}\nFor the file and line, run: kairos validate") from None
+        problems = str(error).replace(str(directory / _SAVED), "the merged cloud-config")
+        raise ConfigError(f"{problems}\n{_VALIDATE}") from None
     return directory

@@ -12,7 +12,7 @@ from contextlib import suppress
 from subprocess import DEVNULL
 
 from kairos_core import EngineState, Finding, Job, JobHost, NodePlan, Severity
-from kairos_os_provider import paths
+from kairos_os_provider import paths, rejection
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.host.trees import delete_tree
 
@@ -77,10 +77,11 @@ class RoleStages(Job):
                 await self._run_once("after", role)
 
     def examine(self) -> Sequence[Finding]:
-        if not self._running:
-            return ()
-        message = f"the cloud-config stage {self._running} is still running; its output is in {paths.STAGE_LOG}"
-        return (Finding("stage", Severity.NOTE, message, code="stage-running", subject=self._running),)
+        findings = rejection.examine()
+        if self._running:
+            message = f"the cloud-config stage {self._running} is still running; its output is in {paths.STAGE_LOG}"
+            findings.append(Finding("stage", Severity.NOTE, message, code="stage-running", subject=self._running))
+        return tuple(findings)
 
     def remove(self) -> Sequence[str]:
         if not paths.STATE.is_dir():

@@ -1,0 +1,52 @@
+"""Finds the sources that kairos-agent has left out of the merged cloud-config.
+
+It goes on without a URL that it cannot fetch, and without a file that it cannot parse. A comment at the top lists all
+files, and the URLs that it has fetched. Source: kairos-io/kairos, sdk/collector/collector.go.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import yaml
+
+from kairos_sdk.host.files import read_or_empty
+
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+"""The parser of kairos-agent is a port of libyaml, which accepts more tabs than PyYAML's own parser does."""
+
+_SOURCE = re.compile(r"^# - (.+)$", re.MULTILINE)
+_CONFIG_URL = re.compile(r"""^config_url: +["']?([^\s"'#]+)""", re.MULTILINE)
+
+
+def broken_file(config: str) -> str | None:
+    """Return the name of a source that is not valid YAML."""
+    for name, text in _files(config).items():
+        try:
+            list(yaml.parse(text, _LOADER))
+        except yaml.YAMLError:
+            return name
+    return None
+
+
+def has_lost_url(config: str, previous: str) -> bool:
+    """Return True if a `config_url` was not fetched, and the previous cloud-config had a URL that this one lacks."""
+    fetched = _urls(config)
+    if _urls(previous) <= fetched:
+        return False
+    wanted = (url for text in (config, *_files(config).values()) for url in _CONFIG_URL.findall(text))
+    return not all(_is_fetched(url, fetched) for url in wanted)
+
+
+def _is_fetched(url: str, fetched: set[str]) -> bool:
+    start, is_template, _ = url.partition("{{")
+    return any(each.startswith(start) for each in fetched) if is_template else url in fetched
+
+
+def _files(config: str) -> dict[str, str]:
+    return {name: read_or_empty(Path(name)) for name in _SOURCE.findall(config) if name.startswith("/")}
+
+
+def _urls(config: str) -> set[str]:
+    return {name for name in _SOURCE.findall(config) if "://" in name}
