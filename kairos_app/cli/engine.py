@@ -14,7 +14,8 @@ from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.local_commands import check_selected_cluster
 from kairos_app.cli.options import config_option, json_option
 from kairos_app.cli.output import print_result, printable
-from kairos_app.install.installer import installed_configs
+from kairos_app.install.init_system import find_init
+from kairos_app.install.installer import Installation, installed_configs
 from kairos_app.install.network_files import with_applied
 from kairos_core.agent.assembly import make_engine
 from kairos_core.config import Config
@@ -103,6 +104,27 @@ def restart(paths: tuple[Path, ...]) -> None:
         run(service.stop())
         run(service.start())
     click.echo(f"restarted {service.name}")
+
+
+@engine.command("use-os-version")
+@_engine_option
+def use_os_version(paths: tuple[Path, ...]) -> None:
+    """Run the Kubernetes in the image of the Kairos OS again.
+
+    Deletes the version that `kairos upgrade kubernetes` has installed on this machine, and restarts the agent and
+    Kubernetes. Refuses a downgrade. Run it on one machine at a time, masters first.
+    """
+    from kairos_sdk.engine import os_version
+
+    with _local_service(paths, is_disruptive=True) as (run, found, service):
+        agent = Installation(find_init(Path("/"), must_run=True), is_live=True)
+        run(os_version.use_os_version(found.upgrader()))
+        version = printable(run(found.installed()))
+    agent.require_restart()  # the service of Kubernetes still names the deleted binary
+    if agent.restart_if_required():
+        click.echo(f"restarted the agent, which runs {service.name} {version}. See: kairos status")
+    else:
+        click.echo(f"To run {service.name} {version}, start the agent.")
 
 
 def configured_engine(paths: Sequence[str | Path]) -> Engine | None:

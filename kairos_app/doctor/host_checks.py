@@ -43,12 +43,14 @@ from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_core.registry.selection import selected_names
 from kairos_core.runtime.node_ip import saved_node_ip
 from kairos_core.system import is_root
+from kairos_sdk.engine.os_version import examine_os_version
 from kairos_sdk.firewall.guest_port import examine_guest_port
 from kairos_sdk.firewall.iptables import read_all_rules
 from kairos_sdk.firewall.port_filter import port_filter_of
 from kairos_sdk.firewall.required_ports import MDNS, examine_firewall, openings_of
 from kairos_sdk.firewall.reserved_ports import node_addresses
 from kairos_sdk.firewall.rules import examine_closed, examine_open, is_of_kairos
+from kairos_sdk.host.kairos_os import is_kairos_os
 from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.host.ufw import read_ufw
@@ -133,6 +135,7 @@ def examine_host(
     yield from examine_traffic(machine, config, previews)
     yield from examine_host_networks(config, plugins)
     yield from examine_image(Path(name) for name, _ in documents)
+    yield from _os_version(config, plugins)
     yield examine_peer_ports(config)
     yield from examine_plugins(config, plugins)
     yield from examine_service(previews)
@@ -140,6 +143,13 @@ def examine_host(
         yield from examine_health(config, plugins)
     elif previews:
         yield from examine_reserved_ports(machine, config, plugins, previews)
+
+
+def _os_version(config: Config, plugins: PluginRegistry) -> list[Finding]:
+    with suppress(KairosError):  # other checks report an engine that cannot be loaded or read
+        if is_kairos_os() and (engine := make_engine(config, plugins)):
+            return asyncio.run(examine_os_version(engine.upgrader()))
+    return []
 
 
 def _failed_plugins(plugins: PluginRegistry, problems: PluginProblems) -> Iterator[Finding]:

@@ -49,6 +49,10 @@ class Upgrader(ABC):
         """Return the release that an upgrade or a setting has last chosen, or "". Other tools may have replaced it."""
         return ""
 
+    def is_from_os_image(self) -> bool:
+        """Return True if the installed release is part of an immutable OS image, whose upgrades replace it."""
+        return False
+
     def minor_upgrade_problem(self, installed: str) -> str:
         """Return why this machine must not move to the next minor version yet, and what to do; otherwise ""."""
         return ""

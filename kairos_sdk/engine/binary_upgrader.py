@@ -24,6 +24,7 @@ from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
 from kairos_sdk.engine.release_names import release_name
 from kairos_sdk.host.files import replacing
+from kairos_sdk.host.kairos_os import is_kairos_os
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk
@@ -33,6 +34,7 @@ __all__ = ["BinaryUpgrader"]
 BINARIES = "/usr/local/bin"
 """Where the binaries are installed. Those of a package in /usr/bin stay untouched."""
 
+_OS_BINARIES = "/usr/bin"
 _NAME = re.compile(r"\w[\w.+-]{0,63}", re.ASCII)
 _IMAGES = "kairos-upgrade-"
 _NEEDS_CGROUP_V2 = re.compile(r"v1\.(3[5-9]|[4-9]\d)\.")
@@ -108,6 +110,21 @@ class BinaryUpgrader(Upgrader):
     async def installed(self) -> str | None:
         path = await asyncio.to_thread(self.find, self.programs[0])
         return await self.version_of(self.programs[0], path) if path else None
+
+    def is_from_os_image(self) -> bool:
+        program = self._os_program()
+        found = self.find(self.programs[0]) if program else None
+        return bool(program and found and program.samefile(found))
+
+    async def hidden_os_version(self) -> str:
+        """Return the version in the OS image if an upgrade has installed a binary that hides it; otherwise ""."""
+        name = self.programs[0]
+        program = self._os_program()
+        return await self.version_of(name, str(program)) if program and name in self._record().programs else ""
+
+    def _os_program(self) -> Path | None:
+        program = self.disk.path(f"{_OS_BINARIES}/{self.programs[0]}")
+        return program if is_kairos_os(self.disk.root) and program.exists() else None
 
     def minor_upgrade_problem(self, installed: str) -> str:
         with datastore_errors("read the kubelet's settings"):

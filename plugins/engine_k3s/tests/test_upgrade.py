@@ -8,6 +8,7 @@ import pytest
 from kairos_engine_k3s import K3sEngine
 
 from kairos_core import EngineError
+from kairos_sdk.engine.os_version import examine_os_version, use_os_version
 
 OLD, NEW = "v1.33.4+k3s1", "v1.34.3+k3s1"
 
@@ -111,3 +112,35 @@ async def test_a_binary_that_was_overwritten_in_place_does_not_pass_for_the_stor
         await upgrader.switch(NEW)
     await upgrader.switch(OLD)
     assert await upgrader.installed() == OLD
+
+
+async def hiding_upgrader(root, in_image):
+    """Return the upgrader of a machine with the Kairos OS, on which an upgrade has installed NEW."""
+    (root / "system/oem").mkdir(parents=True)
+    program(root / "usr/bin/k3s", in_image)
+    upgrader = K3sEngine(root=root).upgrader()
+    await upgrader.stage(NEW, {"k3s": program(root / "new", NEW)})
+    await upgrader.switch(NEW)
+    return upgrader
+
+
+@pytest.mark.parametrize(("in_image", "findings"), [(NEW, 0), ("v1.34.3+k3s2", 1), ("v1.35.0+k3s1", 1)])
+async def test_a_machine_can_return_to_the_k3s_of_its_os_image(tmp_path, in_image, findings):
+    upgrader = await hiding_upgrader(tmp_path, in_image)
+    assert (len(await examine_os_version(upgrader)), upgrader.is_from_os_image()) == (findings, False)
+    for _ in range(2):
+        await use_os_version(upgrader)
+        assert (await upgrader.installed(), upgrader.ordered, upgrader.is_from_os_image()) == (in_image, "", True)
+
+
+@pytest.mark.parametrize(("in_image", "reason"), [(OLD, "Upgrade the OS first"), ("v1.36.0+k3s1", "skip 1.35")])
+async def test_an_os_image_that_is_too_old_or_too_new_is_refused(tmp_path, in_image, reason):
+    upgrader = await hiding_upgrader(tmp_path, in_image)
+    with pytest.raises(EngineError, match=reason):
+        await use_os_version(upgrader)
+    assert await upgrader.installed() == NEW
+
+
+async def test_another_system_has_no_os_version_to_return_to(upgrader):
+    with pytest.raises(EngineError, match="nothing was changed"):
+        await use_os_version(upgrader)

@@ -50,7 +50,7 @@ def new_machine(root, installed=None, order=UNDO):
             fetch=fetch_nothing,
             download=fetch_nothing,
         ),
-        definitions=SimpleNamespace(observer=SimpleNamespace()),
+        definitions=SimpleNamespace(observer=SimpleNamespace(refused_version="")),
     )
     return engine, KubernetesUpgrade(fleet)
 
@@ -169,3 +169,21 @@ async def test_a_start_in_another_role_goes_back_only_for_an_order_that_is_not_d
     action._fleet.rollouts.view = lambda: SimpleNamespace(orders={"kubernetes": order}, step=lambda *_: step)
     await action.install_before_start(Target("k3s", OLD))
     assert await engine.upgrader().installed() == version
+
+
+async def test_a_machine_whose_version_was_refused_does_not_wait_for_its_first_start(tmp_path):
+    order = replace(order_with_lost_files(), batches=())
+    _, action = new_machine(tmp_path, "v1.34.3+k3s1", order)
+    with pytest.raises(FleetError, match="To install that: kairos apply"):
+        await action.install_before_start(Target.from_json(order.target))
+    assert await action.prepare(order) is Need.NOTHING
+
+
+async def test_a_new_machine_keeps_the_k3s_of_its_os_image(tmp_path):
+    (tmp_path / "system/oem").mkdir(parents=True)
+    write_k3s(tmp_path / "usr/bin/k3s", OLD)
+    engine, action = new_machine(tmp_path)
+    await action.install_before_start(Target("k3s", OLD))
+    assert engine.upgrader().is_from_os_image()
+    with pytest.raises(FleetError, match=r"upgrade the OS to an image with v1\.32\.1"):
+        await action.install_before_start(Target("k3s", "v1.32.1+k3s1"))

@@ -11,7 +11,7 @@ from typing import Any
 
 from kairos_core import Finding, PeerId, Severity
 from kairos_core.model import Command, Remedy
-from kairos_fleet.definition.kubernetes_target import sort_key
+from kairos_fleet.definition.kubernetes_target import Target, sort_key
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared, may_be_same
 from kairos_fleet.inventory.versions import Machine
 from kairos_fleet.rollout.order import Mode, Order
@@ -47,6 +47,7 @@ class Report:
     shared: Mapping[str, Shared] | None = None
     own: Collection[str] = ()
     uid: str = ""
+    is_from_os_image: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +104,7 @@ def kept_versions(machines: Collection[Machine], order: Order | None) -> list[Fi
     for each in machines:
         expected = max(each.expected_kubernetes, ordered, key=numbers)
         is_known = each.expected_kubernetes and all(map(_RELEASE.fullmatch, (each.kubernetes, expected)))
-        if is_known and numbers(each.kubernetes) > numbers(expected):
+        if is_known and not each.is_from_os_image and numbers(each.kubernetes) > numbers(expected):
             kept.setdefault((each.kubernetes, expected), []).append(each.name)
     result = []
     for (version, expected), names in sorted(kept.items())[:SHOWN]:
@@ -111,6 +112,15 @@ def kept_versions(machines: Collection[Machine], order: Order | None) -> list[Fi
         remedy = Remedy("to give it to all machines, also new ones: ", Command(f"kairos upgrade kubernetes {version}"))
         result.append(Finding("versions", Severity.NOTE, message, remedy, code="newer-version-kept", subject=version))
     return result
+
+
+def version_remedy(release: Target, *, is_from_os_image: bool) -> str:
+    """Return how a machine gets the cluster's version of Kubernetes."""
+    if release.files:
+        return REPAIR
+    if is_from_os_image:  # the command would hide the Kubernetes of all later images
+        return f"upgrade the OS to an image with {release.version}"
+    return Command(f"kairos upgrade kubernetes {release.version}")
 
 
 def _listed(names: Sequence[str]) -> str:
@@ -125,9 +135,11 @@ def _compare(definition: Definition, peer: str, report: Report, *, is_master: bo
         and all(map(_RELEASE.fullmatch, (report.kubernetes, release.version)))
     ):
         problem = f"Kubernetes is {report.kubernetes}, not {release.version}"
-        remedy: str = REPAIR if release.files else Command(f"kairos upgrade kubernetes {release.version}")
+        remedy = version_remedy(release, is_from_os_image=report.is_from_os_image)
         if is_master and sort_key(report.kubernetes) > sort_key(release.version):  # an upgrade has not been finished
             remedy = Command(f"kairos upgrade kubernetes {report.kubernetes}")
+            if report.is_from_os_image:
+                remedy = f"upgrade the OS of the other masters to an image with {report.kubernetes}"
         yield Difference(peer, KUBERNETES, problem, remedy)
     if definition.agent and report.agent not in ("", definition.agent):
         problem = f"Kairos is {report.agent}, not {definition.agent}"

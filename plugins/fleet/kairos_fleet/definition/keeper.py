@@ -222,7 +222,11 @@ class Definitions:
             if (machine := machines.get(peer)) is not None:
                 version = report.kubernetes or (machine.kubernetes if machine.engine else "")
                 report = replace(
-                    report, engine=report.engine or machine.engine, kubernetes=version, agent=machine.agent
+                    report,
+                    engine=report.engine or machine.engine,
+                    kubernetes=version,
+                    agent=machine.agent,
+                    is_from_os_image=machine.is_from_os_image,
                 )
             reports[peer] = report
         return reports

@@ -72,8 +72,8 @@ class Inventory:
 
     async def _follow_kubernetes(self) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(LONGEST_START):
-                await self._host.wait_until(self._is_ready)
+            async with asyncio.timeout(LONGEST_START):  # a machine that has failed may need a rollout
+                await self._host.wait_until(lambda: self._host.engine_state in (EngineState.READY, EngineState.FAILED))
         retry = FIRST_RETRY
         while True:
             spread = SPREAD * max(0, len(self._host.members()) - SMALL_NETWORK)
@@ -169,6 +169,8 @@ class Inventory:
             "disk": shutil.disk_usage(host.state_directory).total,
             "boot_time": self._boot_time,
         }
+        if upgrader and upgrader.is_from_os_image():
+            entry["from_os_image"] = True
         host.publish(TOPIC, entry | self._added)
 
 
@@ -190,6 +192,7 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
         accepts,
         certificates=expiry,
         expected_kubernetes=clean(entry.get("expected_kubernetes"), 40),
+        is_from_os_image=entry.get("from_os_image") is True,
         needs_reboot=needs_reboot,
         plugins=_plugin_names(entry.get("plugins")),
         omitted_plugins=_plugin_names(entry.get("omitted_plugins")),

@@ -31,7 +31,7 @@ class Machine:
     """The versions and capabilities that a machine publishes for other machines.
 
     `kubernetes` is the Kubernetes version. It is empty if Kubernetes has never been ready on the machine.
-    `expected_kubernetes` is as in `Upgrader.expected_version`.
+    `expected_kubernetes` is as in `Upgrader.expected_version`. For `is_from_os_image`, see `Upgrader` too.
     """
 
     name: str
@@ -46,6 +46,7 @@ class Machine:
     engine: str = field(default="", kw_only=True)
     minor_upgrade_problem: str = field(default="", kw_only=True)
     expected_kubernetes: str = field(default="", kw_only=True)
+    is_from_os_image: bool = field(default=False, kw_only=True)
     needs_reboot: bool = field(default=False, kw_only=True)
     plugins: tuple[str, ...] = field(default=(), kw_only=True)
     omitted_plugins: tuple[str, ...] = field(default=(), kw_only=True)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import EngineError, EngineState, KairosError, Upgrader
+from kairos_fleet.definition.differences import version_remedy
 from kairos_fleet.definition.kubernetes_target import (
     KIND,
     Target,
@@ -69,6 +70,8 @@ class KubernetesUpgrade(Action):
             if order.is_planned(self._host.me.peer):
                 await self._keep_files(order, target)
                 return Need.NOTHING  # it has no role, and gets the version before its first start
+            if self._fleet.definitions.observer.refused_version:
+                return Need.NOTHING  # it will not start, and `kairos apply` repairs no machine that is still preparing
             await asyncio.sleep(FIRST_START_POLL)  # no turn waits for a machine that joined later
         installed = await upgrader.installed()
         if installed and self._is_unasked_downgrade(installed, target):
@@ -119,15 +122,20 @@ class KubernetesUpgrade(Action):
         A machine that cannot get it, or has a newer one, keeps its own version if the masters support that. Without
         any version or files, the machine's own settings install Kubernetes.
         """
+        await self._install_or_refuse(target)
+        self._fleet.definitions.observer.refused_version = ""
+
+    async def _install_or_refuse(self, target: Target) -> None:
         upgrader = self._upgrader(target)
         observer = self._fleet.definitions.observer
         order = self._fleet.rollouts.view().orders.get(KIND)
-        observer.refused_version = ""
         installed = await upgrader.installed()
         upgrader.cluster_version = target.version
         if not target.files and (installed is None or (installed == target.version and order is None)):
             return
-        advice = "kairos apply" if target.files else f"kairos upgrade kubernetes {target.version}"
+        if installed == target.version and upgrader.is_from_os_image():
+            return  # a copy would hide the Kubernetes of later images
+        advice = version_remedy(target, is_from_os_image=upgrader.is_from_os_image())
         problem = f"it has Kubernetes {installed}, and the cluster runs {target.version}. To install that: {advice}"
         if not installed or (order and await self._may_replace(installed, target, order)):
             try:
