@@ -30,7 +30,7 @@ from kairos_deploy.machine import K3S_SOURCE, Machine, on_each, raise_for
 from kairos_deploy.masters import Masters, print_lines
 from kairos_deploy.memory_cgroup import MemoryCgroups
 from kairos_deploy.new_config import Choices, new_config
-from kairos_deploy.preflight import NOT_INSTALLED, UNCHANGED, check_machines, examine_machines, find_seeds
+from kairos_deploy.preflight import NOT_INSTALLED, UNCHANGED, check_machines, examine_machines, find_seeds, is_installed
 from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.restic_supply import bring_restic
@@ -88,7 +88,7 @@ class Deployment:
         else:
             choices.check()
         engine = existing.summary.engine if existing else choices.engine or "k3s"
-        await check_machines(self._machines, engine, existing, self._cgroups)
+        await check_machines(self._machines, engine, existing, self._cgroups, update=options.update)
         if not existing and choices.masters is None:
             masters = await self._masters.recommend(engine, self._nodes, may_ask=not options.yes)
             choices = replace(choices, masters=masters)
@@ -121,7 +121,7 @@ class Deployment:
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
             changing = [machine for machine in self._machines if self._needs_change(machine, config)]
-            if has_cluster and not all(map(_is_installed, changing)):
+            if has_cluster and not all(map(is_installed, changing)):
                 self._cluster_plugins = await ClusterPlugins.read(bridge)
             await self._stage(changing, config, has_cluster=has_cluster)
         except KairosError:
@@ -136,7 +136,7 @@ class Deployment:
         if not has_cluster and len(self._machines) < config.summary.nodes_to_start:
             await wait_for_other_machines(self._machines, config.summary.nodes_to_start)
         if has_cluster:
-            blank = [machine for machine in changing if not _is_installed(machine)]
+            blank = [machine for machine in changing if not is_installed(machine)]
             await replace_namesakes(blank, bridge, yes=self._options.yes, timeout=self._options.timeout)
         restic = asyncio.create_task(bring_restic(self._machines, config, always=self._options.bring_k3s))
         try:
@@ -183,7 +183,7 @@ class Deployment:
             print_lines(advise(await bridge.get("fleet/masters"), obstacles, bridge.shell_command))
 
     async def _find_archives(self) -> None:
-        needing = [machine for machine in self._machines if self._options.update or not _is_installed(machine)]
+        needing = [machine for machine in self._machines if self._options.update or not is_installed(machine)]
         for arch in sorted({machine.facts.arch for machine in needing}):
             try:
                 await self._kairos.prepare(arch)
@@ -233,7 +233,7 @@ class Deployment:
 
     async def _pin_k3s(self, config: ConfigFile, *, has_cluster: bool) -> ConfigFile:
         is_open = config.summary.engine == "k3s" and not any(map(config.install_setting, ("version", "source")))
-        if not is_open or all(map(_is_installed, self._machines)):
+        if not is_open or all(map(is_installed, self._machines)):
             return config
         if version := await choose_version(self._machines, self._options.choices, config, has_cluster=has_cluster):
             config = config.with_k3s_version(version)
@@ -242,7 +242,7 @@ class Deployment:
         return config
 
     def _needs_change(self, machine: Machine, config: ConfigFile) -> bool:
-        if not _is_installed(machine):
+        if not is_installed(machine):
             return True
         differs = machine.facts.files.get(CONFIG) != config.text
         if self._options.update:
@@ -259,7 +259,7 @@ class Deployment:
 
         async def stage(machine: Machine) -> None:
             await self._kairos.stage(machine, self._cluster_plugins.omitted)
-            if self._cluster_plugins.installed and not _is_installed(machine):
+            if self._cluster_plugins.installed and not is_installed(machine):
                 await machine.warn_of_missing_plugins(self._cluster_plugins.installed)
             files = {"kairos.yaml": config.text}  # the agent reads the others later, because "_" sorts after "."
             files |= self._masters.files_for(machine)
@@ -301,11 +301,6 @@ class Deployment:
                 f"{self._machines[0].doctor_command}"
             )
         return clusters.pop()
-
-
-def _is_installed(machine: Machine) -> bool:
-    facts = machine.facts
-    return facts.has("service") and not facts.has("unfinished") and bool(facts.files or machine.status.peer)
 
 
 def _check_plugins(config: ConfigFile) -> None:

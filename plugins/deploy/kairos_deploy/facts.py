@@ -28,6 +28,11 @@ _WRITABLE_BINARIES = (
     "/opt/local-bin && cp -a /usr/local/bin/. /opt/local-bin && echo '/opt/local-bin /usr/local/bin none bind 0 0' "
     ">>/etc/fstab && mount --bind /opt/local-bin /usr/local/bin"
 )
+_KAIROS_OS = (
+    "it runs the Kairos OS, which would erase the configuration at the next boot. Install it with the cloud-config "
+    "from: kairos init --os-bundle IMAGE (see docs/how-to/kairos-os.md). If it already has the bundle, use "
+    "kairos apply and kairos upgrade agent."
+)
 _TOOLS = ("tar", "gzip", "sha256sum", "sed", "df")
 _ENGINE_PROGRAMS = {"kubeadm": ("kubeadm", "kubelet"), "k0s": ("k0s",)}
 _TOKEN = re.compile(r"^[^#\n]*network_token[\"']?\s*:(?!\s*(\"\"|'')\s*$)", re.MULTILINE)
@@ -93,16 +98,21 @@ class Facts:
                     yield network
 
 
-def find_problems(facts: Facts, engine: str, config: ConfigFile | None, *, is_pi: bool = False) -> Iterator[str]:
+def find_problems(
+    facts: Facts, engine: str, config: ConfigFile | None, *, is_pi: bool = False, is_changing: bool = True
+) -> Iterator[str]:
     """Yield the reasons why a machine cannot join, each with its fix. `config` is None for a new network.
 
-    The memory cgroup of a Raspberry Pi is left to `MemoryCgroups`.
+    The memory cgroup of a Raspberry Pi is left to `MemoryCgroups`. Without `is_changing`, the machine gets no files.
     """
     if facts.get("system") != "Linux" or not facts.arch:
         yield f"it runs {facts.get('system')} on {facts.get('machine')}. Install a 64-bit Linux (amd64 or arm64)."
         return
     if facts.has("nixos") and not facts.has("service"):
         yield "it runs NixOS, where Kairos cannot install its services. Use another distribution."
+        return
+    if facts.has("kairos-os") and is_changing:
+        yield _KAIROS_OS
         return
     if missing := [tool for tool in _TOOLS if not facts.get(f"program.{tool}")]:
         yield f"it lacks {', '.join(missing)}. Install the missing programs."
@@ -120,6 +130,11 @@ def find_problems(facts: Facts, engine: str, config: ConfigFile | None, *, is_pi
         yield from _system_problems(facts, engine, config)
         yield from _cgroup_problems(facts, is_pi=is_pi)
         yield from disk_problems(facts)
+    if is_changing and (lost := facts.all("in-memory.kairos") + facts.all(f"in-memory.{engine}")):
+        yield (
+            f"it keeps {', '.join(lost)} in memory, so the node would not survive a reboot. Mount a disk there, or "
+            "turn off the overlay file system."
+        )
 
 
 def disk_problems(facts: Facts, extra_mb: int = 0) -> Iterator[str]:

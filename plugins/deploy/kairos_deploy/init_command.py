@@ -1,4 +1,4 @@
-"""`kairos init`: writes the configuration file of a new cluster, and prints user data for cloud-init."""
+"""`kairos init`: writes the file of a new cluster, and prints user data for cloud-init or the Kairos OS."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import re
 import shlex
 import sys
 import textwrap
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +23,7 @@ from kairos_core import ConfigError
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.new_config import Choices, cluster_options, new_config, resolve_k3s_version
+from kairos_deploy.os_config import bundle_address, os_cloud_config
 
 _USER_DATA = """\
 #cloud-config
@@ -53,17 +54,51 @@ sh -c "$script" install.sh "$from" &&
 /opt/kairos/current/bin/kairos install"""
 
 
+@dataclass(frozen=True, slots=True)
+class _Printing:
+    """The options for printing user data."""
+
+    cloud_init: bool
+    release_url: str | None
+    bundle: str | None
+    output: Path | None
+    join: bool | None
+
+    @property
+    def is_wanted(self) -> bool:
+        return self.cloud_init or self.bundle is not None
+
+    def check(self) -> None:
+        """Raise UsageError if the options do not fit together."""
+        if self.release_url and not (self.cloud_init and re.fullmatch(r"(https?|file)://[!-~]+", self.release_url)):
+            raise click.UsageError("--release-url needs --cloud-init, and an https, http or file URL.")
+        if self.bundle and self.cloud_init:
+            raise click.UsageError(
+                "use --os-bundle for the Kairos OS, or --cloud-init for other systems, but not both."
+            )
+        if not self.is_wanted and (self.join is not None or self.output is not None):
+            raise click.UsageError("--output, --join and --no-join need --cloud-init or --os-bundle.")
+
+
 @click.command()
 @cluster_options
 @click.option("--cloud-init", is_flag=True, help="Print user data for machines that install themselves.")
+@click.option(
+    "--os-bundle",
+    type=bundle_address,
+    metavar="IMAGE",
+    help="Print a cloud-config for the Kairos OS, with this bundle.",
+)
 @click.option("--release-url", metavar="URL", help="With --cloud-init: where the files of a release are published.")
 @click.option(
     "--join/--no-join",
     default=None,
-    help="With --cloud-init: the machines only join an existing cluster.  [default: join after kairos deploy]",
+    help="With --cloud-init or --os-bundle: only join an existing cluster.  [default: join after kairos deploy]",
 )
 @click.option(
-    "--output", type=click.Path(path_type=Path, dir_okay=False), help="With --cloud-init: write to this new file."
+    "--output",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="With --cloud-init or --os-bundle: write to this new file.",
 )
 @click.option("--from", "source", metavar="DESTINATION", help="Rebuild a cluster: use the file in its outside copy.")
 @click.option("--same-network", is_flag=True, help="With --from: keep the token, to reach a cluster that still runs.")
@@ -75,14 +110,11 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     """Write a commented configuration file for a new cluster.
 
     On a terminal, asks for what the options leave open. Creates the operator key if this machine has none. Never
-    replaces a file; --cloud-init uses the existing one.
+    replaces a file; --cloud-init and --os-bundle use the existing one.
     """
-    if release_url and not (cloud_init and re.fullmatch(r"(https?|file)://[!-~]+", release_url)):
-        raise click.UsageError("--release-url needs --cloud-init, and an https, http or file URL.")
     join = chosen.pop("join", None)
-    output = chosen.pop("output", None)
-    if not cloud_init and (join is not None or output is not None):
-        raise click.UsageError("--output, --join and --no-join need --cloud-init.")
+    printing = _Printing(cloud_init, release_url, chosen.pop("os_bundle", None), chosen.pop("output", None), join)
+    printing.check()
     path = path or default_path()
     source = chosen.pop("source", None)
     service = {name: chosen.pop(name, "") for name in ("endpoint", "region", "ca")}
@@ -93,8 +125,8 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     if same_network and (source is None or choices.nodes is not None):
         raise click.UsageError("--same-network needs --from, and cannot be combined with --nodes.")
     if source is not None:
-        if cloud_init:
-            raise click.UsageError("run the command first with --from, and then with --cloud-init.")
+        if printing.is_wanted:
+            raise click.UsageError("run the command first with --from, and then with --cloud-init or --os-bundle.")
         _require_free(path, may_ask=sys.stdin.isatty() and not (yes or same_network))
         _fetch(path, choices, source, service, same_network=same_network)
         return
@@ -102,27 +134,40 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     if join and not (config and config.summary.quorum):  # without a quorum in the token, minimum_nodes sets the quorum
         raise ConfigError(f"--join needs the file of an existing cluster that was created with --nodes, not {path}.")
     if config is None:
-        config = _create(path, _ask(choices) if sys.stdin.isatty() and not yes else choices)
-    elif cloud_init:
+        config = _create(path, choices, may_ask=sys.stdin.isatty() and not yes, pins_k3s=not printing.bundle)
+    elif printing.is_wanted:
         choices.check_against(config)
     else:
         raise ConfigError(f"{path} exists, and was not changed. For another cluster, name a new file with --config.")
-    if cloud_init:
-        _print_user_data(config, release_url, output, join=join)
+    if printing.is_wanted:
+        _print_user_data(config, choices, printing)
     else:
         _suggest_deploy(path)
 
 
-def _print_user_data(config: ConfigFile, release_url: str | None, output: Path | None, *, join: bool | None) -> None:
+def _print_user_data(config: ConfigFile, choices: Choices, printing: _Printing) -> None:
+    join = printing.join
     if join is None:
         join = config.is_deployed and bool(config.summary.quorum)
-    print_or_save(user_data(config, release_url, join=join), output, is_secret=True)
+    if printing.bundle:
+        text = os_cloud_config(config, printing.bundle, choices, join=join)
+    else:
+        text = user_data(config, printing.release_url, join=join)
+    print_or_save(text, printing.output, is_secret=True)
     if join:
         click.echo("# These machines only join the existing cluster. For a new one, add --no-join.", err=True)
     elif config.summary.quorum:
         click.echo("# These machines can start a new cluster. If the cluster exists, add --join.", err=True)
-    if not release_url:
+    if printing.bundle:
+        _suggest_kubeconfig(config)
+    elif not printing.release_url:
         click.echo("Without --release-url, the machines' image must already contain Kairos.", err=True)
+
+
+def _suggest_kubeconfig(config: ConfigFile) -> None:
+    cluster = remember_cluster(config.path, config.summary.network_id)
+    option = "" if cluster.is_default else f" --cluster {shlex.quote(cluster.name)}"
+    click.echo(f"Next: install the machines, and run: {shell_program()} get-kubeconfig --merge{option}", err=True)
 
 
 def _suggest_deploy(path: Path) -> None:
@@ -193,7 +238,7 @@ def user_data(config: ConfigFile, release_url: str | None, *, join: bool = False
     )
 
 
-def _ask(given: Choices) -> Choices:
+def _ask(given: Choices, *, pins_k3s: bool = True) -> Choices:
     def prompt(value: Any, question: str, default: Any, kind: Any = None) -> Any:
         return click.prompt(question, default, type=kind, err=True) if value is None else value
 
@@ -203,16 +248,20 @@ def _ask(given: Choices) -> Choices:
         int(prompt(given.masters, "Masters; 3 survive the loss of one", "1", counts)) if nodes > 2 else given.masters
     )
     engine = prompt(given.engine, "Kubernetes engine (k3s, k0s, kubeadm)", "k3s")
-    version = prompt(given.k3s_version, "k3s version or channel", "stable") if engine == "k3s" else given.k3s_version
+    version = given.k3s_version
+    if engine == "k3s" and pins_k3s:
+        version = prompt(version, "k3s version or channel", "stable")
     name = prompt(given.name, "Name of the cluster", "kairos")
     dns = ask("Provide DNS names such as node-2.kairos?", default=True) if given.dns is None else given.dns
     return replace(given, nodes=nodes, masters=masters, engine=engine, k3s_version=version, name=name, dns=dns)
 
 
-def _create(path: Path, choices: Choices) -> ConfigFile:
+def _create(path: Path, choices: Choices, *, may_ask: bool, pins_k3s: bool) -> ConfigFile:
+    if may_ask:
+        choices = _ask(choices, pins_k3s=pins_k3s)
     choices = replace(choices, nodes=choices.nodes or max(3, choices.masters or 1))
     choices.check()
-    if choices.engine in (None, "k3s"):
+    if choices.engine in (None, "k3s") and (pins_k3s or choices.k3s_version):
         version = asyncio.run(resolve_k3s_version(choices.k3s_version or "stable", choices.k3s_channel_url))
         choices = replace(choices, k3s_version=version)
     config = new_config(path, choices)

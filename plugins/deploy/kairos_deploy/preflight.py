@@ -45,7 +45,7 @@ DOCTOR_TIMEOUT = 300.0
 
 
 async def check_machines(
-    machines: Sequence[Machine], engine: str, config: ConfigFile | None, cgroups: MemoryCgroups
+    machines: Sequence[Machine], engine: str, config: ConfigFile | None, cgroups: MemoryCgroups, *, update: bool = False
 ) -> None:
     """Log in, gather each machine's facts, and ask about reboots. Raises DeployError with a line per unfit machine."""
     errors = await _log_in(machines)
@@ -57,7 +57,8 @@ async def check_machines(
             continue
         first = first_names.setdefault(machine.facts.get("boot") or machine.name, machine.name)
         is_pi = machine in obstacles or machine in cgroups.pending
-        problems = list(find_problems(machine.facts, engine, config, is_pi=is_pi))
+        is_changing = update or not is_installed(machine)
+        problems = list(find_problems(machine.facts, engine, config, is_pi=is_pi, is_changing=is_changing))
         if machine in obstacles:
             problems.append(str(obstacles[machine]))
         if first != machine.name:
@@ -66,6 +67,12 @@ async def check_machines(
             errors[machine] = DeployError(" Also, ".join(problems))
     raise_for({machine: errors[machine] for machine in machines if machine in errors}, UNCHANGED)
     raise_for(cgroups.ask(), UNCHANGED)
+
+
+def is_installed(machine: Machine) -> bool:
+    """Return True if the machine has a complete installation, which only --update changes."""
+    facts = machine.facts
+    return facts.has("service") and not facts.has("unfinished") and bool(facts.files or machine.status.peer)
 
 
 async def find_seeds(machines: Sequence[Machine]) -> list[str]:

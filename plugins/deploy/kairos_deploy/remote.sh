@@ -59,6 +59,7 @@ inspect() {
     say boot "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
     say command-line "$(cat /proc/cmdline 2>/dev/null)"
     if [ -e /etc/NIXOS ] || grep -qsx 'ID="*nixos"*' /etc/os-release; then say has nixos; fi
+    if [ -e /etc/kairos-release ] || [ -d /system/oem ]; then say has kairos-os; fi
     for program in tar gzip sha256sum sed df k3s k0s kubeadm kubelet; do
         if has "$program"; then say "program.$program" "$(command -v "$program")"; fi
     done
@@ -70,6 +71,11 @@ inspect() {
     while read -r _ network _ _ _ _ _ mask _; do say route "$network/$mask"; done </proc/net/route || true
     for directory in "$ROOT" /var/lib/kairos /etc/kairos /usr/local/bin; do inspect_disk "$directory"; done
     for directory in "$ROOT" /var/lib/rancher /usr/local/bin; do inspect_mount "$directory"; done
+    if [ -d /run/systemd/system ]; then services=/etc/systemd/system; else services=/etc/init.d; fi
+    inspect_persistence kairos "$ROOT" /etc/kairos /var/lib/kairos /usr/local/bin "$services"
+    inspect_persistence k3s /etc/rancher /var/lib/rancher/k3s
+    inspect_persistence k0s /var/lib/k0s
+    inspect_persistence kubeadm /etc/kubernetes /var/lib/etcd /var/lib/kubelet
     inspect_kubernetes
     inspect_kairos
 }
@@ -98,6 +104,16 @@ inspect_disk() {
     find_existing "$1"
     if [ ! -w "$existing" ]; then say read-only "$existing"; fi
     say "disk.$1" "$(df -Pk "$existing" | sed -n 2p)"
+}
+
+# inspect_persistence PROGRAM DIRECTORY...: those of a program's directories that a reboot erases.
+inspect_persistence() {
+    owner=$1 && shift
+    for directory in "$@"; do
+        case $(inspect_storage "$directory" 4 2>/dev/null || true) in
+        *medium=memory*) say "in-memory.$owner" "$directory" ;;
+        esac
+    done
 }
 
 inspect_kubernetes() {
@@ -174,7 +190,11 @@ END
     tmpfs | ramfs | rootfs) say medium memory ;;
     overlay)
         upper=${options#*upperdir=} && upper=${upper%%,*}
-        if [ -d "$upper" ]; then inspect_storage "$upper" $(($2 - 1)); fi
+        if [ -d "$upper" ]; then
+            inspect_storage "$upper" $(($2 - 1))
+        elif grep -Eqsw 'boot=overlay|systemd.volatile=overlay' "$PROC/cmdline"; then
+            say medium memory # the initramfs has mounted it, and its tmpfs is no longer visible
+        fi
         ;;
     zfs)
         for device in $(zpool list -vHP "${source%%/*}" | grep -o '/dev/[^[:space:]]*'); do

@@ -133,3 +133,19 @@ async def test_a_program_that_exits_just_before_it_is_killed_causes_no_warning(
 def test_agents_import_only_the_entry_module_of_the_plugin() -> None:
     code = "import sys, kairos_deploy; print([name for name in sys.modules if name.startswith('kairos_deploy.')])"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "[]\n"
+
+
+@pytest.mark.parametrize(
+    ("more", "message"),
+    [
+        ([("has", "kairos-os")], "kairos init --os-bundle"),
+        ([("in-memory.kairos", "/etc/kairos"), ("in-memory.k0s", "/var/lib/k0s")], "keeps /etc/kairos in memory"),
+        ([("in-memory.k3s", "/etc/rancher")], "keeps /etc/rancher in memory"),
+    ],
+)
+def test_a_machine_that_would_lose_its_files_gets_none(more: list, message: str) -> None:
+    installed = Facts([*FIT, *more, ("has", "service")])
+    for facts in (Facts([*FIT, *more]), installed):
+        [problem] = find_problems(facts, "k3s", CONFIG)
+        assert message in problem
+    assert not list(find_problems(installed, "k3s", CONFIG, is_changing=False))

@@ -200,3 +200,13 @@ def test_a_data_directory_that_links_to_an_ssd_is_not_on_the_card(tmp_path: Path
     kernel.mount("card/ssd", "8:17", "ext4 /dev/sdb1 rw")
     (tmp_path / "card/rancher").symlink_to("ssd")
     assert (kernel.media("card/rancher/k3s"), kernel.media("card/ssd2")) == ([], ["sd-card"])
+
+
+def test_the_directories_that_a_reboot_erases_are_named(tmp_path: Path) -> None:
+    kernel = Kernel(tmp_path)
+    kernel.mount("etc", "0:42", "overlay overlay rw,lowerdir=/lower,upperdir=/upper/data,workdir=/upper/work")
+    assert kernel.media("etc") == []
+    (tmp_path / "proc/cmdline").write_text("boot=overlay rootwait\n")
+    before = f"SYS={kernel.root}/sys PROC={kernel.root}/proc; cd {kernel.root}"
+    found = step("inspect_persistence kairos ram/kairos card/kairos etc/kairos", before)
+    assert found.all("in-memory.kairos") == ["ram/kairos", "etc/kairos"]

@@ -1,0 +1,74 @@
+"""`kairos init --os-bundle`. tests/release/test_kairos_os.py boots machines with the result."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+from click.testing import CliRunner
+from kairos_deploy.config_file import ConfigFile, default_path
+
+from kairos_app.cli import kairos
+from kairos_testing.agents import Network
+
+IMAGE = "registry.example:5000/kairos-bundle:1"
+KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5"
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("KAIROS_OPERATOR_KEY", str(tmp_path / "operator.key"))
+    monkeypatch.setenv("KAIROS_K3S_CHANNEL_URL", "http://127.0.0.1:9")
+
+
+def init(*options, bundle=IMAGE):
+    return CliRunner().invoke(kairos, ["init", f"--os-bundle={bundle}", *options], catch_exceptions=False)
+
+
+def write_file(more):
+    default_path().parent.mkdir(exist_ok=True)
+    default_path().write_text(f"p2p:\n  network_token: {Network.new(3).token}\n{more}")
+
+
+def test_the_cloud_config_is_complete_and_has_the_network_of_the_laptops_file(tmp_path):
+    (tmp_path / ".ssh").mkdir()
+    (tmp_path / ".ssh/id_ed25519.pub").write_text(f"{KEY} me@laptop\n")
+    text = init("--masters=3").stdout
+    document = yaml.safe_load(text)
+    assert text.startswith("#cloud-config\n")
+    assert document["users"] == [{"name": "kairos", "groups": ["admin"], "ssh_authorized_keys": [KEY]}]
+    assert (document["bundles"], document["fail_on_bundles_errors"]) == ([{"targets": [f"run://{IMAGE}"]}], True)
+    printed = ConfigFile.parse(Path("printed"), text)
+    assert printed.summary.network == ConfigFile.read(default_path()).summary.network
+    assert (printed.summary.masters, printed.summary.warnings, printed.install_setting("version")) == (3, (), "")
+    assert init(bundle=f"docker://{IMAGE}").stdout == text
+
+
+def test_the_os_settings_of_an_existing_file_are_kept():
+    write_file("install: {device: /dev/sdb}\nusers: [{name: kairos, passwd: x}]\nbundles: [{targets: [other]}]")
+    result = init("--join", bundle="/oem/bundle.tar")
+    document = yaml.safe_load(result.stdout)
+    assert document["install"] == {"device": "/dev/sdb"}
+    assert document["users"] == [{"name": "kairos", "passwd": "x", "groups": ["admin"]}]
+    assert document["bundles"] == [{"targets": ["other"]}, {"targets": ["run:///oem/bundle.tar"], "local_file": True}]
+    assert document["p2p"]["minimum_nodes"] == 1000
+    assert "Warning" not in result.stderr
+
+
+def test_the_erased_disk_a_missing_login_and_a_pinned_version_get_warnings():
+    warnings = init("--k3s-version=v1.34.3+k3s1").stderr
+    assert all(text in warnings for text in ("erases a disk", "nobody can log in", "remove k3s.install.version"))
+
+
+@pytest.mark.parametrize("bundle", ["", "https://example.org/b", "dist/bundle.tar", "./b", "a b", "a\nb: c", "Upper"])
+def test_an_invalid_address_creates_no_cluster(bundle):
+    assert (init(bundle=bundle).exit_code, default_path().exists()) == (2, False)
+
+
+@pytest.mark.parametrize("more", ["users: [kairos]", "users: 3", "bundles: x", "install: true"])
+def test_a_file_that_the_os_cannot_read_gets_one_error(more):
+    write_file(more)
+    result = init()
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "the Kairos OS cannot read" in result.stderr
