@@ -147,6 +147,7 @@ if [ "$kind" != plain ]; then mount --make-rshared /; fi
 echo "ready $pid"
 if [ "$kind" = systemd ]; then
     read -r _ # the lab has connected the network and written systemd's configuration
+    PATH=$PATH:/usr/bin # a new root directory may lack the caller's directories
     # The kernel is the host's: no clock, modules or kexec.
     exec setpriv --bounding-set=-sys_boot,-sys_time,-sys_module,-sys_rawio \
         env -i container=kairos-lab /lib/systemd/systemd --system >/dev/null 2>&1
