@@ -55,12 +55,11 @@ WITHOUT_JSON = {
     "makes a change, and prints only progress": """
         install, uninstall, deploy, join, revoke, rotate, restore, apply, restart, upgrade agent, upgrade kubernetes,
         role spare, cluster confirm, cluster grow, cluster move-master, operator adopt, operator recover,
-        cluster defragment, https enable, https trust, https untrust, image remove,
-        image prune, image update, notify add, notify remove, notify mute, notify unmute,
-        engine start, engine stop, engine restart, ledger delete, self activate, self deactivate,
-        plugins install, plugins new, plugins remove, name add, name remove,
-        rollout abort, rollout pause, rollout resume, rollout undo, vpn approve-routes, vpn peer remove,
-        volume backup, volume disable, volume enable, volume export, volume fetch, volume forget,
+        cluster defragment, https enable, https trust, https untrust, image remove, image prune, image update,
+        notify add, notify remove, notify mute, notify unmute, engine start, engine stop, engine use-os-version,
+        engine restart, ledger delete, self activate, self deactivate, plugins install, plugins new, plugins remove,
+        name add, name remove, rollout abort, rollout pause, rollout resume, rollout undo, vpn approve-routes,
+        vpn peer remove, volume backup, volume disable, volume enable, volume export, volume fetch, volume forget,
         volume cancel, volume move, volume restore, backup mirror
     """,
 }

@@ -52,7 +52,7 @@ async def check_local_commands(worker, configs):
     worker.machine.path(FILES).mkdir(parents=True)
     for name, config in configs.items():
         worker.machine.path(f"{FILES}/{name}.yaml").write_text(config)
-    disruptive = ("engine stop", "engine restart", "uninstall --purge --yes")
+    disruptive = ("engine stop", "engine restart", "engine use-os-version", "uninstall --purge --yes")
     for command in (*disruptive, "engine status"):
         assert "omit --cluster" in await kairos(worker, f"--cluster prod {command}", 1)
     for command in disruptive:
