@@ -66,7 +66,9 @@ SIGNS = {
         "v1/blobs v1/inventory v1/remote v1/usage",
         keys="inventory",
     ),
-    "images": Signs(commands="image", words="p2p.images v1/images #images image-files image-uses", keys="images"),
+    "images": Signs(
+        commands="image", words="p2p.images v1/images #images image-files image-progress image-uses", keys="images"
+    ),
     "names": Signs(commands="name", words="p2p.dns p2p.names v1/names .kairos", keys="dns names"),
     "net_kubevip": Signs(words="kubevip eip"),
     "net_vpn": Signs(commands="vpn", words="vpn", is_default=True),

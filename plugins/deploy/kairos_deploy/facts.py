@@ -30,7 +30,7 @@ _WRITABLE_BINARIES = (
 )
 _KAIROS_OS = (
     "it runs the Kairos OS, which would erase the configuration at the next boot. Install it with the cloud-config "
-    "from: kairos init --os-bundle IMAGE (see docs/how-to/kairos-os.md). If it already has the bundle, use "
+    "from: kairos init --os-bundle IMAGE. If it already has the bundle, use "
     "kairos apply and kairos upgrade agent."
 )
 _TOOLS = ("tar", "gzip", "sha256sum", "sed", "df")
