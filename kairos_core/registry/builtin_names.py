@@ -44,6 +44,9 @@ is essential."""
 FIREWALL_JOB = "p2p.vpn.firewall"
 """The job of FIREWALL_PLUGIN."""
 
+ENGINE_FIELD_MANAGERS = ("k0s", "kubeadm")
+"""The fixed names in `managedFields` under which Kubernetes distributions install their own add-ons."""
+
 IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker", "kubelet")
 """The Kubernetes services of the built-in engines. Their logs matter even if the plugin cannot be loaded."""
 

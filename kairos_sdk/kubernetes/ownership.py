@@ -15,6 +15,7 @@ from typing import Any
 
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.objects import MANAGED_BY, ClusterObjects, Object, has_fields, kind_of
+from kairos_core.registry.builtin_names import ENGINE_FIELD_MANAGERS
 from kairos_sdk.text import clean
 
 __all__ = [
@@ -58,7 +59,7 @@ def managers_of(item: Object, *path: str) -> set[str]:
 
 def is_engine(manager: str) -> bool:
     """Return True for a manager under which an engine installs its own add-ons. That of k3s is deploy@NODE."""
-    return manager in ("k0s", "kubeadm") or manager.startswith("deploy@")
+    return manager in ENGINE_FIELD_MANAGERS or manager.startswith("deploy@")
 
 
 def tool_of_field(item: Object, *path: str) -> str:
