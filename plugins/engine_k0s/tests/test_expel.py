@@ -116,7 +116,11 @@ async def test_removing_a_nonexistent_node_deletes_only_its_join_tokens(controll
 async def test_a_node_that_cannot_be_drained_keeps_its_etcd_member(controller: Controller) -> None:
     with pytest.raises(EngineError, match="node-a cannot be drained: no"):
         await controller.answer("node-a", drain="echo error: no >&2; exit 1").expel("node-a")
-    assert controller.runs == ["kubectl get node node-a", "kubectl drain node-a"]
+    assert controller.runs == [
+        "kubectl get node node-a",
+        "kubectl drain node-a",
+        "kubectl get pods --all-namespaces --field-selector=spec.nodeName=node-a",
+    ]
 
 
 @pytest.mark.parametrize(

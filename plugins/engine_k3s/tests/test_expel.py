@@ -95,7 +95,7 @@ async def test_a_node_that_cannot_be_drained_is_not_deleted(server: Server) -> N
     server.answer(NODE, drain="echo error: no >&2; exit 1")
     with pytest.raises(EngineError, match="worker cannot be drained: no"):
         await K3sEngine(root=server.root).expel("worker")
-    assert [verb.split()[0] for verb in server.verbs] == ["get", "drain"]
+    assert [verb.split()[0] for verb in server.verbs] == ["get", "drain", "get"]
 
 
 async def test_a_k3s_agent_cannot_remove_a_node(server: Server) -> None:
