@@ -11,10 +11,8 @@ from pathlib import Path
 
 import yaml
 
+from kairos_core import yaml_events
 from kairos_sdk.host.files import read_or_empty
-
-_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-"""The parser of kairos-agent is a port of libyaml, which accepts more tabs than PyYAML's own parser does."""
 
 _SOURCE = re.compile(r"^# - (.+)$", re.MULTILINE)
 _CONFIG_URL = re.compile(r"""^config_url: +["']?([^\s"'#]+)""", re.MULTILINE)
@@ -24,7 +22,7 @@ def broken_file(config: str) -> str | None:
     """Return the name of a source that is not valid YAML."""
     for name, text in _files(config).items():
         try:
-            list(yaml.parse(text, _LOADER))
+            list(yaml_events(text))
         except yaml.YAMLError:
             return name
     return None
