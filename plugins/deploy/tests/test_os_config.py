@@ -1,4 +1,4 @@
-"""`kairos init --os-bundle`. tests/release/test_kairos_os.py boots machines with the result."""
+"""`kairos init --os-bundle`."""
 
 from pathlib import Path
 
