@@ -14,7 +14,7 @@ import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, cast
 
 from kairos_core import ProtocolError
 from kairos_sdk.blobs.store import Blob
@@ -97,8 +97,11 @@ class Unfinished:
         header = _read_header(self._file(path, blob))[-blob.size :]
         file = tempfile.TemporaryFile(dir=self._root)  # noqa: SIM115 - the caller closes it
         file.truncate(blob.size)
-        os.pwrite(file.fileno(), header, blob.size - len(header))
-        return file
+        file.seek(blob.size - len(header))
+        file.write(header)
+        file.flush()
+        file.seek(0)
+        return cast("BinaryIO", file)  # on Windows, it is a wrapper
 
     def discard(self) -> None:
         """Forget all files."""
