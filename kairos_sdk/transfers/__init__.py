@@ -1,1 +1,1 @@
-"""What all large transfers share: waiting during an outage, and describing progress."""
+"""The shared parts of large transfers: waiting during an outage, and describing progress."""

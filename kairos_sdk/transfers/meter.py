@@ -11,7 +11,7 @@ from kairos_sdk.text import format_size
 __all__ = ["REFRESH", "WAITING", "TransferMeter"]
 
 WAITING = "waiting for the connection"
-"""What every transfer says during an outage."""
+"""The progress text during an outage."""
 
 REFRESH = 5.0
 """Seconds for which a description stays the same. Commands print each new one, and agents may publish it."""

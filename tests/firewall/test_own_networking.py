@@ -1,4 +1,4 @@
-"""What the firewall closes, and what the doctor says, if users choose the nodes' addresses or the pod network."""
+"""The closed ports and the findings if users choose the nodes' addresses or the pod network."""
 
 from ipaddress import ip_address, ip_network
 

@@ -1,4 +1,4 @@
-"""What a push says and keeps while it waits for the nodes, in virtual time."""
+"""The messages and the kept files of a push while it waits for the nodes, in virtual time."""
 
 import time
 
