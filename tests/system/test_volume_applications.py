@@ -193,14 +193,13 @@ async def move_against_gitops(cluster, source, target):
         volume, claim_object("notes", storageClassName=""), workload("notes", WRITER.format("notes"), ["notes"])
     )
     await until_running(cluster, "notes", source.name)
-    healed = []
+    phases = set()
 
     async def heal():
         while True:
-            if not await cluster.kubectl.run("get", "pv", "notes-disk", "--ignore-not-found"):
-                with suppress(LabError):  # Kairos was faster
-                    await cluster.kubectl.run("create", "-f", "/run/tmp/volume.json")
-                    healed.append(True)
+            phases.add((await cluster.kubectl.get("pvc", "notes"))["status"]["phase"])
+            with suppress(LabError):  # the volume or its placeholder exists
+                await cluster.kubectl.run("create", "-f", "/run/tmp/volume.json")
 
     cluster.laptop.path("/run/tmp/volume.json").write_text(json.dumps(volume))
     healing = asyncio.create_task(heal())
@@ -208,7 +207,7 @@ async def move_against_gitops(cluster, source, target):
         await kairos(cluster.laptop, "volume", "move", "notes", target.name, "--yes")
     finally:
         healing.cancel()
-    assert healed
+    assert phases - {"Pending"} == {"Bound"}
     assert (await ready_pod(cluster, "notes"))["spec"]["nodeName"] == target.name
     old, new = (each.machine.path(f"{path}/log").read_text() for each in (source, target))
     assert new.startswith(old)

@@ -236,7 +236,7 @@ async def test_no_write_through_mmap_is_lost(forks) -> None:
         assert file.read_text() == written
 
         async def require_withdrawn():
-            if '"db"' in await cluster.kubectl("get", "pv", "-o", "json"):
+            if "kairos.io/placeholder" not in await cluster.kubectl("get", "pv", "-o", "json"):
                 raise LabError("the volume is still there")
 
         pod = await start_pod()

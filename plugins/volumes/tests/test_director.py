@@ -86,10 +86,16 @@ async def test_a_backup_that_the_operator_has_not_ordered_is_refused(world):
         await world.target.on_stage(OLD.peer, {"order": "db", "record": signed_record(3, order="db").to_json()})
 
 
+async def replace_volume(world):
+    await world.patch("PersistentVolume", "", "db", {"metadata": {"finalizers": None}})
+    world._answer("DELETE", "/api/v1/persistentvolumes/db")
+    await world.create(world.manifests["db"])
+
+
 async def test_the_last_backup_is_taken_again_if_gitops_has_let_a_pod_start(world):
     async def heal(request):
-        if request["request"] == "last_backup" and not await world.get("PersistentVolume", "", "db"):
-            await world.create(world.manifests["db"])
+        if request["request"] == "last_backup" and not world.last_backups:
+            await replace_volume(world)
             await world.start_pod()
 
     world.on_request = heal
@@ -101,10 +107,7 @@ async def test_the_last_backup_is_taken_again_if_gitops_has_let_a_pod_start(worl
 async def test_a_move_gives_up_if_gitops_keeps_replacing_the_volume(world):
     async def force(request):
         if request["request"] == "last_backup":
-            if present := await world.get("PersistentVolume", "", "db"):
-                await world.patch("PersistentVolume", "", "db", {"metadata": {"finalizers": None}})
-                world._answer("DELETE", f"/api/v1/persistentvolumes/{present['metadata']['name']}")
-            await world.create(world.manifests["db"])
+            await replace_volume(world)
 
     world.on_request = force
     await world.direct()

@@ -2,7 +2,7 @@
 
 1. The machines check that no data would be set aside or left behind that the backup lacks.
 2. The target restores the files beside the volumes. A failure up to here has not touched the pods.
-3. The PersistentVolumes are saved in ConfigMaps and deleted, so no new pod can start. The pods are deleted.
+3. The PersistentVolumes are saved in ConfigMaps, and placeholders keep new pods from starting. The pods are deleted.
 4. For a move, the old machine takes a last backup, and the target catches up. The machines check again.
 5. The target puts the files in place.
 6. The PersistentVolumes are created again for the target's node. Kubernetes binds the claims, and starts the pods.
@@ -289,7 +289,7 @@ class Director:
                 if not any([await each.withdraw() for each in switches]):
                     raise
             else:
-                if not any([await each.reserve_name() for each in switches]):
+                if not any([await each.withdraw() for each in switches]):
                     return
             logger.warning("restore of %s: another program has created a PersistentVolume again", self._claims)
         raise OperationError("another program, such as a GitOps tool, keeps replacing the PersistentVolume. Pause it")

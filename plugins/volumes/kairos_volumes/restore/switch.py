@@ -1,6 +1,9 @@
 """Takes one claim's PersistentVolume away during a restore, and gives it a new one. The methods raise EngineError.
 
-Source: kubernetes.io, concepts/storage/persistent-volumes; `syncBoundClaim` in Kubernetes' pv_controller.go.
+Meanwhile, the claim is unbound: if it were Lost, a database's controller would give up the instance. A placeholder has
+the volume's name, so that no GitOps tool creates the volume again.
+
+Source: kubernetes.io, concepts/storage/persistent-volumes; `syncClaim` in Kubernetes' pv_controller.go.
 """
 
 from __future__ import annotations
@@ -27,12 +30,19 @@ WATCH_TIME = 5.0
 """Seconds to wait until the master's watches have seen a change."""
 
 BIND_TIME = 0.5
-"""Seconds in which Kubernetes' controller sees a new PersistentVolume."""
+"""Seconds in which Kubernetes' controller sees a change to a PersistentVolume or a claim."""
+
+UNBIND_ATTEMPTS = 3
+"""Attempts to unbind a claim that is bound again each time. After that, it is Lost until the restore ends."""
 
 PLACEHOLDER = "kairos.io/placeholder"
-"""The annotation of a PersistentVolume that only keeps its name taken, and the node label that it requires."""
+"""The annotation and finalizer of a PersistentVolume that only keeps its name taken, and its required node label."""
+
+BIND_COMPLETED = "pv.kubernetes.io/bind-completed"
+"""The annotation of a claim that is or was bound. Without it, a claim waits for the volume that it names."""
 
 _VOLUME = "PersistentVolume"
+_CLAIM = "PersistentVolumeClaim"
 _HOST_NAME = "kubernetes.io/hostname"
 
 
@@ -98,20 +108,13 @@ class Switch:
         if not self.is_saved:
             await self._save()
         present = await self._api.get(_VOLUME, "", self.order.volume)
-        if present is None or PLACEHOLDER in annotations_of(present):
+        if present and PLACEHOLDER in annotations_of(present):
             return False
-        is_original = present["metadata"]["uid"] == self.original["metadata"]["uid"]
         await self._delete()
-        if not is_original:
-            await self._create_placeholder()
-        return not is_original
+        await self._create_placeholder()
+        return present is not None and present["metadata"]["uid"] != self.original["metadata"]["uid"]
 
-    async def reserve_name(self) -> bool:
-        """Like `withdraw`, but also keep other programs from creating the volume."""
-        is_disturbed = await self.withdraw()
-        if await self._api.get(_VOLUME, "", self.order.volume) is None:
-            await self._create_placeholder()
-        return await self.withdraw() or is_disturbed
+    reserve_name = withdraw  # a released name
 
     async def mark_swapping(self) -> None:
         """Record that there is no way back."""
@@ -126,16 +129,17 @@ class Switch:
             return
         await self._delete()
         await self._api.create(wanted)
+        await self._return_fields()
         await self._until_seen(is_switching=False)
         await self._api.remove(config_map)
         await asyncio.sleep(BIND_TIME)
         # After a change, Kubernetes binds the claim again now, and not at its next round in 15 seconds.
-        await self._annotate_claim(annotations_of(wanted)[RESTORE])
+        await self._annotate_claim(RESTORE, annotations_of(wanted)[RESTORE])
 
     async def wake_scheduler(self) -> None:
         """Change the claim once more. A scheduler that has just missed its binding would wait for five minutes."""
         if self.is_saved:
-            await self._annotate_claim(None)
+            await self._annotate_claim(RESTORE, None)
 
     async def _save(self) -> None:
         metadata = {"name": _saved_as(self.order), "namespace": NAMESPACE, "labels": {SAVED: "true"}}
@@ -160,34 +164,71 @@ class Switch:
         rule = {"key": PLACEHOLDER, "operator": "Exists"}
         spec = {
             **copy["spec"],
+            "claimRef": self._absent_claim(),
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}},
             "persistentVolumeReclaimPolicy": "Retain",
         }
         metadata = {**copy["metadata"], "annotations": {**annotations, PLACEHOLDER: self.order.id}}
+        metadata["finalizers"] = [PLACEHOLDER]  # some tools replace an object that they cannot change
         await self._api.create({**copy, "metadata": metadata, "spec": spec})
+
+    def _absent_claim(self) -> Object:
+        """Return a reference that keeps all claims away from a volume. With a UID, the volume would be released."""
+        return {"namespace": NAMESPACE, "name": _saved_as(self.order)}
+
+    async def _return_fields(self) -> None:
+        """Give the successor's fields back to the original's managers, whose next change would be a conflict."""
+        if entries := self.original["metadata"].get("managedFields"):
+            await self._api.patch(_VOLUME, "", self.order.volume, {"metadata": {"managedFields": entries}})
 
     async def _delete(self) -> None:
         """Delete only the object. Its provisioner must not delete the data."""
         name = self.order.volume
+        unbindings = 0
         while (present := await self._api.get(_VOLUME, "", name)) is not None:
             if not is_current(self.original, present):
                 raise EngineError("another master has replaced the PersistentVolume")
-            same = {"uid": present["metadata"]["uid"]}
+            uid = present["metadata"]["uid"]
             if present["spec"].get("persistentVolumeReclaimPolicy") != "Retain":
-                retained = {"metadata": same, "spec": {"persistentVolumeReclaimPolicy": "Retain"}}
+                retained = {"metadata": {"uid": uid}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}}
                 await self._api.patch(_VOLUME, "", name, retained)
+            elif unbindings < UNBIND_ATTEMPTS and await self._is_bound():
+                unbindings += 1
+                await self._unbind(present)
             elif "deletionTimestamp" not in present["metadata"]:
                 await self._api.remove(present)
             elif present["metadata"].get("finalizers"):
-                await self._api.patch(_VOLUME, "", name, {"metadata": {**same, "finalizers": None}})
+                await self._remove_finalizers(uid)
             else:
                 await asyncio.sleep(PAUSE)
 
-    async def _annotate_claim(self, outcome: str | None) -> None:
+    async def _remove_finalizers(self, uid: str) -> None:
+        """Let a deleted volume go. Kubernetes does that too if the volume is unbound, and may be faster."""
+        try:
+            await self._api.patch(_VOLUME, "", self.order.volume, {"metadata": {"uid": uid, "finalizers": None}})
+        except EngineError:
+            if await self._api.get(_VOLUME, "", self.order.volume) is not None:
+                raise
+
+    async def _is_bound(self) -> bool:
         namespace, _, name = self.order.claim.partition("/")
-        changes = {"metadata": {"annotations": {RESTORE: outcome}}}
+        claim = await self._api.get(_CLAIM, namespace, name)
+        return (
+            claim is not None and claim["metadata"]["uid"] == self.order.uid and BIND_COMPLETED in annotations_of(claim)
+        )
+
+    async def _unbind(self, volume: Object) -> None:
+        """Let the claim wait for its volume. The volume changes first, or Kubernetes would bind them again at once."""
+        reference = {**self._absent_claim(), "uid": None, "resourceVersion": None}
+        changes = {"metadata": {"uid": volume["metadata"]["uid"]}, "spec": {"claimRef": reference}}
+        await self._api.patch(_VOLUME, "", self.order.volume, changes)
+        await self._annotate_claim(BIND_COMPLETED, None)
+        await asyncio.sleep(BIND_TIME)
+
+    async def _annotate_claim(self, key: str, value: str | None) -> None:
+        namespace, _, name = self.order.claim.partition("/")
         with suppress(EngineError):
-            await self._api.patch("PersistentVolumeClaim", namespace, name, changes)
+            await self._api.patch(_CLAIM, namespace, name, {"metadata": {"annotations": {key: value}}})
 
 
 def host_name_of(node: Object, name: str) -> str:
