@@ -29,7 +29,7 @@ async def proxy(response, port=None):
     requests = []
 
     async def handle(reader, writer):
-        with closing(writer):
+        with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):  # a client may stop at any time
             requests.append((await reader.readuntil(b"\r\n\r\n")).decode())
             writer.write(response)
             if port:
