@@ -212,17 +212,26 @@ class Server:
     def _is_taken_in(self, url: str, stop: threading.Event) -> bool:
         """Ask an existing server to add this one to etcd. Retry until it succeeds or `stop` is set. Raises Fatal."""
         access = self._access(self._options.value("server"))
+        member = {"name": self._me.name, "url": url}
         while not stop.is_set():
             try:
-                access.ask("POST", "/v1-k3s/member", {"name": self._me.name, "url": url})
+                self._store.merge(json.loads(access.ask("POST", "/v1-k3s/member", member)))
             except (JoinRefusal, Unreachable) as error:
                 if UNHEALTHY not in str(error):
                     raise Fatal(f"{_PREPARING}joining etcd cluster: {error}") from None
                 log("info", f"Waiting for other members to finish joining etcd cluster: {UNHEALTHY}")
                 stop.wait(JOINED_AGAIN)
             else:
+                self._announce(member)
                 return True
         return False
+
+    def _announce(self, member: Mapping[str, str]) -> None:
+        """Tell all servers of a new member. etcd commits that first, so it survives the server that was asked."""
+        for name, url in self._store.members().items():
+            if name != member["name"]:
+                with suppress(JoinRefusal, Unreachable):  # it learns of the member from the others
+                    self._access(url).ask("POST", "/v1-k3s/member", member)
 
     def _wait_for_membership(self, stop: threading.Event) -> None:
         """Keep logging that etcd has a different address for this server, until `stop` is set.

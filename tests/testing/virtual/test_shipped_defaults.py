@@ -48,7 +48,6 @@ async def lose_one_of_three_masters(lab):
     agents = await launch([await lab.add(f"node-{number}") for number in range(4)], Network.new(4, 2), vpn=NO_VPN)
     roles = [each["me"]["role"] for each in await until(agents, are_ready, 120, "a cluster")]
     worker = agents[roles.index("worker")]
-    await asyncio.sleep(10)  # the fake k3s servers must learn of the last one that has joined
     await agents[roles.index("master/clusterinit")].machine.power_off()
     await asyncio.sleep(5 * MINUTE - 10)
     assert (await worker.status())["me"]["role"] == "worker"
