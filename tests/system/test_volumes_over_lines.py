@@ -165,7 +165,9 @@ async def test_a_backup_continues_after_a_power_cut_and_restores(lab: Lab) -> No
 
     async def power_cut():
         await sites.lose(owner)
-        await sites.bring_back(owner)
+        await owner.machine.power_on()
+        await sites.shop.plug(owner.machine)
+        await owner.start()
 
     await sites.interrupt(sites.command("volume backup photos"), power_cut)
     await sites.restore("photos", "--to", "home")
