@@ -247,7 +247,7 @@ class NodeReport:
         paths = find_paths(self._node, map(self.state, self.networks))
         named = ((facts.view.nodes[peer].name, path) for peer, path in paths.items())
         ways = (*_findings_of(self._node.parts.discoveries), *examine_forward(self._forward()), *examine_paths(named))
-        sites = examine_sites(self._node.job_host.me, self._node.job_host.members(), paths)
+        sites = examine_sites(self._node.job_host.me, self._node.job_host.cluster_members(), paths)
         return tuple(map(self._named, (verdict, *findings, *rest, *ways, *sites, *self._failover.examine())))
 
     def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:

@@ -206,6 +206,13 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
     def published(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
         """Return the ledger entry that each node, including this one, has published in a topic (a plugin's bucket)."""
 
+    def cluster_entries(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
+        """Like `published`, but without the nodes that are known to be in another cluster with the same token."""
+        clusters = {peer: entry.get("network_id") for peer, entry in self.published("peers").items()}
+        own = clusters.get(self.identity.peer_id)
+        others = {peer for peer, cluster in clusters.items() if own and cluster != own}
+        return {peer: entry for peer, entry in self.published(topic).items() if peer not in others}
+
     @abstractmethod
     def links(self) -> tuple[PeerLink, ...]:
         """Return the other peers of the network."""

@@ -111,7 +111,7 @@ class PortFilterJob(Job):
 
 def _has_other_nodes(host: JobHost) -> bool:
     me = host.me
-    others = (each for each in host.members() if each.peer != me.peer and each.cluster == me.cluster)
+    others = (each for each in host.cluster_members() if each.peer != me.peer)
     return any(each.role not in (None, Role.NONE) for each in others)
 
 

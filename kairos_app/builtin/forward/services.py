@@ -81,7 +81,7 @@ class ServiceServer:
 
     def _choose(self, pods: Watch[list[Endpoint]], name: str) -> Address | Reason:
         """Return a ready pod, on a live node if there is one: Kubernetes needs a minute to notice a dead node."""
-        alive = {member.node for member in self._host.members() if member.alive}
+        alive = {member.node for member in self._host.cluster_members() if member.alive}
         ready = [each for endpoints in pods.objects.values() for each in endpoints if each.port_name == name]
         ready.sort(key=lambda each: (each.node not in alive, each.address.is_ipv6, each.address.host))
         return ready[0].address if ready else Reason.NO_TARGET

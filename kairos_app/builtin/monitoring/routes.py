@@ -19,7 +19,7 @@ async def _scrape_settings(call: Call) -> Response:
         raise ControlError(f"this agent does not run the job {NAME!r}. Add the job to p2p.plugins.jobs")
     if job.host is None:
         raise ControlError("the agent is still starting. Try again in a few seconds")
-    published = job.host.published(NAME)
+    published = job.host.cluster_entries(NAME)
     nodes = [each for each in call.control.status().machines if each.kind == "node"]
     names = unique_names({each.peer: each.name for each in nodes})  # the same names as in kairos_machine_state
     nodes = [each for each in nodes if each.state != "removed"]

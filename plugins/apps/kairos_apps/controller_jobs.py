@@ -63,7 +63,7 @@ class ZonesJob(Job):
         self._controller: Controller | None = None
 
     async def run(self, host: JobHost) -> None:
-        await host.wait_until(lambda: host.kubeconfig and any(member.site for member in host.members()))
+        await host.wait_until(lambda: host.kubeconfig and any(member.site for member in host.cluster_members()))
         from kairos_apps.zones import Zones
 
         self._controller = Zones(host)

@@ -15,7 +15,7 @@ from kairos_sdk.text import clean
 def examine_lan_only(host: JobHost) -> Iterator[Finding]:
     """Yield one note for all applications whose load balancer has only a private address outside the VPN."""
     listed = applications(host)
-    if not listed or host.vpn_subnet is None or not any(each.is_in_vpn for each in host.members()):
+    if not listed or host.vpn_subnet is None or not any(each.is_in_vpn for each in host.cluster_members()):
         return
     reachable = [host.vpn_subnet, *_advertised_subnets(host)]
     found = {each.host: address for each in listed if (address := _lan_address(each, reachable))}

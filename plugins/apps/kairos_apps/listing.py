@@ -62,7 +62,7 @@ class Application:
 
 def responsible_master(host: JobHost, topic: str = TOPIC) -> tuple[PeerId | None, Mapping[str, Any]]:
     """Return the master whose list counts, and its entry. Online masters with a working API server come first."""
-    entries = host.published(topic)
+    entries = host.cluster_entries(topic)
     cluster = host.cluster if entries else None
 
     def rank(peer: PeerId) -> tuple[bool, bool, PeerId]:
@@ -105,7 +105,7 @@ class Outage(NamedTuple):
 
 def health_entry(host: JobHost, topic: str = HEALTH) -> Mapping[str, Any]:
     """Return a master's entry on the broken applications. That of an offline master may no longer be true."""
-    entries = host.published(topic)
+    entries = host.cluster_entries(topic)
     masters = host.online_masters() if entries else ()
     return next((entries[peer] for peer in masters if peer in entries), {})
 

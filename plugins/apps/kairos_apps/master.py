@@ -96,7 +96,7 @@ class IngressPublisher:
         return datetime.now(UTC) + timedelta(seconds=min(self._host.clock_offset, 0))
 
     async def _update(self) -> None:
-        members = [each.address for each in self._host.members()]
+        members = [each.address for each in self._host.cluster_members()]
         await self._sources.adjust(has_https=bool(self._certificates()), members=members)
         if self._host.kubeconfig is None or not self._sources.is_current:
             self._writer.stop()
@@ -181,7 +181,7 @@ class IngressPublisher:
 
     def _internal_addresses(self) -> dict[str, str]:
         """Map the addresses of Nodes to those in the VPN. If a Node has an external one, k3s lists only those."""
-        members = {each.address for each in self._host.members()}
+        members = {each.address for each in self._host.cluster_members()}
         internal: dict[str, str] = {}
         for addresses in self._sources.objects(sources.NODES).values():
             for own in members.intersection(addresses):
@@ -193,7 +193,7 @@ class IngressPublisher:
 
     def _mark_stale(self) -> None:
         """Keep the names, but let the members prefer another master's list. A restore may be replacing the key."""
-        if entry := self._host.published(TOPIC).get(self._host.me.peer):
+        if entry := self._host.cluster_entries(TOPIC).get(self._host.me.peer):
             fields = {**entry, "is_stale": True, "key": ""}
             if problems := self._problems_of_tables() if self._host.kubeconfig else []:
                 fields.pop("problems", None)

@@ -84,7 +84,7 @@ class Monitor:
         self._observations = Observations(host, self._derived, self._wake)
         self._prober = Prober(host, self._on_probe)
         self._outages = {
-            topic: Outages(host.published(topic).get(host.me.peer), time.monotonic())
+            topic: Outages(host.cluster_entries(topic).get(host.me.peer), time.monotonic())
             for topic in (HEALTH, WORKLOAD_HEALTH)
         }
         self._states: Sequence[HostState] = ()

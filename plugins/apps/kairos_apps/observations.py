@@ -129,7 +129,7 @@ class Observations:
 
     def find_silent_nodes(self) -> None:
         """Note the Nodes whose machines do not answer. Kubernetes needs about a minute longer to notice."""
-        offline = [each for each in self._host.members() if not each.alive and each.peer != self._host.me.peer]
+        offline = [each for each in self._host.cluster_members() if not each.alive and each.peer != self._host.me.peer]
         silent: set[str] = set()
         if offline:
             machines = self._nodes.machines(offline)

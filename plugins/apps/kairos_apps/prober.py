@@ -106,7 +106,7 @@ class Prober:
             return
         if now >= self._next_round:  # one round for all hosts costs much less CPU time than waking up for each
             self._next_round = now + min(max(TIME_PER_HOST * len(self._targets), MIN_INTERVAL), MAX_INTERVAL)
-        self._client.nodes = node_addresses(self._host.me, self._host.members())
+        self._client.nodes = node_addresses(self._host.me, self._host.cluster_members())
         for name, target in due:
             if self._targets.get(name) is target:
                 target.due = math.inf
@@ -147,5 +147,5 @@ class Prober:
     def _read_outages(self) -> set[str]:
         """Return the hosts that any master names as down, even an offline one."""
         masters = self._host.cluster.masters if self._host.cluster else ()
-        entries = (entry for peer, entry in self._host.published(WORKLOAD_HEALTH).items() if peer in masters)
+        entries = (entry for peer, entry in self._host.cluster_entries(WORKLOAD_HEALTH).items() if peer in masters)
         return {each.host for entry in entries for each in outages_in(entry) if each.state == "down"}

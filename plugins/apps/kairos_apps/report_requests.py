@@ -65,9 +65,9 @@ async def _ask(host: JobHost, name: str, master: PeerId) -> list[Report]:
     try:
         return await _read_pages(host, name, master)
     except UnknownServiceError:
-        if master not in host.published(TOPIC):  # it may lack the plugin
+        if master not in host.cluster_entries(TOPIC):  # it may lack the plugin
             raise
-        title = safe_name(next((each.name for each in host.members() if each.peer == master), ""), master)
+        title = safe_name(next((each.name for each in host.cluster_members() if each.peer == master), ""), master)
         raise _OldMasterError(f"Kairos on the master {title} is too old to report the state") from None
 
 

@@ -83,7 +83,7 @@ class ServicePorts(Controller):
         return self.host.kubeconfig is not None
 
     def mark_stale(self) -> None:
-        if entry := self.host.published(SERVICE_PORTS).get(self.host.me.peer):
+        if entry := self.host.cluster_entries(SERVICE_PORTS).get(self.host.me.peer):
             self.host.publish(SERVICE_PORTS, {**entry, "is_stale": True})
 
     async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
@@ -117,7 +117,7 @@ class ServicePorts(Controller):
         return findings
 
     def _open_ports(self) -> Sequence[int]:
-        ports: Sequence[int] = self.host.published(SERVICE_PORTS).get(self.host.me.peer, {}).get("open", ())
+        ports: Sequence[int] = self.host.cluster_entries(SERVICE_PORTS).get(self.host.me.peer, {}).get("open", ())
         return ports
 
     def _has_service_lb(self) -> bool:

@@ -18,7 +18,7 @@ class HostInVpn(FakeJobHost):
 
 
 def notes(directory, addresses, routes):
-    master = Member(PeerId(b"\1" * 32), "node-2", is_in_vpn=True)
+    master = Member(PeerId(b"\1" * 32), "node-2", "kairos", is_in_vpn=True)
     host = HostInVpn(directory)
     host.others = [master]
     host.cluster = ClusterInfo(id="c", generation=0, masters=frozenset({master.peer}))

@@ -84,7 +84,7 @@ async def test_only_a_master_can_name_an_outage(tmp_path):
 
 
 async def job_with(directory, entry, *, is_master=True):
-    author = Member(PeerId(b"\1" * 32), "node-2")
+    author = Member(PeerId(b"\1" * 32), "node-2", "kairos")
     host = FakeJobHost(directory)
     host.is_bridge = True
     host.others = [author]

@@ -75,7 +75,7 @@ class NodeMonitor:
             while True:
                 self._changed.clear()
                 # The tables keep their content while the API server is down, which is when a master may be lost.
-                machines = records.machines(self._host.members())
+                machines = records.machines(self._host.cluster_members())
                 self._nodes = [
                     NodeView(
                         name=name,
@@ -107,7 +107,7 @@ class NodeMonitor:
     async def _follow_members(self) -> None:
         before = None
         async for _ in self._host.changes():
-            state = (self._host.members(), self._host.kubeconfig)
+            state = (self._host.cluster_members(), self._host.kubeconfig)
             if state != before:
                 before = state
                 self._kubeconfig = self._host.kubeconfig or self._kubeconfig

@@ -120,7 +120,7 @@ async def read_cluster(host: JobHost, obstacles: Mapping[str, str], *, is_on: bo
     """Read the cluster page by page. Raises EngineError."""
     api = connect(host)
     nodes = {key_of(each): outline_of(each) async for each in api.scan("Node")}
-    known = await read_nodes(api, host.members())
+    known = await read_nodes(api, host.cluster_members())
     names = {peer: safe_name(member.name, peer) for peer, member in known.members.items()}
     machines = {node: names[member.peer] if (member := known.machine_of(node)) else node for node in nodes}
     ready = {node for node, outline in nodes.items() if outline["status"]["conditions"][0]["status"] == "True"}

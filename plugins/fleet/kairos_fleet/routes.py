@@ -178,8 +178,8 @@ async def _rollouts(call: Call) -> Response:
     fleet = await fleet_of(call.control)
     view = fleet.rollouts.view()
     inventories = fleet.inventory.machines()
-    sites = {each.peer: each.site for each in fleet.host.members()}
-    reports = fleet.host.published("reports")
+    sites = {each.peer: each.site for each in fleet.host.cluster_members()}
+    reports = fleet.host.cluster_entries("reports")
     machines = [
         {
             "peer": str(peer),
@@ -201,12 +201,16 @@ async def _rollouts(call: Call) -> Response:
             "cluster": fleet.host.me.cluster,
             "machines": machines,
             # Released commands fail on a machine with an unknown key.
-            "addresses": {str(each.peer): each.address for each in fleet.host.members() if each.peer in view.names},
+            "addresses": {
+                str(each.peer): each.address for each in fleet.host.cluster_members() if each.peer in view.names
+            },
             "rollouts": rollouts,
             "waiting": waiting,
             "definition": fleet.definitions.current().to_json(),
             "differences": [each.to_json() for each in fleet.definitions.differences()],
-            "successors": {str(old): str(each.peer) for each in fleet.host.members() for old in each.predecessors},
+            "successors": {
+                str(old): str(each.peer) for each in fleet.host.cluster_members() for old in each.predecessors
+            },
         }
     )
 
@@ -228,8 +232,8 @@ async def _masters(call: Call) -> Response:
         raise Refusal(409, "no_job", "this agent does not run the job 'fleet-restore'. See: p2p.plugins.jobs")
     if (cluster := host.cluster) is None:
         raise Refusal(409, "no_cluster", "this node does not know its cluster yet. See: kairos status")
-    sites = {member.peer: member.site for member in host.members()}
-    published = host.published(TOPIC)
+    sites = {member.peer: member.site for member in host.cluster_members()}
+    published = host.cluster_entries(TOPIC)
     machines = [
         {
             "peer": str(each.peer),
@@ -253,7 +257,7 @@ async def _candidates(call: Call) -> Response:
     seen = fleet.backups.announcements
     known = {row["peer"] for row in fleet.key_holders.rows()}
     known.update(str(peer) for record in seen.newest.values() for peer in record.holders)
-    known.update(str(each.peer) for each in fleet.host.members() if fleet.host.has_join_token(each.peer))
+    known.update(str(each.peer) for each in fleet.host.cluster_members() if fleet.host.has_join_token(each.peer))
     return json_response({"peers": sorted(known)})
 
 

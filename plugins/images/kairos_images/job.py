@@ -62,7 +62,7 @@ class ImagesJob(Job):
 
 def _has_report(host: JobHost) -> bool:
     """Workloads may still name images after the last one was removed."""
-    return host.cluster is not None and not host.cluster.masters.isdisjoint(host.published(USES))
+    return host.cluster is not None and not host.cluster.masters.isdisjoint(host.cluster_entries(USES))
 
 
 def images_job(job: Job | None) -> ImagesJob:

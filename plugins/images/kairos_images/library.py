@@ -192,9 +192,8 @@ class Library:
         return self._images
 
     def _placement(self) -> Placement:
-        cluster = self._host.me.cluster
-        members = [each for each in self._host.members() if each.cluster == cluster]
-        entries = dict(self._host.published(NAME))
+        members = list(self._host.cluster_members())
+        entries = dict(self._host.cluster_entries(NAME))
         if self._known is None or self._known[0] != (members, entries):
             self._known = (members, entries), Placement(members, entries)
         return self._known[1]
@@ -234,7 +233,7 @@ class Library:
     def _announce(self) -> None:
         """Publish what the disk has, unless this node has an entry. Entries expire while a machine is off."""
         held = {image.id for image in self._images if self._has(image)}
-        entry = self._host.published(NAME).get(self._host.me.peer)
+        entry = self._host.cluster_entries(NAME).get(self._host.me.peer)
         self._host.publish(NAME, entry or {"held": sorted(held)[:MAX_HELD]})
 
     def _has(self, image: Image) -> bool:

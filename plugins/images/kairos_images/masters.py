@@ -75,7 +75,7 @@ def pull_findings(host: JobHost, images: Sequence[Image]) -> Iterator[Finding]:
 
 
 def _reports(host: JobHost) -> dict[PeerId, Message]:
-    entries = host.published(USES)
+    entries = host.cluster_entries(USES)
     return {peer: entries[peer] for peer in host.online_masters() if peer in entries}
 
 

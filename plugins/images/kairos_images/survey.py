@@ -69,7 +69,7 @@ class Survey:
         return "" if self._tables else "the workloads are not listed yet"
 
     def _report(self) -> Message:
-        return self._host.published(USES).get(self._host.me.peer, {})
+        return self._host.cluster_entries(USES).get(self._host.me.peer, {})
 
     def _is_needed(self) -> bool:
         cluster = self._host.cluster

@@ -16,14 +16,14 @@ def application_records(host: JobHost) -> dict[str, object]:
 
     The list of a dead master still counts if there is no other, so names work without the control plane.
     """
-    entries = host.published(TOPIC)
+    entries = host.cluster_entries(TOPIC)
     cluster = host.cluster if entries else None
 
     def rank(peer: PeerId) -> tuple[bool, bool, PeerId]:
         return not host.is_online(peer), "is_stale" in entries[peer], peer
 
     if master := min(cluster.masters & entries.keys() if cluster else (), key=rank, default=None):
-        members = host.members()
+        members = host.cluster_members()
         alive = {each.address for each in members if each.alive}
         known = {each.address for each in members}
         with suppress(AttributeError, LookupError, TypeError, ValueError):

@@ -75,6 +75,6 @@ def test_the_members_are_read_once_for_all_groups_of_addresses():
     host = host_with({MASTER.peer: {"addresses": [[f"10.2.0.{number}"] for number in range(50)], "hosts": rows}})
     calls = []
     host.is_online = lambda _: True
-    host.members = lambda: calls.append(1) or [MASTER, WORKER]
+    host.cluster_members = lambda: calls.append(1) or [MASTER, WORKER]
     assert len(application_records(host)) == 50
     assert len(calls) == 1

@@ -42,7 +42,9 @@ class KubeVip(Network):
     def examine(self) -> Sequence[Finding]:
         """Return a finding for each node whose elastic IP or required interface differs from this node's. Return no
         findings while the plugin is not running."""
-        return tuple(disagreements(self._host.published(TOPIC), self._host.identity.peer_id)) if self._host else ()
+        return (
+            tuple(disagreements(self._host.cluster_entries(TOPIC), self._host.identity.peer_id)) if self._host else ()
+        )
 
     @asynccontextmanager
     async def attach(self, host: NetworkHost) -> AsyncIterator[Attachment]:
@@ -73,7 +75,7 @@ class KubeVip(Network):
     def _retire(self, host: NetworkHost) -> None:
         if self._settings.enable and not self._settings.eip:
             log.warning("kubevip.enable is true, but kubevip.eip is empty: no elastic IP is configured")
-        if host.identity.peer_id in host.published(TOPIC):
+        if host.identity.peer_id in host.cluster_entries(TOPIC):
             host.publish(TOPIC, None)
 
     async def _claim(
@@ -87,7 +89,7 @@ class KubeVip(Network):
             )
         # Once any node has claimed the address, the host that replies is one of our masters (after a restart, or when a
         # master joins). A routed address is never announced by ARP. Neither case needs a probe.
-        is_ours = claim["eip"] in (value.get("eip") for value in host.published(TOPIC).values())
+        is_ours = claim["eip"] in (value.get("eip") for value in host.cluster_entries(TOPIC).values())
         if not is_ours and interface is not None and not self._settings.is_routed:
             for ip in self._settings.addresses:
                 await _require_free(ip, interface)

@@ -205,6 +205,16 @@ class TestOnALan:
         assert (attachment.interface, attachment.node_ip) == ("eth0", "fd66::1")
         assert "value: '128'" in attachment.manifests[1].content
 
+    def test_another_cluster_with_the_same_token_needs_its_own_elastic_ip(self, lan, host, other, caplog) -> None:
+        host.publish("peers", {"network_id": "north"})
+        other.publish("peers", {"network_id": "south"})
+        lan[1].do(lambda: attach(other, eip=EIP))
+        lan[1].ip("addr", "add", f"{EIP}/32", "dev", "eth0")
+        with pytest.raises(NetworkError, match="is in use"):
+            lan[0].do(lambda: attach(host, eip=EIP))
+        lan[0].do(lambda: attach(host, eip="10.66.0.111"))
+        assert "has kubevip.eip" not in caplog.text
+
     def test_nodes_with_different_elastic_ips_log_a_warning(self, lan, host, other, caplog) -> None:
         caplog.set_level(logging.WARNING)
         lan[0].do(lambda: attach(other, eip="10.66.0.111"))

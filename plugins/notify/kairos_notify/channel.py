@@ -118,7 +118,7 @@ class Channel:
 
     def check_ledger(self) -> None:
         """Wake `run` if a sender's entry has changed."""
-        entries = self._host.published(topic_of(self.destination.id))
+        entries = self._host.cluster_entries(topic_of(self.destination.id))
         if entries != self._entries:
             self._entries = entries
             self._changed.set()
@@ -189,7 +189,7 @@ class Channel:
     def _publish(self) -> None:
         self._saved.update(self._record)
         topic = topic_of(self.destination.id)
-        published = self._host.published(topic).get(self._me, {})
+        published = self._host.cluster_entries(topic).get(self._me, {})
         entry = self._record.to_entry()
         if self._failure:
             entry["failure"] = list(self._failure)

@@ -66,7 +66,7 @@ async def answer_request(host: JobHost, asker: PeerId, request: Mapping[str, Any
     if not isinstance(peers := request.get("peers"), list):
         raise ControlError("the request names no machines")
     api = KubernetesClient(kubeconfig.get_secret_value(), NAME)
-    machines = await read_nodes(api, host.members())
+    machines = await read_nodes(api, host.cluster_members())
     failed = {each["metadata"]["name"] async for each in api.scan("Node") if not _is_ready(each)}
     asked = (peer for peer in machines.members if str(peer) in peers[:MAX_MACHINES])
     nodes = {str(peer): node for peer in asked for node in machines.nodes_of(peer) if node in failed}

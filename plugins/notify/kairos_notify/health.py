@@ -34,7 +34,7 @@ def examine(host: JobHost) -> Iterator[Finding]:
 
 def _of_other_machines(host: JobHost) -> Iterator[Finding]:
     """Yield a finding for each machine that answers, but reports a fault of its own, such as a read-only disk."""
-    entries = host.published(NAME)
+    entries = host.cluster_entries(NAME)
     reporters = (peer for peer, entry in entries.items() if entry.get("problems") and peer != host.me.peer)
     for peer in sorted(filter(host.is_alive, reporters))[:MAX_REPORTERS]:
         own = (each for each in problems_in(entries[peer]) if each.is_of_one_machine and not each.may_be_effect)

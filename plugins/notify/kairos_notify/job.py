@@ -29,7 +29,7 @@ class NotifyJob(Job):
         me = host.me.peer
         while True:
             # An entry without a destination is left from before a restart, and must be deleted.
-            await host.wait_until(lambda: host.signed_values(self._destinations) or me in host.published(NAME))
+            await host.wait_until(lambda: host.signed_values(self._destinations) or me in host.cluster_entries(NAME))
             from kairos_notify.notifier import Notifier
 
             self._notifier = Notifier(host)

@@ -17,7 +17,7 @@ from kairos_notify.senders import Sender, name_of, senders_of
 def describe(host: JobHost) -> dict[str, Any]:
     """Return the answer of GET /api/v1/notify. `in_use` has the IDs for which a live machine still sends."""
     unix_now = time.time() + host.clock_offset
-    entries = (entry for peer, entry in host.published(NAME).items() if host.is_online(peer))
+    entries = (entry for peer, entry in host.cluster_entries(NAME).items() if host.is_online(peer))
     return {
         "cluster": host.me.cluster,
         "time": int(unix_now),

@@ -52,7 +52,7 @@ class Notifier:
 
     @property
     def _entry(self) -> Mapping[str, Any]:
-        return self._host.published(NAME).get(self._me, {})
+        return self._host.cluster_entries(NAME).get(self._me, {})
 
     async def run(self) -> None:
         """Return when the last destination is removed, and this machine's entries are deleted."""
@@ -92,7 +92,7 @@ class Notifier:
     def _interval(self) -> float:
         if self._channels:
             return INTERVAL
-        return INTERVAL * max(1.0, len(self._host.published("peers")) / MACHINES_PER_INTERVAL)
+        return INTERVAL * max(1.0, len(self._host.cluster_entries("peers")) / MACHINES_PER_INTERVAL)
 
     async def _watch(self) -> None:
         values: object = None
@@ -159,7 +159,7 @@ class Notifier:
 
     def _seen_by_earlier_senders(self, senders: list[PeerId]) -> set[str]:
         earlier = senders[: senders.index(self._me)] if self._me in senders else senders
-        entries = self._host.published(NAME)
+        entries = self._host.cluster_entries(NAME)
         return {digest for peer in earlier for digest in texts_in(entries.get(peer, {}), "sees")}
 
     def _publish(self) -> None:

@@ -58,7 +58,7 @@ class Observer:
             me=str(host.me.peer),
             summary=summary,
             machines=machines,
-            reports={str(peer): entry for peer, entry in host.published(NAME).items()},
+            reports={str(peer): entry for peer, entry in host.cluster_entries(NAME).items()},
             senders=[str(peer) for peer in senders],
             is_busy=bool(status and any(_is_disturbing(each, lost) for each in status["activities"])),
         )
@@ -83,7 +83,7 @@ class Observer:
         me = self._host.me
         found.setdefault(me.peer, Machine(peer="", name=me.name))
         names = unique_names({peer: each.name for peer, each in found.items()})
-        entries = self._host.published("peers")
+        entries = self._host.cluster_entries("peers")
         masters = masters_of(self._host)
         machines = {}
         for peer, each in found.items():
@@ -111,7 +111,7 @@ class Observer:
             return "unknown" if self._host.is_catching_up else None
         cluster = self._host.cluster
         was_master = cluster is not None and peer in cluster.former_masters
-        is_deleted = peer in self._host.published("peers") and not was_master  # with kubectl
+        is_deleted = peer in self._host.cluster_entries("peers") and not was_master  # with kubectl
         return "silent" if removal["state"] == "present" and not is_deleted else None
 
     async def _get(self, *path: str) -> Any:

@@ -51,15 +51,13 @@ def masters_of(host: JobHost) -> frozenset[PeerId]:
 
 def nodes_of(host: JobHost) -> list[Member]:
     """Return the machines of a node's cluster, without bridges."""
-    entries = host.published("peers")
-    cluster = host.me.cluster
-    members = (each for each in host.members() if each.cluster == cluster)
-    return [each for each in members if entries.get(each.peer, {}).get("kind") == "node"]
+    entries = host.cluster_entries("peers")
+    return [each for each in host.cluster_members() if entries.get(each.peer, {}).get("kind") == "node"]
 
 
 def name_of(host: JobHost, peer: PeerId) -> str:
     """Return a machine's name."""
-    return safe_name(host.published("peers").get(peer, {}).get("name"), peer)
+    return safe_name(host.cluster_entries("peers").get(peer, {}).get("name"), peer)
 
 
 async def find_senders(host: JobHost) -> list[PeerId]:
@@ -97,7 +95,7 @@ def _allowed(host: JobHost, destination: Destination, peers: Collection[PeerId])
     allowed = {*destination.sealed_keys, *masters_of(host)}
     if others := set(peers) - allowed:
         me = host.me
-        members = [me] if others == {me.peer} else host.members()  # every worker asks about itself
+        members = [me] if others == {me.peer} else host.cluster_members()  # every worker asks about itself
         allowed |= {each.peer for each in members if destination.sealed_keys.keys() & each.predecessors}
     return [peer for peer in peers if peer in allowed and host.is_member(peer)]
 
@@ -118,7 +116,7 @@ def topic_of(destination_id: str) -> str:
 
 def senders_of(host: JobHost, destination: Destination) -> list[Sender]:
     """Return the senders of a destination, in the order in which they take over. Other members' entries are ignored."""
-    entries = host.published(topic_of(destination.id))
+    entries = host.cluster_entries(topic_of(destination.id))
     later = sorted(entries.keys() - destination.sealed_keys.keys())
     peers = [peer for peer in (*destination.sealed_keys, *later) if peer in entries]
     allowed = _allowed(host, destination, peers)

@@ -86,7 +86,8 @@ def test_the_senders_are_masters_then_other_sites_and_always_include_a_worker():
 def test_only_the_entries_of_chosen_members_their_successors_and_masters_count(tmp_path):
     host = FakeJobHost(tmp_path)
     chosen, revoked, master, successor, worker = PEERS[:5]
-    host.others = [Member(chosen), Member(master), Member(successor, predecessors=(revoked,)), Member(worker)]
+    host.others = [Member(each, cluster="kairos") for each in (chosen, master, worker)]
+    host.others.append(Member(successor, cluster="kairos", predecessors=(revoked,)))
     host.cluster = ClusterInfo(id="c", generation=1, masters=frozenset([master]))
     host.topics[topic_of(DESTINATION.id)] = {peer: {} for peer in PEERS}
     assert [each.peer for each in senders_of(host, DESTINATION)] == [chosen, *sorted([master, successor])]

@@ -68,9 +68,9 @@ class VolumesJob(Job):
 
     def _follow_offsite(self, host: JobHost) -> None:
         if self._offsite.destination and self._offsite.volumes and not host.is_bridge:
-            if self._count("count") or host.published(OFFSITE):  # the copy may still have deleted claims
+            if self._count("count") or host.cluster_entries(OFFSITE):  # the copy may still have deleted claims
                 self.parts().copy_offsite(self._offsite)
-        elif (entries := host.published(OFFSITE)) and host.me.peer in entries:  # from before a restart
+        elif (entries := host.cluster_entries(OFFSITE)) and host.me.peer in entries:  # from before a restart
             publish_entry(host, OFFSITE, None)
             publish_entry(host, OFFSITE_CLAIMS, None)
 
@@ -91,7 +91,7 @@ class VolumesJob(Job):
             findings.append(Finding("volumes", Severity.NOTE, message, _LIST, code="more-volume-problems"))
         if self._parts is not None:
             findings += self._parts.findings.values()
-        if self._running and self._running[0].published(OFFSITE):
+        if self._running and self._running[0].cluster_entries(OFFSITE):
             from kairos_volumes.offsite.report import offsite_findings  # noqa: PLC0415 - most agents never need it
 
             findings += offsite_findings(self._running[0])
@@ -103,7 +103,7 @@ class VolumesJob(Job):
         recent = self._count("recent")
         names = ", ".join(dict.fromkeys(claim for claim, *_ in self._problems() if claim))
         parts = [f"{recent} of {count} have a recent backup", f"check {names}" if names else ""]
-        if self._running and self._running[0].published(OFFSITE):
+        if self._running and self._running[0].cluster_entries(OFFSITE):
             from kairos_volumes.offsite.report import offsite_summary  # noqa: PLC0415 - most agents never need it
 
             parts.append(offsite_summary(self._running[0]))
@@ -113,7 +113,7 @@ class VolumesJob(Job):
         if self._running is None:
             return ()
         host = self._running[0]
-        if not (host.published(RESTORES) or any("/move/" in key for key in host.signed_values(f"{NAME}/"))):
+        if not (host.cluster_entries(RESTORES) or any("/move/" in key for key in host.signed_values(f"{NAME}/"))):
             return ()
         from kairos_volumes.activities import volume_activities  # noqa: PLC0415 - most agents never need it
 
@@ -137,7 +137,7 @@ class VolumesJob(Job):
         )
 
     def _offsite_metrics(self) -> Sequence[Metric]:
-        if not (self._running and self._running[0].published(OFFSITE)):
+        if not (self._running and self._running[0].cluster_entries(OFFSITE)):
             return ()
         from kairos_volumes.offsite.report import offsite_metrics  # noqa: PLC0415 - most agents never need it
 
@@ -161,7 +161,7 @@ class VolumesJob(Job):
     def _problems(self) -> list[tuple[str, Finding]]:
         """Return each problem with its claim, which is empty for a problem with Kubernetes' objects."""
         problems = list(self._problems_of_master())
-        if self._running and any("short" in entry for entry in self._running[0].published(HOLDERS).values()):
+        if self._running and any("short" in entry for entry in self._running[0].cluster_entries(HOLDERS).values()):
             from kairos_volumes.holding.shortages import shortages  # noqa: PLC0415 - most agents never need it
 
             found = shortages(self._running[0], {claim for claim, _ in problems})
@@ -188,7 +188,7 @@ _LIST = Command("kairos volume list")
 
 def _mark_as_waiting(host: JobHost) -> None:
     """Say that this master's restores do not advance without Kubernetes. Its entry may be from before a restart."""
-    entries = host.published(RESTORES)
+    entries = host.cluster_entries(RESTORES)
     if entry := entries and entries.get(host.me.peer):
         waiting = {"step": "waiting for Kubernetes on the master", "is_waiting": True}
         publish_entry(host, RESTORES, {name: {**row, **waiting} for name, row in entry.items()})

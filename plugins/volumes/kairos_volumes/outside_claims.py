@@ -44,9 +44,9 @@ def describe_claims(claims: Iterable[CopiedClaim]) -> dict[str, Any]:
 
 def newest_entry(host: JobHost) -> Mapping[str, Any]:
     """Return the entry of the last run by a machine that still has `p2p.offsite`, or {}. Masters come first."""
-    writers = {peer for peer in host.published(OFFSITE) if is_node(host, peer)}
+    writers = {peer for peer in host.cluster_entries(OFFSITE) if is_node(host, peer)}
     masters = host.cluster.masters & writers if host.cluster else ()
-    entries = [entry for peer, entry in host.published(OFFSITE_CLAIMS).items() if peer in (masters or writers)]
+    entries = [entry for peer, entry in host.cluster_entries(OFFSITE_CLAIMS).items() if peer in (masters or writers)]
     return max((each for each in entries if _is_number(each.get("time"))), key=lambda each: each["time"], default={})
 
 

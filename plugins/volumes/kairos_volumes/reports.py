@@ -31,7 +31,7 @@ def read_reports(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
     """Return each node's reports, by `report_key`. Some may be missing, because entries arrive one by one."""
     found: dict[PeerId, dict[str, Any]] = {}
     for topic in reversed(TOPICS):  # the first entry wins, because a node that is back at 0.3.0 writes only that one
-        for peer, entry in host.published(topic).items():
+        for peer, entry in host.cluster_entries(topic).items():
             found.setdefault(peer, {}).update(entry)
     return dict(found)
 
@@ -39,7 +39,7 @@ def read_reports(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
 def has_old_master(host: JobHost, *, otherwise: bool) -> bool:
     """Return True if a master reads only the first entry. While a master has no entry, that may not be known."""
     masters = host.cluster.masters if host.cluster else frozenset()
-    entries = [entry for peer, entry in host.published(VOLUMES).items() if peer in masters]
+    entries = [entry for peer, entry in host.cluster_entries(VOLUMES).items() if peer in masters]
     if any("version" in entry and not entry.get(IS_SPLIT) for entry in entries):
         return True
     return otherwise if len(entries) < len(masters) else False
@@ -47,7 +47,7 @@ def has_old_master(host: JobHost, *, otherwise: bool) -> bool:
 
 def publish_reports(host: JobHost, reports: Mapping[str, Report], *, fills_first: bool) -> None:
     """Write this node's entries, given its reports by `report_key`. Only those that have changed are sent."""
-    before = [list(host.published(topic).get(host.me.peer, ())) for topic in TOPICS]
+    before = [list(host.cluster_entries(topic).get(host.me.peer, ())) for topic in TOPICS]
     groups = arrange(reports, before, fills_first=fills_first)
     # A report that changes its entry should appear in the new one before it leaves the old one.
     order = range(len(TOPICS)) if fills_first else reversed(range(len(TOPICS)))

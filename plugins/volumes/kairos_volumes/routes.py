@@ -43,7 +43,7 @@ async def _volumes(call: Call) -> Response:
             listing = await ask_master(parts, **query)
     except TimeoutError:
         raise ControlError("no master has listed the volumes in time. See: kairos status") from None
-    members = {"", *(str(each.peer) for each in parts.host.members())}
+    members = {"", *(str(each.peer) for each in parts.host.cluster_members())}
     for volume in listing["volumes"]:  # the master may not know yet that a machine is gone
         if volume.get("is_shared") and volume["unsupported"]:  # several nodes use it
             continue

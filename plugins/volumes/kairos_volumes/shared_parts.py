@@ -113,4 +113,4 @@ class SharedParts(ABC):
         """Return a machine's name, in a form that is safe to show."""
         from kairos_core import safe_name  # noqa: PLC0415
 
-        return safe_name(next((each.name for each in self.host.members() if each.peer == peer), ""), peer)
+        return safe_name(next((each.name for each in self.host.cluster_members() if each.peer == peer), ""), peer)

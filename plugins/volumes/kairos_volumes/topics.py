@@ -65,11 +65,11 @@ MAX_ENTRY = 15_000
 
 def of_master(host: JobHost, topic: str) -> tuple[PeerId | None, Mapping[str, Any]]:
     """Return the master that is responsible for volumes, and its entry in a topic. Online masters come first."""
-    entries = host.published(VOLUMES)
+    entries = host.cluster_entries(VOLUMES)
     cluster = host.cluster if entries else None
     masters = cluster.masters & entries.keys() if cluster else ()
     master = min(masters, key=lambda peer: (not host.is_online(peer), peer), default=None)
-    return master, host.published(topic).get(master, {}) if master else {}
+    return master, host.cluster_entries(topic).get(master, {}) if master else {}
 
 
 def is_online(host: JobHost, peer: PeerId) -> bool:

@@ -41,7 +41,7 @@ class Transfers:
     async def search(self, claim: str) -> dict[str, Any]:
         """Return `backups`, and the names of the possible holders that are `silent` although online, or `offline`."""
         host = self._parts.host
-        members = {each.peer: each for each in host.members() if each.cluster == host.me.cluster}
+        members = {each.peer: each for each in host.cluster_members()}
         online = {peer for peer in members if host.is_online(peer)}
         search = _Search(self._parts, claim)
         await asyncio.gather(*(search.ask(member) for peer, member in members.items() if peer in online))

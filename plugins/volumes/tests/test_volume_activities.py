@@ -52,7 +52,7 @@ class Host(FakeJobHost):
 @pytest.fixture
 def host(tmp_path):
     host = Host(tmp_path)
-    host.others = [Member(peer) for peer in (OWNER, TARGET, MASTER)]
+    host.others = [Member(peer, cluster="kairos") for peer in (OWNER, TARGET, MASTER)]
     host.topics[VOLUMES] = {MASTER: {}}
     host.sign("restore", ORDER.to_json())
     return host

@@ -168,7 +168,7 @@ class ApplySettings(TrialAction):
 
     def _is_selected(self, selector: Selector, peer: PeerId) -> bool:
         view = self._fleet.rollouts.view()
-        member = next((each for each in self._host.members() if each.peer == peer), Member(peer))
+        member = next((each for each in self._host.cluster_members() if each.peer == peer), Member(peer))
         is_member = peer == view.me or (peer in view.names and self._host.is_member(peer))
         identities = (peer, *member.predecessors)
         is_master = peer in view.masters

@@ -40,7 +40,7 @@ class Announcements:
     def update(self) -> None:
         """Read the ledger again. Fast if nothing has changed."""
         cluster = self._host.cluster
-        entries = self._host.published(TOPIC)
+        entries = self._host.cluster_entries(TOPIC)
         if (cluster, entries) == (self.cluster, self._entries):
             return
         self.cluster = cluster

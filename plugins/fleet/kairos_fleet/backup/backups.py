@@ -174,7 +174,7 @@ class Backups:
         holders = list(filter(seen.is_reachable, seen.holders(newest))) if newest else []
         master = newest.master if newest else None
         # After a day offline, a machine has no inventory, but the cluster still expects it.
-        reports = self.host.published("master-reports")
+        reports = self.host.cluster_entries("master-reports")
         has_expired = any(reports.get(peer, {}).get("expired") for peer in entries)
 
         def name(peer: PeerId) -> str:
@@ -277,7 +277,7 @@ class Backups:
         return {"record": record.to_json()}
 
     def _member_names(self) -> dict[PeerId, str]:
-        return {member.peer: safe_name(member.name, member.peer) for member in self.host.members()}
+        return {member.peer: safe_name(member.name, member.peer) for member in self.host.cluster_members()}
 
     def _names(self, peers: Iterable[PeerId]) -> list[str]:
         names = self._member_names()

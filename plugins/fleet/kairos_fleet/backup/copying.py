@@ -97,7 +97,7 @@ class Copier:
 
     async def _continue_unfinished(self, records: Mapping[Blob, Record], newest: Record) -> bool:
         """Repeat the request to one holder that has the whole file, or has stopped. Return False if none has."""
-        for member in self._host.members() if self._unfinished else ():
+        for member in self._host.cluster_members() if self._unfinished else ():
             copy = self._unfinished.get(member.peer)
             if copy is None or not member.alive or time.monotonic() < copy.ask_at:
                 continue
@@ -148,7 +148,7 @@ class Copier:
         cluster = host.cluster
         machines = self._inventory.machines()
         able = {peer for peer, machine in machines.items() if machine.holds_backups and peer != me.peer}
-        members = [member for member in host.members() if member.peer in able and member.alive] if able else []
+        members = [member for member in host.cluster_members() if member.peer in able and member.alive] if able else []
         previous = {peer for record in own for peer in record.holders}
         ranked = rank_holders(me, members, previous, cluster.masters if cluster else ())
         ranked.sort(key=lambda member: member.peer in self._unreliable)

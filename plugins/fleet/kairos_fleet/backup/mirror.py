@@ -64,15 +64,15 @@ async def keep_mirror(backups: Backups) -> None:
 
 def has_mirror(host: JobHost) -> bool:
     """Return True if a machine has `p2p.backup.mirror`."""
-    return bool(host.published(PRESENCE))
+    return bool(host.cluster_entries(PRESENCE))
 
 
 def mirror_findings(host: JobHost) -> list[Finding]:
     """Return a finding for each online machine whose mirror lacks the newest backup."""
-    if not (entries := host.published(TOPIC)):
+    if not (entries := host.cluster_entries(TOPIC)):
         return []
     findings = []
-    for each in islice((each for each in host.members() if each.alive and each.peer in entries), SHOWN):
+    for each in islice((each for each in host.cluster_members() if each.alive and each.peer in entries), SHOWN):
         name = safe_name(each.name, each.peer)
         error = clean(entries[each.peer].get("error"), MAX_ERROR)
         remedy = f"repair the directory of p2p.backup.mirror on {name}. It tries again every minute"
@@ -101,6 +101,6 @@ async def _copy(backups: Backups, record: Record) -> None:
 
 def _report(host: JobHost, error: str) -> None:
     entry = {"error": error} if error else None
-    if error and entry != host.published(TOPIC).get(host.me.peer):
+    if error and entry != host.cluster_entries(TOPIC).get(host.me.peer):
         logger.warning("cannot mirror the backups: %s", error)
     publish_entry(host, TOPIC, entry)

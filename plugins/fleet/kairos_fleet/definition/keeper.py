@@ -89,7 +89,7 @@ class Definitions:
     def differences(self) -> list[Difference]:
         """Return where the online machines differ from the definition."""
         view = self._rollouts.view()
-        running = {each.peer for each in self._host.members() if each.role not in (None, Role.NONE)}
+        running = {each.peer for each in self._host.cluster_members() if each.role not in (None, Role.NONE)}
         found = differences(self.current(), view, self._reports(view.alive & running))
         if self._host.operator is None:  # no rollout can repair them
             return [each if each.kind == DATA else replace(each, severity=Severity.NOTE) for each in found]
@@ -143,7 +143,7 @@ class Definitions:
     def _recorded(self) -> Definition | None:
         """Return the newest definition that a master of this cluster has published, or None."""
         cluster = self._host.cluster
-        entries = self._host.published(TOPIC)
+        entries = self._host.cluster_entries(TOPIC)
         if cluster is None:
             return None
         values = [entries[peer].get("definition") for peer in sorted(cluster.masters & entries.keys())]
@@ -198,7 +198,7 @@ class Definitions:
 
         This work needs no Kubernetes, and older agents must choose the same master. So it is not the acting master.
         """
-        entries = self._host.published(TOPIC)
+        entries = self._host.cluster_entries(TOPIC)
         me = self._host.me.peer
         able = (peer for peer in cluster.masters & entries.keys() if "shared" in entries[peer])
         return min(filter(self._host.is_online, able), default=me)
@@ -215,7 +215,7 @@ class Definitions:
     def _reports(self, peers: frozenset[PeerId]) -> dict[PeerId, Report]:
         machines = self._inventory.machines()
         cluster = self._host.cluster
-        entries = {**self._host.published(TOPIC), self._host.me.peer: self.observer.entry()}
+        entries = {**self._host.cluster_entries(TOPIC), self._host.me.peer: self.observer.entry()}
         reports = {}
         for peer in peers:
             report = _report(entries.get(peer, {}), is_master=cluster is not None and peer in cluster.masters)

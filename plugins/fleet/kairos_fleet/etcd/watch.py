@@ -38,18 +38,18 @@ class EtcdWatch:
     def report(self, space: Space | None) -> None:
         """Record this master's space. The ledger changes only with the alarm, the quota, or a percent of it."""
         self._own = space
-        old = read_space(self._host.published(TOPIC).get(self._host.me.peer))
+        old = read_space(self._host.cluster_entries(TOPIC).get(self._host.me.peer))
         new = space if space and space.is_low else None
         shown = old if _rounded(old) == _rounded(new) else new
         publish_entry(self._host, TOPIC, asdict(shown) if shown else None)
 
     def examine(self) -> Sequence[Finding]:
         """Return a finding if the etcd of an online master is full, or nearly so."""
-        entries = self._host.published(TOPIC)
+        entries = self._host.cluster_entries(TOPIC)
         cluster = self._host.cluster
         if not entries or cluster is None:
             return ()
-        masters = (each for each in self._host.members() if each.alive and each.peer in cluster.masters)
+        masters = (each for each in self._host.cluster_members() if each.alive and each.peer in cluster.masters)
         spaces = {safe_name(each.name, each.peer): read_space(entries.get(each.peer)) for each in masters}
         return tuple(examine({name: space for name, space in spaces.items() if space}))
 

@@ -91,13 +91,13 @@ class Inventory:
     def add(self, name: str, value: Any) -> None:
         """Add a field to the inventory that this machine publishes."""
         self._added[name] = value
-        entry = self._host.published(TOPIC).get(self._host.me.peer)
+        entry = self._host.cluster_entries(TOPIC).get(self._host.me.peer)
         if entry is not None and entry.get(name) != value:
             self._host.publish(TOPIC, {**entry, name: value})
 
     def machines(self) -> Mapping[PeerId, Machine]:
         """Return the members of this cluster that have published an inventory."""
-        entries = self._host.published(TOPIC)
+        entries = self._host.cluster_entries(TOPIC)
         if entries != self._entries:
             cluster = self._host.me.cluster
             self._entries = entries
@@ -108,7 +108,7 @@ class Inventory:
 
     def accepts_of(self, peer: PeerId) -> tuple[str, ...] | None:
         """Return the `accepts` of one machine, or None if it has no inventory. Faster than `machines`."""
-        entry = self._host.published(TOPIC).get(peer)
+        entry = self._host.cluster_entries(TOPIC).get(peer)
         return None if entry is None else _read(peer, entry).accepts
 
     def facts(self) -> Mapping[str, str]:
@@ -145,7 +145,7 @@ class Inventory:
         expected = ""
         with suppress(KairosError):
             expected = upgrader.expected_version() if upgrader and version else ""
-        version = version or host.published(TOPIC).get(me.peer, {}).get("kubernetes", "")
+        version = version or host.cluster_entries(TOPIC).get(me.peer, {}).get("kubernetes", "")
         problem = ""
         with suppress(KairosError):
             problem = upgrader.minor_upgrade_problem(version) if upgrader else ""

@@ -249,10 +249,10 @@ def _read_reports(host: JobHost) -> tuple[dict[str, Report], set[str]]:
     """
     reports: dict[str, Report] = {}
     offline: set[str] = set()
-    if not (entries := host.published(TOPIC)):
+    if not (entries := host.cluster_entries(TOPIC)):
         return reports, offline
     masters = host.cluster.masters if host.cluster else frozenset()
-    members = [each for each in host.members() if each.peer in entries]
+    members = [each for each in host.cluster_members() if each.peer in entries]
     members = [each for each in members if each.peer in masters] or members
     for each in sorted(members, key=lambda each: not each.alive)[:MAX_REPORTS]:
         name = safe_name(each.name, each.peer)
@@ -280,9 +280,9 @@ def read_state(backups: Backups) -> State:
     )
     if state.best is None:
         return state
-    writers = host.published(TOPIC).keys()
+    writers = host.cluster_entries(TOPIC).keys()
     masters = writers & host.cluster.masters if host.cluster else ()
-    entries = [entry for peer, entry in host.published(VOLUMES_TOPIC).items() if peer in (masters or writers)]
+    entries = [entry for peer, entry in host.cluster_entries(VOLUMES_TOPIC).items() if peer in (masters or writers)]
     # An offline master may still have the entry of an earlier setup.
     entries = [each for each in entries if each.get("setup") == state.best.setup]
     return replace(state, volumes=Volumes.of(entries, state.now))
@@ -297,5 +297,5 @@ def offsite_findings(backups: Backups) -> list[Finding]:
     if not (backups.settings.enable and backups.announcements.is_master(host.me.peer)) or has_mirror(host):
         return []
     is_established = any(state.now - each.time > FIRST_NOTE for each in backups.catalogue.records())
-    sites = {each.site for each in host.members() if each.role is not Role.NONE}
+    sites = {each.site for each in host.cluster_members() if each.role is not Role.NONE}
     return [NO_COPY] if is_established and len(sites) < 2 else []

@@ -182,7 +182,7 @@ class SetupFiles:
             target.path(file.blob).symlink_to(own.path(file.blob).absolute())
             return True
         target.require_room(file.blob)
-        peers = [each.peer for each in host.members() if each.alive and each.cluster == host.me.cluster]
+        peers = [each.peer for each in host.cluster_members() if each.alive]
         blobs = Blobs(host, target, service=file.plugin, may_read=lambda *_: False)
         try:
             await Downloads(blobs).complete(file.blob, lambda: blobs.fetch(file.blob, peers))

@@ -58,7 +58,7 @@ class Writer:
         self._cluster_uid = cluster_uid
         self._is_bucket = settings.destination.startswith("s3://")
         self._copied: Record | None = None
-        self._report = Report.from_json(self._host.published(TOPIC).get(self._me, {}))
+        self._report = Report.from_json(self._host.cluster_entries(TOPIC).get(self._me, {}))
         if self._report.setup != setup_id(settings):
             destination = clean(settings.destination, MAX_TEXT)
             self._report = Report(setup=setup_id(settings), destination=destination, since=int(self._now()))
@@ -126,7 +126,7 @@ class Writer:
         queue: dict[PeerId, Mapping[str, Any]] = {self._me: self._report.to_json()}  # a full ledger may lack it
         if self._is_bucket:
             is_master = self._backups.announcements.is_master
-            queue |= {peer: entry for peer, entry in self._host.published(TOPIC).items() if is_master(peer)}
+            queue |= {peer: entry for peer, entry in self._host.cluster_entries(TOPIC).items() if is_master(peer)}
         return queue
 
     def _writer(self) -> PeerId:

@@ -40,7 +40,7 @@ class RestoreJob(Job):
         self.host = host
         self._request = None
         staging = Staging(host.state_directory)
-        self._progress = Progress.from_json(host.published(TOPIC).get(host.me.peer, {}))
+        self._progress = Progress.from_json(host.cluster_entries(TOPIC).get(host.me.peer, {}))
         self._clear_abandoned_work(host)
         await staging.load()
         async with asyncio.TaskGroup() as tasks:
@@ -83,8 +83,8 @@ class RestoreJob(Job):
             return ()
         from kairos_fleet.restore.activities import restore_activity  # noqa: PLC0415 - most clusters never need it
 
-        members = {each.peer: each for each in host.members()}
-        progress = {peer: Progress.from_json(entry) for peer, entry in host.published(TOPIC).items()}
+        members = {each.peer: each for each in host.cluster_members()}
+        progress = {peer: Progress.from_json(entry) for peer, entry in host.cluster_entries(TOPIC).items()}
         activity = restore_activity(cluster, request, members, progress)
         return [activity] if activity else []
 
@@ -135,7 +135,7 @@ class RestoreJob(Job):
 
     def _publish(self, host: JobHost, **changes: object) -> None:
         progress = replace(self._progress, **changes)  # type: ignore[arg-type]
-        if progress != self._progress or (progress != Progress() and host.me.peer not in host.published(TOPIC)):
+        if progress != self._progress or (progress != Progress() and host.me.peer not in host.cluster_entries(TOPIC)):
             self._progress = progress
             host.publish(TOPIC, asdict(progress))
 

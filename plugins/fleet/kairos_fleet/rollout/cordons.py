@@ -142,7 +142,7 @@ async def _try_to_uncordon(drainer: Drainer, kept: Collection[str]) -> None:
 
 
 def _reported_names(host: JobHost, view: View) -> dict[PeerId, str]:
-    entries = host.published("peers")
+    entries = host.cluster_entries("peers")
     reported = {peer: entries[peer].get("node") for peer in view.names if peer in entries}
     return {peer: safe_name(name, peer).lower() for peer, name in reported.items() if safe_name(name, peer) == name}
 

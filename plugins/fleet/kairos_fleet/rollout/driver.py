@@ -133,8 +133,8 @@ class Rollouts:
         """Like `view`, but with all signed orders."""
         me = self._host.me
         cluster = self._host.cluster
-        nodes = {peer for peer, entry in self._host.published("peers").items() if entry.get("kind") == "node"}
-        members = [each for each in self._host.members() if each.cluster == me.cluster and each.peer in nodes]
+        nodes = {peer for peer, entry in self._host.cluster_entries("peers").items() if entry.get("kind") == "node"}
+        members = [each for each in self._host.cluster_members() if each.peer in nodes]
         names = {each.peer: safe_name(each.name, each.peer) for each in members}
         return View(
             me=me.peer,
@@ -214,7 +214,7 @@ class Rollouts:
                 self._wake.set()
 
     def _is_idle(self) -> bool:
-        has_work = self._local_lock.locked() or self._has_cordons or self._host.published(TOPIC) or self.orders()
+        has_work = self._local_lock.locked() or self._has_cordons or self._host.cluster_entries(TOPIC) or self.orders()
         return self._state is None and not has_work
 
     async def _reconcile(self) -> None:
@@ -401,7 +401,7 @@ class Rollouts:
 
     def _states(self) -> dict[PeerId, State]:
         known = self._decoded
-        entries = self._host.published(TOPIC)
+        entries = self._host.cluster_entries(TOPIC)
         self._decoded = {
             peer: known[peer] if peer in known and known[peer][0] == entry else (entry, decode(entry))
             for peer, entry in entries.items()

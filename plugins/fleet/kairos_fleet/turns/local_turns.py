@@ -99,7 +99,7 @@ class LocalTurns:
 
     def activities(self) -> Sequence[Activity]:
         """Return the restarts of the online masters. A master that has gone offline starts Kubernetes anew anyway."""
-        entries = self._host.published(RESTARTS)
+        entries = self._host.cluster_entries(RESTARTS)
         if not entries:
             return ()
         view = self._rollouts.view()
@@ -165,7 +165,7 @@ class LocalTurns:
 
     def _errors(self) -> dict[PeerId, tuple[str, str]]:
         """Return the name and error of each other machine whose Kubernetes has rejected its new arguments."""
-        entries = {peer: each for peer, each in self._host.published(TOPIC).items() if peer != self._host.me.peer}
+        entries = {peer: each for peer, each in self._host.cluster_entries(TOPIC).items() if peer != self._host.me.peer}
         names = self._rollouts.view().names if entries else {}
         return {peer: (names[peer], clean(entries[peer].get("error"), MAX_ERROR)) for peer in entries if peer in names}
 

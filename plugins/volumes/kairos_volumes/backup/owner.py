@@ -219,7 +219,7 @@ class Owner:
         return is_found
 
     def _possible_holders(self) -> frozenset[PeerId]:
-        if others := other_machines(self._host.me, self._host.members()):
+        if others := other_machines(self._host.me, self._host.cluster_members()):
             return frozenset(each.peer for each in others if each.alive)
         return frozenset({self._parts.me})
 

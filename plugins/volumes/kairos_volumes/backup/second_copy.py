@@ -99,7 +99,7 @@ class SecondCopy:
         history = self._history
         host = self._parts.host
         self._refused.add(peer)
-        able = [each for each in host.members() if each.peer not in (*self._refused, *history.holders)]
+        able = [each for each in host.cluster_members() if each.peer not in (*self._refused, *history.holders)]
         ranked = [] if is_outage(error) else rank_holders(host.me, able, ())
         history.follower = ranked[0] if ranked else None
         if not ranked:
@@ -113,13 +113,13 @@ class SecondCopy:
 
     def _lacks_copy(self) -> bool:
         host = self._parts.host
-        wanted = min(len(other_machines(host.me, host.members())), COPIES)
+        wanted = min(len(other_machines(host.me, host.cluster_members())), COPIES)
         return self._history.last is not None and len(self._history.holders) < wanted
 
     async def _search(self) -> None:
         history = self._history
         host = self._parts.host
-        online = {each.peer for each in other_machines(host.me, host.members()) if each.alive}
+        online = {each.peer for each in other_machines(host.me, host.cluster_members()) if each.alive}
         if (record := history.last) is None or online <= set(history.holders):
             return
         found = [peer for peer in await find_holders(self._parts, record) if peer in online]

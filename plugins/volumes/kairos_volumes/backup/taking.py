@@ -295,7 +295,7 @@ class _Backup:
         return None
 
     def _others(self) -> list[Member]:
-        return other_machines(self._parts.host.me, self._parts.host.members())
+        return other_machines(self._parts.host.me, self._parts.host.cluster_members())
 
     def _candidates(self) -> list[PeerId]:
         """Rank the holders. A machine that is alone in its cluster holds its own backups."""

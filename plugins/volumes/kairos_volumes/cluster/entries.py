@@ -26,7 +26,7 @@ def has_deputy(host: JobHost, *, is_failing: bool) -> bool:
     others = host.cluster.masters - {host.identity.peer_id} if host.cluster else frozenset()
     if host.kubeconfig is None:
         return bool(others)
-    entries = host.published(VOLUMES)
+    entries = host.cluster_entries(VOLUMES)
     return is_failing and any(host.is_online(peer) and "version" in entries.get(peer, {}) for peer in others)
 
 
@@ -41,7 +41,7 @@ def publish(host: JobHost, summary: Summary | None, findings: Sequence[Finding],
     if failure is None:
         publish_owners(host, summary.version if summary else "empty", summary.versions if summary else {})
     else:  # without a version, the owners ask for nothing and keep what they have
-        owners = host.published(VOLUMES).get(host.identity.peer_id, {}).get("owners", [])
+        owners = host.cluster_entries(VOLUMES).get(host.identity.peer_id, {}).get("owners", [])
         publish_entry(host, VOLUMES, {"owners": owners})
     publish_entry(host, HEALTH, _health(summary, [failure, *findings] if failure else findings))
 

@@ -108,12 +108,12 @@ class Master:
 
     async def _follow_ledger(self) -> None:
         async for _ in self._host.changes():
-            if self._tracker or self._host.published(VOLUMES):
+            if self._tracker or self._host.cluster_entries(VOLUMES):
                 self._wake()
 
     def _must_look(self, volumes: Table[Object]) -> bool:
         """A claim that is lost, or in a restore, has no PersistentVolume. Look for those if there has been a volume."""
-        is_asked = bool(self._requests or self._host.published(VOLUMES) or volumes.problems)
+        is_asked = bool(self._requests or self._host.cluster_entries(VOLUMES) or volumes.problems)
         return not volumes.error and (volumes.has(outlines.BOUND) or (is_asked and not self._is_empty))
 
     async def _look(self, volumes: Table[Object]) -> None:
@@ -177,7 +177,7 @@ class Master:
         findings = list(dict.fromkeys(each for table in self._tables for each in findings_of(table, time.monotonic())))
         failure = next((each for each in findings if each.verdict is Severity.WRONG), None)
         notes = [each for each in findings if each.verdict is not Severity.WRONG]
-        has_entry = self._parts.me in self._host.published(VOLUMES)
+        has_entry = self._parts.me in self._host.cluster_entries(VOLUMES)
         if has_entry or tracker or findings:
             from kairos_volumes.cluster import entries  # noqa: PLC0415 - only a master with volumes needs it
 

@@ -65,7 +65,7 @@ class Summary:
         self._inventory.changed = set()
         for claim in stale:
             self._count(claim)
-        members = {str(each.peer): each for each in self._host.members()}
+        members = {str(each.peer): each for each in self._host.cluster_members()}
         reports = {str(peer): entry for peer, entry in read_reports(self._host).items()}
         machines = {
             peer: _Machine(members.get(peer), reports.get(peer, {})) for peer in members.keys() | reports.keys()

@@ -70,8 +70,7 @@ class Tracker:
         host = self._parts.host
         now = time.monotonic()
         if self.is_current:
-            cluster = host.me.cluster
-            self.machines = self._nodes.machines(each for each in host.members() if each.cluster == cluster)
+            self.machines = self._nodes.machines(host.cluster_members())
             self.inventory.refresh(self.machines, now)
             self._first_refresh = self._first_refresh or now
             # A claim without its volume may be in a restore that is not seen yet. Its owner must not miss it.

@@ -60,7 +60,7 @@ class Handover:
 
     async def ask(self, peer: PeerId, command: str, *, is_trial: bool) -> Message:
         """Return the answer to "hand_over", or the state "unreachable" with the claims that only that machine has."""
-        if not self._host.published(VOLUMES) and not self._host.published(HOLDERS):
+        if not self._host.cluster_entries(VOLUMES) and not self._host.cluster_entries(HOLDERS):
             return {"state": "done", "claims": []}
         reason = ""
         if self._host.is_online(peer):
@@ -76,11 +76,11 @@ class Handover:
 
     async def held_only_by(self, peer: PeerId) -> list[str]:
         """Return the claims whose only holder is a machine, by its own last word and by that of their nodes."""
-        if not self._host.published(VOLUMES) and not self._host.published(HOLDERS):
+        if not self._host.cluster_entries(VOLUMES) and not self._host.cluster_entries(HOLDERS):
             return []
-        only = self._host.published(HOLDERS).get(peer, {}).get("only")
+        only = self._host.cluster_entries(HOLDERS).get(peer, {}).get("only")
         claims = {each for each in only if isinstance(each, str)} if isinstance(only, list) else set()
-        members = {each.peer.short for each in self._host.members()}
+        members = {each.peer.short for each in self._host.cluster_members()}
         with suppress(KairosError, TimeoutError):
             async with asyncio.timeout(RELAY_TIME / 2):
                 volumes = await self._owners.volumes()
@@ -136,7 +136,9 @@ class Handover:
         spread.wanted = min(len(spread.candidates), COPIES)
         short = set(spread.lacking())
         spread.wanted = 1
-        owner = next((each.peer for each in self._host.members() if volume and str(each.peer) == volume.owner), None)
+        owner = next(
+            (each.peer for each in self._host.cluster_members() if volume and str(each.peer) == volume.owner), None
+        )
         if spread.lacking() and owner and owner != spread.source and self._host.is_online(owner):
             spread.holdings = {}  # a copy on the volume's own machine is better than none
             await spreader.ask(spread, owner)

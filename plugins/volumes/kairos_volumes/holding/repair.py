@@ -143,8 +143,7 @@ class Repair:
 
     def observe_machines(self) -> None:
         """Note which of the possible holders are online."""
-        members = (each for each in self._host.members() if each.role and each.cluster == self._host.me.cluster)
-        machines = {each.peer: each.alive for each in members}
+        machines = {each.peer: each.alive for each in self._host.cluster_members() if each.role}
         if changed := {peer for peer, _ in machines.items() ^ self._machines.items()}:
             self._machines = machines
             self._absent_since = {peer: since for peer, since in self._absent_since.items() if not machines.get(peer)}

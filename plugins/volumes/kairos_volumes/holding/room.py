@@ -243,7 +243,7 @@ class Room:
             if own and not self._store.has(blob):  # the only machine of a cluster holds its own backups
                 os.link(own[0], link := self._parts.directory / f"holder/{secrets.token_hex(8)}")
                 await self._store.add(blob, link)
-        is_near = any(each.peer == sender and each.site == host.me.site for each in host.members())
+        is_near = any(each.peer == sender and each.site == host.me.site for each in host.cluster_members())
         speed = (settings.speed_mb if is_near else settings.offsite_speed_mb) * 1_000_000
         self._is_fetching.set()
         await self._blobs.fetch(blob, sources, speed=speed or math.inf)

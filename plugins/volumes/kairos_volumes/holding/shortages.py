@@ -59,8 +59,8 @@ def _finding(claim: str, kind: str, reason: str, holder: str) -> Finding | None:
 
 def _entries(host: JobHost) -> Iterator[tuple[Member, Mapping[str, Any]]]:
     """Yield the entries of the online nodes that have a shortage."""
-    entries = host.published(HOLDERS)
-    for member in host.members():
+    entries = host.cluster_entries(HOLDERS)
+    for member in host.cluster_members():
         entry = entries.get(member.peer, {})
         if isinstance(entry.get("short"), list) and host.is_online(member.peer) and is_node(host, member.peer):
             yield member, entry

@@ -53,7 +53,7 @@ def candidates(parts: SharedParts, claim: str, volume: Owned | None, known: Coll
 
     The holders of its newest backup, and those that are `known` to have older ones, need the fewest files.
     """
-    members = parts.host.members()
+    members = parts.host.cluster_members()
     owner = next((each for each in members if volume and str(each.peer) == volume.owner), None)
     nobody = PeerId(hashlib.sha256(claim.encode()).digest())
     current = {each.peer for each in members if volume and each.peer.short in volume.holders}

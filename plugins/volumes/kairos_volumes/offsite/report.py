@@ -45,7 +45,7 @@ _VOLUME_OFFSITE_DAMAGED = FindingKind("volume-offsite-damaged", delay=900)
 
 def candidates(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
     """Return the entries that count. If a master has one, no worker can contradict it, or take over its work."""
-    entries = {peer: entry for peer, entry in host.published(OFFSITE).items() if is_node(host, peer)}
+    entries = {peer: entry for peer, entry in host.cluster_entries(OFFSITE).items() if is_node(host, peer)}
     masters = host.cluster.masters if host.cluster else frozenset()
     return {peer: entry for peer, entry in entries.items() if peer in masters} or entries
 
@@ -103,7 +103,7 @@ def offsite_findings(host: JobHost) -> list[Finding]:
         failing = [each for each in entries if entries[each].get("error") and host.is_online(each)]
         peer = min(failing, default=peer)
         entry = {**entry, "error": entries[peer]["error"]}
-    name = safe_name(next((each.name for each in host.members() if each.peer == peer), ""), peer)
+    name = safe_name(next((each.name for each in host.cluster_members() if each.peer == peer), ""), peer)
     return list(findings_of(entry, name, now, is_catching_up=host.is_catching_up))
 
 

@@ -154,7 +154,9 @@ class Writer:
         if not self._settings.destination.startswith("s3://"):
             return dict(own)
         masters = self._host.cluster.masters if self._host.cluster else frozenset()
-        return {peer: entry for peer, entry in {**self._host.published(OFFSITE), **own}.items() if peer in masters}
+        return {
+            peer: entry for peer, entry in {**self._host.cluster_entries(OFFSITE), **own}.items() if peer in masters
+        }
 
     def _orders(self) -> Mapping[str, Any]:
         return self._host.signed_values(orders.key(self._host.me.cluster, "expire/"))
@@ -168,7 +170,7 @@ class Writer:
             publish_entry(self._host, OFFSITE, {**self._entry(), "position": position})
 
     def _entry(self) -> dict[str, Any]:
-        return dict(self._host.published(OFFSITE).get(self._parts.me, {}))
+        return dict(self._host.cluster_entries(OFFSITE).get(self._parts.me, {}))
 
     def _publish(self, result: dict[str, Any]) -> None:
         entry = self._entry()

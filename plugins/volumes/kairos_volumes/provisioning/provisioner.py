@@ -43,7 +43,7 @@ class Provisioner:
         self._parts = parts
         self._api = api
         self._slots = asyncio.Semaphore(AT_ONCE)
-        self._members = [each for each in parts.host.members() if each.cluster == parts.host.me.cluster]
+        self._members = parts.host.cluster_members()
 
     async def reconcile(self, keys: Sequence[str]) -> set[str]:
         """Handle claims (NAMESPACE/NAME) and volumes (NAME). Return those on which work is left."""

@@ -475,7 +475,7 @@ class Director:
         """Return True if no kubelet will confirm that the pods of a Node have stopped."""
         if (node := await api.get("Node", "", name)) is None:
             return True
-        if machine := await read_machine(api, node, self._parts.host.members()):
+        if machine := await read_machine(api, node, self._parts.host.cluster_members()):
             return not self._parts.host.is_online(machine.peer)
         conditions = node.get("status", {}).get("conditions", ())
         return not any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
