@@ -53,6 +53,7 @@ class _Options:
     logs: Path | None
     timing: int
     years: int | None
+    is_alone: bool
 
 
 def _seeds(context: click.Context, parameter: click.Parameter, text: str) -> list[int]:
@@ -87,6 +88,7 @@ def _adapter(name: str) -> EngineAdapter:
 @click.option("--engine", default="fake", help="fake, kubeadm, or MODULE:CLASS of your EngineAdapter.")
 @click.option("--virtual", "is_virtual", is_flag=True, help="Play in virtual time: repeatable, and without root.")
 @click.option("--timing", default=0, type=click.IntRange(0), help="With --virtual: other delays and keys.")
+@click.option("--no-neighbour", "is_alone", is_flag=True, help="With --virtual: leave out the idle second cluster.")
 @click.option("--years", type=click.IntRange(2), help="With --virtual: let a cluster age, instead of playing steps.")
 @click.option("--play", "moves", callback=_moves, metavar="MOVES", help="Play these moves, as a failure prints them.")
 @click.option(
@@ -163,8 +165,8 @@ def _real_players(engine: EngineAdapter, options: _Options) -> Iterator[list[_Pl
 @contextmanager
 def _virtual_players(options: _Options) -> Iterator[list[_Player]]:
     async def player(runner: VirtualRunner, seed: int, moves: Sequence[Move], logs: Path | None) -> Result:
-        work = partial(play_virtual, runner, seed, moves)
-        again = virtual_options(options.timing)
+        work = partial(play_virtual, runner, seed, moves, has_neighbour=not options.is_alone)
+        again = virtual_options(options.timing, is_alone=options.is_alone)
         if options.years:
             work = partial(age, runner, seed, calendar_of(options.years))
             again += f"--years {options.years} "

@@ -106,7 +106,7 @@ def require_no_crash(world: World) -> None:
         before, has_crashed, after = host.new_log().partition("Traceback (most recent call last)")
         if has_crashed:
             lines = [*before.rstrip().splitlines()[-1:], *after.splitlines()[1:_TRACEBACK_LINES]]
-            raise Violation("\n".join([f"the agent of {host.name} has logged a traceback:", *lines]))
+            raise Violation("\n".join([f"the agent of {host.machine.name} has logged a traceback:", *lines]))
 
 
 def advised_commands(complaints: Sequence[str]) -> Iterator[list[str]]:

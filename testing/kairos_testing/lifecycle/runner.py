@@ -7,7 +7,7 @@ import shutil
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
@@ -22,6 +22,7 @@ from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.lasting_faults import OVERLAPPING, overlap
 from kairos_testing.lifecycle.membership import form_cluster, replace_or_remove
 from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.neighbour import Neighbour
 from kairos_testing.lifecycle.sequence import Move, without
 from kairos_testing.lifecycle.steps import STEPS
 from kairos_testing.lifecycle.steps.objects import create_object
@@ -93,13 +94,14 @@ async def play(  # noqa: PLR0913 - keyword options
         return await play_in(world, seed, moves, logs)
 
 
-async def play_in(
+async def play_in(  # noqa: PLR0913 - keyword options
     world: World,
     seed: int,
     moves: Sequence[Move],
     logs: Path | None = None,
     *,
     then: Callable[[], Awaitable[None]] | None = None,
+    has_neighbour: bool = False,
 ) -> Result:
     """Like `play`, in a world that has only its laptop. `then` continues the life after the moves."""
     began = time.monotonic()
@@ -107,15 +109,19 @@ async def play_in(
     played: list[Move] = []
     world.random = Random(seed)
     try:
+        neighbour = await Neighbour.beside(world) if has_neighbour else None
         await form_cluster(world)
         await check(world)
         await notifications.start_notifications(world)
         for move in moves:
             played.append(move)
-            await play_move(world, move)
+            async with neighbour.unaffected_by(move) if neighbour else nullcontext():
+                await play_move(world, move)
         if then is not None:
             await then()
         await _finish(world)
+        if neighbour is not None:
+            await neighbour.require_unchanged()
     except Exception as error:  # even after a bug of the test, its transcript and its logs are needed
         failure = str(error) if isinstance(error, Violation | LabError) else traceback.format_exc()
         world.terminal.note(f"  $ kairos status\n{(await world.terminal.read('status')).rstrip()}")
@@ -123,7 +129,7 @@ async def play_in(
             _save_logs(world, logs)
     finally:
         cpu = _cpu_seconds(world.lab)
-        for host in world.every_host:
+        for host in (*world.every_host, *world.neighbours):
             await host.destroy()
     transcript = [line.replace(f"{world.lab.directory}/", "") for line in world.terminal.transcript]
     seconds = time.monotonic() - began
@@ -218,10 +224,10 @@ async def _catch_up(world: World, *, ends_halt: bool) -> None:
 def _save_logs(world: World, directory: Path) -> None:
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(0o700, parents=True)  # the output of some commands is a kubeconfig
-    for host in (*world.every_host, *world.guests):
+    for host in (*world.every_host, *world.guests, *world.neighbours):
         for part in ("log", "disk/var/log"):
             with suppress(OSError):
-                shutil.copytree(host.machine.directory / part, directory / host.name, dirs_exist_ok=True)
+                shutil.copytree(host.machine.directory / part, directory / host.machine.name, dirs_exist_ok=True)
 
 
 def _cpu_seconds(lab: Lab) -> float:

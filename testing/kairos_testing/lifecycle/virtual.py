@@ -34,15 +34,17 @@ def play_virtual(  # noqa: PLR0913 - keyword options
     timing: int = 0,
     logs: Path | None = None,
     is_verbose: bool = False,
+    has_neighbour: bool = False,
 ) -> Result:
     """Like `play`, without root. Another `timing` gives the same moves other delays and keys. Raises LabError."""
-    return run_life(runner, _life, (seed, moves, is_verbose), timing=timing, logs=logs)
+    result = run_life(runner, _life, (seed, moves, is_verbose, has_neighbour), timing=timing, logs=logs)
+    return replace(result, options=virtual_options(timing, is_alone=not has_neighbour))
 
 
 def run_life(
     runner: VirtualRunner,
     scenario: Callable[..., Awaitable[Result]],
-    arguments: tuple[int, object, bool],
+    arguments: tuple[int, *tuple[object, ...]],
     *,
     timing: int,
     logs: Path | None,
@@ -57,9 +59,10 @@ def run_life(
     return replace(run.result, cpu=run.cpu, trace=run.trace, options=virtual_options(timing))
 
 
-def virtual_options(timing: int) -> str:
+def virtual_options(timing: int, *, is_alone: bool = False) -> str:
     """Return the options that repeat a virtual run, for `Result.options`."""
-    return f"--virtual --timing {timing} " if timing else "--virtual "
+    options = f"--virtual --timing {timing} " if timing else "--virtual "
+    return f"{options}--no-neighbour " if is_alone else options
 
 
 async def new_world(lab: VirtualLab, seed: int, *, is_verbose: bool) -> World:
@@ -76,6 +79,6 @@ async def new_world(lab: VirtualLab, seed: int, *, is_verbose: bool) -> World:
     return world
 
 
-async def _life(lab: VirtualLab, seed: int, moves: Sequence[Move], is_verbose: bool) -> Result:
+async def _life(lab: VirtualLab, seed: int, moves: Sequence[Move], is_verbose: bool, has_neighbour: bool) -> Result:
     world = await new_world(lab, seed, is_verbose=is_verbose)
-    return await play_in(world, seed, moves, lab.directory / LOGS)
+    return await play_in(world, seed, moves, lab.directory / LOGS, has_neighbour=has_neighbour)

@@ -61,6 +61,7 @@ class World:
         self.laptop = laptop
         self.engine = engine
         self.network = Network.new(1, operator=True)
+        self._first_token = self.network.token
         self.terminal = Terminal(laptop, engine.longest_wait, report)
         self.api = KubernetesApi(laptop, self.terminal)
         self.model = Model(
@@ -70,6 +71,7 @@ class World:
         self.hosts: dict[str, Host] = {}  # the machines that should be members
         self.every_host = [laptop]
         self.guests: list[Host] = []  # the machines of past drills
+        self.neighbours: list[Host] = []  # the machines of an idle cluster with the first token
         self.host_prefix = "node"
         self.absent: dict[str, int] = {}  # the steps for which a machine stays off
         self.lost: list[Host] = []  # those that have lost their disk during this step
@@ -116,6 +118,11 @@ class World:
     @property
     def live(self) -> list[Host]:
         return [host for host in self.hosts.values() if host.is_on]
+
+    @property
+    def shares_token(self) -> bool:
+        """True if a neighbour has a copy of the ledger. A rebuild ends that."""
+        return bool(self.neighbours) and self.network.token == self._first_token
 
     def machine_of(self, node: str) -> str:
         """Return the name of the machine that a Node should belong to."""

@@ -32,7 +32,7 @@ def test_a_seed_gives_the_same_trace_in_another_interpreter_and_another_timing_d
 
 @pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(3, 13))])
 def test_a_life_keeps_the_invariants(runner, seed):
-    result = play_virtual(runner, seed, without(generate(seed, 12), NEEDS_A_KERNEL))
+    result = play_virtual(runner, seed, without(generate(seed, 12), NEEDS_A_KERNEL), has_neighbour=seed > 2)
     assert not result.failure, result.describe()
 
 
@@ -62,6 +62,28 @@ def test_a_life_that_once_failed_keeps_the_invariants(runner, seed, life):
 def test_machines_leave_and_change_their_roles(runner):
     result = play_virtual(runner, 1, moves("set-role:1 leave:1 set-role:0 leave:4"))
     assert not result.failure, result.describe()
+
+
+def test_an_outside_copy_and_a_removal_leave_a_neighbour_unchanged(runner):
+    result = play_virtual(runner, 1, moves("mirror:0 remove:1"), has_neighbour=True)
+    assert not result.failure, result.describe()
+
+
+async def a_life_whose_neighbour_sees_all_clusters(lab):
+    from kairos_core.runtime.jobs import NodeJobHost
+
+    def members(host):
+        return [each for each in host.members() if host.me.cluster in ("neighbour", each.cluster)]
+
+    world = await new_world(lab, 1, is_verbose=False)
+    with mock.patch.multiple(NodeJobHost, cluster_members=members, cluster_entries=NodeJobHost.published):
+        return await play_in(world, 1, moves("mirror:0"), has_neighbour=True)
+
+
+@pytest.mark.thorough
+def test_a_neighbour_whose_jobs_see_all_clusters_fails_a_life(runner):
+    failure = runner.run(a_life_whose_neighbour_sees_all_clusters).result.failure
+    assert failure.startswith("neighbour_is_unchanged: "), failure
 
 
 async def a_life_in_which_a_removal_takes_too_much(lab):

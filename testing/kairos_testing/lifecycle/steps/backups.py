@@ -79,16 +79,19 @@ async def start_again(world: World, backup: Backup) -> Host:
     await membership.switch_off(world, *lost, loses_disk=True)
     world.absent.clear()
     world.model.sent.clear()
-    if is_laptop_lost := world.random.random() < 0.5:
+    is_laptop_lost = world.random.random() < 0.5
+    is_ledger_lost = is_laptop_lost and not world.shares_token
+    if is_ledger_lost:
+        world.model.revoked_colleagues.clear()
+    if is_laptop_lost:
         world.terminal.note("  the laptop is lost too")
-        world.model.revoked_colleagues.clear()  # the last copy of the ledger is gone
         await membership.set_up_laptop(world)
     reused = lost[:2] if world.random.random() < 0.5 else []
     first, second = [*reused, *[await membership.new_host(world) for _ in range(2 - len(reused))]]
     version = backup.contents.definition.version  # no machine is left that could send its files
     await membership.install(world, first, version=version, is_first=True)
     await membership.install(world, second, version=version)
-    if is_laptop_lost:  # nobody knows of the old cluster, so they form an empty one
+    if is_ledger_lost:  # nobody knows of the old cluster, so they form an empty one
         await until_formed(world, [first, second])
     return first
 
