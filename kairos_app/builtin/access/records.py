@@ -1,9 +1,10 @@
 """Records in the ledger which kubeconfigs were issued and revoked, because a restore takes the datastore back in time.
 
-    access/SERVICE_ACCOUNT = {"user", "expires", "host", "revoked"}
+    access/SERVICE_ACCOUNT = {"user", "expires", "host", "revoked", "cluster"}
 
 The fleet plugin reads these values. `host` is the master's address in the kubeconfig, or "" for another kind of
 address, such as an elastic IP. A value is signed if the operator key is on this machine. It never contains the token.
+`cluster` is the network id. Kairos 0.5.0 wrote none, so its records may be of any cluster that shares the token.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ def record_revocation(client: ApiClient, user: str, accounts: Iterable[Access], 
     """
     with _warning_that(f"restoring an older backup would give {user} access again"):
         records = _Records(client)
-        known = {name: value.get("expires") for name, value in records.items() if value.get("user") == user}
+        own = ((name, value) for name, value in records.items() if records.is_of_this_cluster(value))
+        known = {name: value.get("expires") for name, value in own if value.get("user") == user}
         known |= {each.service_account: each.expires for each in accounts if each.user == user}
         for name in known.keys() - {keep}:
             records.set(name, {"user": user, "expires": known[name], "host": "", "revoked": True})
@@ -55,6 +57,7 @@ class _Records:
 
     def __init__(self, client: ApiClient) -> None:
         self._client = client
+        self._cluster = client.get("status")["network_id"]
         self._signer = None
         with suppress(ControlError):  # root on a master manages access without the key
             self._signer = Signer.find(client, "record a colleague's access")
@@ -65,7 +68,12 @@ class _Records:
     def items(self) -> Iterable[tuple[str, Mapping[str, Any]]]:
         return {**self._plain, **self._signed}.items()
 
+    def is_of_this_cluster(self, value: Mapping[str, Any]) -> bool:
+        """Return False for another cluster's record. In doubt a revocation applies, which is the safe mistake."""
+        return value.get("cluster") in (None, self._cluster)
+
     def set(self, name: str, value: Mapping[str, Any]) -> None:
+        value = {**value, "cluster": self._cluster}
         if self._signer is None:
             self._client.put(value, "ledger", "values", PREFIX + name)
         elif self._signed.get(name) != value:

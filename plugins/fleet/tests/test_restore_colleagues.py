@@ -154,3 +154,12 @@ def test_no_record_takes_back_a_revocation(value) -> None:
 
 def test_a_record_whose_user_name_could_change_a_command_is_ignored() -> None:
     assert not read_records({"a": {"user": "x --role admin", "expires": "", "host": "", "revoked": False}})
+
+
+def test_a_colleagues_kubeconfig_for_another_cluster_is_neither_revoked_nor_missed(site) -> None:
+    elsewhere = {"user": "alice", "expires": "", "host": "192.0.2.9", "revoked": False, "cluster": "south"}
+    ApiClient(site.agent.unix).put(elsewhere, "ledger", "values", f"{PREFIX}alice-1")
+    assert site.hand_over(NEW, is_restore=True) == ("", "")
+    site.issue("alice")
+    site.run("access", "revoke", "alice")
+    assert {each["cluster"]: each["revoked"] for each in site.records().values()} == {"south": False, "kairos": True}

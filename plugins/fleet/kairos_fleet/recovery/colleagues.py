@@ -43,7 +43,7 @@ class Colleagues:
 
     def plan(self, target: Machine) -> list[str]:
         """Return the lines for the plan of a command that makes `target` the only master."""
-        records = self._records().values()
+        records = self._of_this_cluster(self._records()).values()
         lines = []
         valid = [each for each in records if not each.is_revoked]
         if stranded := [each.user for each in valid if each.host and not self._is_at(each.host, [target.peer])]:
@@ -54,14 +54,15 @@ class Colleagues:
 
     def settle(self, *, is_restore: bool) -> list[str]:
         """Once the new master is ready, delete revoked accounts again, and return lines that name what is broken."""
-        records = self._records()
+        every_record = self._records()  # a backup may be from another cluster, whose revocations must hold too
+        records = self._of_this_cluster(every_record)
         progress = Progress(WAIT)
         with self._session.waiting("the API server, to check the kubeconfigs of colleagues"):
             while True:
                 try:
                     kubeconfig = fetch_kubeconfig(self._client)
                     if is_restore:
-                        asyncio.run(delete_accounts(kubeconfig, revoked_accounts(records)))
+                        asyncio.run(delete_accounts(kubeconfig, revoked_accounts(every_record)))
                     return self._report(asyncio.run(list_accounts(kubeconfig)), records, is_restore=is_restore)
                 except KairosError as error:
                     if progress.is_over:
@@ -96,6 +97,9 @@ class Colleagues:
         signer = self._session.signer
         return read_records(plain, Signer.signed_values(self._client, PREFIX) if signer else {})
 
+    def _of_this_cluster(self, records: Mapping[str, Issued]) -> dict[str, Issued]:
+        return {name: each for name, each in records.items() if not each.cluster or each.cluster == self._network_id}
+
     def _has_default_address_changed(self) -> bool:
         """Return True if a kubeconfig made without `--server` may name a machine that is no longer a master."""
         masters = self._session.cluster.master_peers
@@ -109,6 +113,10 @@ class Colleagues:
             if host in (machine["address"], lan) or host.partition(".")[0] == machine["name"].lower():
                 return True
         return False
+
+    @cached_property
+    def _network_id(self) -> str:
+        return str(self._client.get("status")["network_id"])
 
     @cached_property
     def _machines(self) -> list[Mapping[str, Any]]:

@@ -38,6 +38,7 @@ class Issued:
     user: str
     host: str
     is_revoked: bool
+    cluster: str = ""  # its network id, if the record has one
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +59,8 @@ def read_records(*sources: Mapping[str, Any]) -> dict[str, Issued]:
                 # A revocation counts even after the expiry, because this machine's clock may be wrong.
                 is_revoked = is_revoked or (name in records and records[name].is_revoked)
                 if _NAME.fullmatch(user) and (is_revoked or not _has_expired(expires)):
-                    records[name] = Issued(user=user, host=host, is_revoked=is_revoked)
+                    cluster = str(value.get("cluster", ""))
+                    records[name] = Issued(user=user, host=host, is_revoked=is_revoked, cluster=cluster)
     return records
 
 
