@@ -15,8 +15,8 @@ from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
 from kairos_app.api.agent_address import Endpoint, find_endpoints, is_laptop, named_endpoint, port_owner, trusted_users
-from kairos_app.api.clusters import VARIABLE, selected_cluster
-from kairos_core.errors import ConfigError, ControlError
+from kairos_app.api.clusters import VARIABLE, ClusterNotice, cluster_of, known_clusters, selected_cluster
+from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.system import IS_LINUX
 
 __all__ = ["ApiClient", "NotFoundError"]
@@ -111,6 +111,7 @@ class ApiClient:
         self._may_start = environment is None and os.environ.get("KAIROS_AUTOSTART") != "off"
         self._is_default = not named_endpoint(api, self._environment)
         self._uses_bridge = self._is_default and bool(self._environment.get(VARIABLE) or is_laptop())
+        self._notice = ClusterNotice.current() if self._is_default and environment is None else None
         if self._uses_bridge:  # the port may belong to another cluster's bridge, and so may the default sockets
             sockets = tuple(each for each in self._endpoints if each.socket)
             self._endpoints = () if self._environment.get(VARIABLE) else sockets
@@ -210,6 +211,8 @@ class ApiClient:
         if self._uses_bridge and (cluster := selected_cluster()):
             from kairos_app.api.on_demand import ClusterBridge  # noqa: PLC0415 - nodes never need it
 
+            if self._notice:
+                self._notice.reach(cluster.name)
             bridge = ClusterBridge(cluster)
             try:
                 found = bridge.ensure_running() if self._may_start else bridge.find()
@@ -222,6 +225,22 @@ class ApiClient:
                 yield from self._endpoints
 
     def _open(self, timeout: float) -> tuple[HTTPConnection, Endpoint]:
+        connection, endpoint = self._connect(timeout)
+        if self._notice and not self._notice.name and known_clusters():
+            connection.close()  # it would be idle for as long as the status takes
+            self._name_cluster(endpoint, self._notice)
+            return self._connect(timeout)
+        return connection, endpoint
+
+    def _name_cluster(self, endpoint: Endpoint, notice: ClusterNotice) -> None:
+        """Ask for the cluster of this machine's agent, or of a bridge that the user has started."""
+        with suppress(KairosError):  # the command's own request may still work, and the next one asks again
+            match ApiClient(str(endpoint), self._environment).get("status"):
+                case {"network_id": str(network_id)} as status:
+                    cluster = cluster_of(status)
+                    notice.reach(cluster.name if cluster else network_id, is_known=cluster is not None)
+
+    def _connect(self, timeout: float) -> tuple[HTTPConnection, Endpoint]:
         failures = []
         denied = None
         for endpoint in self._candidates():

@@ -13,20 +13,28 @@ import hashlib
 import json
 import os
 import re
-from contextlib import suppress
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
+from typing import Any
 
-from kairos_core.errors import ConfigError
+from kairos_core.errors import ConfigError, KairosError
 from kairos_sdk.system import directories
 
-__all__ = ["Cluster", "new_cluster_file", "remember_cluster", "selected_cluster"]
+__all__ = ["Cluster", "new_cluster_file", "remember_cluster", "selected_cluster", "selected_name"]
 
 VARIABLE = "KAIROS_CLUSTER"
 DEFAULT = "kairos"
 """The name of the cluster that commands use if none is selected."""
 
+MAX_NAMES = 5
+"""Other clusters that a `ClusterNotice` names."""
+
+_current: ContextVar[ClusterNotice | None] = ContextVar("cluster_notice", default=None)
 _NAME = re.compile(r"\w[\w.-]{0,62}")
 
 
@@ -95,6 +103,15 @@ def known_clusters() -> dict[str, Cluster]:
     return dict(sorted(found.items()))
 
 
+def cluster_of(status: Mapping[str, Any]) -> Cluster | None:
+    """Return the known cluster that an agent or bridge is in, given its status."""
+    for cluster in known_clusters().values():
+        with suppress(KairosError):  # another cluster's file is invalid
+            if cluster.network() == (status.get("network_hash"), status["network_id"]):
+                return cluster
+    return None
+
+
 def selected_name() -> str | None:
     """Return the name in --cluster or $KAIROS_CLUSTER, if there is one. Raises ConfigError."""
     name = os.environ.get(VARIABLE)
@@ -147,3 +164,56 @@ def remember_cluster(file: Path, name: str) -> Cluster:
     except OSError as error:
         raise ConfigError(f"cannot write {pointer}: {error.strerror}. Check its directory's owner.") from None
     return Cluster(name, file)
+
+
+class ClusterNotice:
+    """One command's line about its cluster, because advice that is pasted from another cluster's status names none.
+
+    The command's API clients call `reach` before their first request.
+    """
+
+    def __init__(self, wants_json: Callable[[], bool]) -> None:
+        self._wants_json = wants_json
+        self.name = ""
+        self.is_in_doubt = False
+        """True if the user has other clusters too, and has not selected one."""
+        self._line = ""
+
+    @staticmethod
+    def current() -> ClusterNotice | None:
+        """Return the notice of the running command. A program that only uses `ApiClient` has none."""
+        return _current.get()
+
+    @contextmanager
+    def as_current(self) -> Iterator[None]:
+        """Make this the notice of the running command."""
+        token = _current.set(self)
+        try:
+            yield
+        finally:
+            _current.reset(token)
+
+    def reach(self, name: str, *, is_known: bool = True) -> None:
+        """Record the command's cluster. Print its name once, unless it is the only one and was not selected.
+
+        A cluster that is not in `kairos cluster list` has its network id as its name.
+        """
+        if self.name:
+            return
+        self.name = name
+        others = [each for each in known_clusters() if each != name or not is_known]
+        if selected_name():
+            self._line = "" if self._wants_json() else f"Cluster: {name}"
+        elif others:
+            self.is_in_doubt = True
+            listed = ", ".join(others[:MAX_NAMES])
+            if len(others) > MAX_NAMES:
+                listed += f" and {len(others) - MAX_NAMES} more"
+            reason = "because none was selected" if is_known else "of the agent or bridge that runs here"
+            self._line = f"Cluster: {name}, {reason}. For another one ({listed}), add --cluster NAME."
+        self.show()
+
+    def show(self) -> None:
+        """Print the line on standard error, which leaves the output for scripts as it is."""
+        if self._line:
+            sys.stderr.write(f"{self._line}\n")

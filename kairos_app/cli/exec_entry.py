@@ -15,8 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from kairos_app.api.clusters import Cluster, cache_directory, known_clusters
-from kairos_core.errors import ConfigError, KairosError
+from kairos_app.api.clusters import Cluster, cache_directory, cluster_of
+from kairos_core.errors import ConfigError
 
 API_VERSION = "client.authentication.k8s.io/v1beta1"
 """Every kubectl knows this version; v1 needs 1.22."""
@@ -36,7 +36,7 @@ def with_exec_entry(kubeconfig: str, status: dict[str, Any]) -> str:
     from kairos_app.install.executable import running_program
     from kairos_app.kubeconfig.rewrite import format_yaml, of_the_engine, parse
 
-    cluster = _cluster_of(status) if status["me"]["kind"] == "operator" else None
+    cluster = cluster_of(status) if status["me"]["kind"] == "operator" else None
     if cluster is None:
         return kubeconfig
     save_credential(cluster, kubeconfig)
@@ -52,14 +52,6 @@ def with_exec_entry(kubeconfig: str, status: dict[str, Any]) -> str:
         config = parse(kubeconfig)
     config["users"][0]["user"] = {"exec": entry}
     return format_yaml(config)
-
-
-def _cluster_of(status: dict[str, Any]) -> Cluster | None:
-    for cluster in known_clusters().values():
-        with suppress(KairosError):  # another cluster's file is invalid
-            if cluster.network() == (status.get("network_hash"), status["network_id"]):
-                return cluster
-    return None
 
 
 def _file(cluster: Cluster) -> Path:

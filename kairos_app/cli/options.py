@@ -74,11 +74,21 @@ def cluster_option(f: _F) -> _F:
     )(f)
 
 
+def _prepare_notice(context: click.Context, _: click.Parameter, api: str | None) -> str | None:
+    from kairos_app.api.clusters import ClusterNotice
+
+    notice = ClusterNotice(wants_json=lambda: bool(context.params.get("as_json")))
+    if context.parent and not context.resilient_parsing:  # a usage error closes only the parents' contexts
+        context.parent.with_resource(notice.as_current())
+    return api
+
+
 def api_option(f: _F) -> _F:
     """Add `--api ENDPOINT` and `--cluster NAME` to a click command. It passes its parameter `api` to `ApiClient`."""
     return click.option(
         "--api",
         metavar="ENDPOINT",
+        callback=_prepare_notice,
         help="Where the agent listens: unix:///PATH or http://HOST:PORT. "
         "Default: $KAIROS_API or $EDGEVPN_API, else /run/kairos/api.sock, else 127.0.0.1:8080.",
     )(cluster_option(f))

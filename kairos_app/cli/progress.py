@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import click
 
+from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.durations import has_time_unit, parse_duration
 from kairos_app.cli.output import printable
 from kairos_core.errors import ControlError
@@ -57,10 +58,26 @@ def ignore_budgets_option() -> Callable[[_F], _F]:
 def confirm(question: str, *, yes: bool, advice: str = "To skip the confirmation, use --yes.") -> None:
     """Return only if the user agrees to a change, in advance with `--yes` or by answering the question.
 
+    On a terminal, a user who has several clusters and has selected none must answer with the cluster's name.
     Raises ControlError, which ends with `advice`, if the answer is no.
     """
-    if not yes and not ask(question):
+    if yes:
+        return
+    notice = ClusterNotice.current()
+    if notice and notice.is_in_doubt and sys.stdin.isatty():
+        if not _ask_for_name(question, notice.name):
+            problem = f"nothing was changed, because the answer was not {notice.name!r}"
+            raise ControlError(f"{problem}. To select a cluster, add --cluster NAME. {advice}")
+        notice.is_in_doubt = False
+    elif not ask(question):
         raise ControlError(f"nothing was changed. {advice}")
+
+
+def _ask_for_name(question: str, name: str) -> bool:
+    prompt = printable(f"{question} This is the cluster {name!r}. To confirm, type its name")
+    with redirect_stdout(sys.stderr):  # as in `ask`
+        answer: str = click.prompt(prompt, default="", show_default=False, err=True)
+    return answer.strip() == name
 
 
 def ask(question: str, *, default: bool | None = False) -> bool:

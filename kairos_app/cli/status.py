@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
 from kairos_app.cli.output import print_colored, print_result
@@ -79,6 +80,8 @@ def _watch(read: Callable[[], str], *, as_json: bool) -> None:
         if (text := read()) != shown:
             if not as_json:
                 click.clear()
+                if sys.stdout.isatty() and (notice := ClusterNotice.current()):
+                    notice.show()
             print_colored(text if as_json else f"{text}\n")
             shown = text
         time.sleep(WATCH_INTERVAL)
