@@ -110,15 +110,18 @@ def create_loss_handler(name: str) -> LossHandler:
 
 
 def fetch_cluster_file(  # noqa: PLR0913 - the options of the command
-    destination: str, *, name: str, endpoint: str, region: str, ca: str, same_network: bool = True
+    destination: str, *, name: str, endpoint: str, region: str, ca: str, same_network: bool = True, preferred: str = ""
 ) -> str:
     """Return the text of the cluster's file from the copy outside the cluster. Raises KairosError.
 
-    Without `same_network`, the file gets a new token, for a rebuild.
+    Without `same_network`, the file gets a new token, for a rebuild. Without `name`, the cluster with the name
+    `preferred` is meant if the copy has one.
     """
     if (offer := find_plugin_command("init.from")) is None:
         raise PluginError("--from needs the plugin fleet. Run: kairos plugins install --official fleet")
     options = {"name": name, "endpoint": endpoint, "region": region, "ca": ca, "same_network": same_network}
+    if preferred:
+        options["preferred"] = preferred
     return str(click.get_current_context().invoke(offer.create(), destination=destination, **options))
 
 

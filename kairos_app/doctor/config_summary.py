@@ -36,6 +36,7 @@ class ConfigSummary:
     settings: Mapping[str, Any] = field(repr=False)  # the validated sections of the plugins, by path
     operator: PeerId | None = None  # the public operator key
     rebuilds: str = ""  # names the cluster whose outside copy this file was made from
+    peers: tuple[str, ...] = ()  # the addresses in p2p.peers
 
 
 def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
@@ -63,5 +64,6 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         warnings=config.warnings,
         settings=config.settings,
         operator=operator_of(p2p),
+        peers=tuple(map(str, p2p.peers)),
         rebuilds=terms.rebuilds,
     )

@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from kairos_app.api.clusters import remember_cluster
+from kairos_app.api.clusters import remember_cluster, selected_name
 from kairos_app.cli.output import print_or_save
 from kairos_app.cli.plugin_commands import fetch_cluster_file
 from kairos_app.cli.progress import ask, yes_option
@@ -22,7 +22,7 @@ from kairos_app.cli.sudo import shell_program
 from kairos_core import ConfigError
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
-from kairos_deploy.new_config import Choices, cluster_options, new_config, resolve_k3s_version
+from kairos_deploy.new_config import Choices, cluster_options, name_from_selection, new_config, resolve_k3s_version
 from kairos_deploy.os_config import bundle_address, os_cloud_config
 
 _USER_DATA = """\
@@ -128,7 +128,10 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
         if printing.is_wanted:
             raise click.UsageError("run the command first with --from, and then with --cloud-init or --os-bundle.")
         _require_free(path, may_ask=sys.stdin.isatty() and not (yes or same_network))
-        _fetch(path, choices, source, service, same_network=same_network)
+        fetched = _fetch(path, choices, source, service, same_network=same_network)
+        if choices.name is None:
+            _check_name(fetched, may_ask=sys.stdin.isatty() and not yes)
+        _save_fetched(fetched, choices, source, service, same_network=same_network)
         return
     config = ConfigFile.read(path)
     if join and not (config and config.summary.quorum):  # without a quorum in the token, minimum_nodes sets the quorum
@@ -138,7 +141,9 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     elif printing.is_wanted:
         choices.check_against(config)
     else:
-        raise ConfigError(f"{path} exists, and was not changed. For another cluster, name a new file with --config.")
+        raise ConfigError(
+            f"{path} exists, and was not changed. For another cluster, add --cluster NAME or --config FILE."
+        )
     if printing.is_wanted:
         _print_user_data(config, choices, printing)
     else:
@@ -173,6 +178,8 @@ def _suggest_kubeconfig(config: ConfigFile) -> None:
 def _suggest_deploy(path: Path) -> None:
     is_default = path == default_path() and path.name == "kairos.yaml"
     option = "" if is_default else f" --config {shlex.quote(str(path))}"
+    if path == default_path() and (name := selected_name()):  # unlike --config, this also selects NAME.key
+        option = f" --cluster {shlex.quote(name)}"
     click.echo(f"Next: {shell_program()} deploy{option} USER@HOST...", err=True)
 
 
@@ -195,13 +202,36 @@ def _set_aside(path: Path) -> None:
     click.echo(f"The former file is now {target}.", err=True)
 
 
-def _fetch(path: Path, choices: Choices, source: str, service: dict[str, str], *, same_network: bool) -> None:
-    """Save the file from an outside copy. Raises KairosError."""
-    text = fetch_cluster_file(source, name=choices.name or "", same_network=same_network, **service)
+def _fetch(path: Path, choices: Choices, source: str, service: dict[str, str], *, same_network: bool) -> ConfigFile:
+    """Return the unsaved file from an outside copy. Raises KairosError."""
+    preferred = name_from_selection(path)
+    text = fetch_cluster_file(
+        source, name=choices.name or "", preferred=preferred, same_network=same_network, **service
+    )
     config = ConfigFile.parse(path, text)
     if choices.nodes is not None:
         config = config.for_nodes(choices.nodes)
     choices.check_against(config)
+    return config
+
+
+def _check_name(config: ConfigFile, *, may_ask: bool) -> None:
+    """Warn, and ask, if the copy has another name than the selected one, as in a drill. Raises ConfigError."""
+    selected = name_from_selection(config.path)
+    found = config.summary.network_id
+    if selected in ("", found):
+        return
+    warning = f"Warning: the copy has no cluster {selected!r}, so a restore brings back the data of {found!a}."
+    click.echo(warning, err=True)
+    if may_ask and not ask(f"Use the copy of {found!a}?"):
+        raise ConfigError(f"nothing was changed. Give --from the destination that has the copy of {selected!r}.")
+
+
+def _save_fetched(
+    config: ConfigFile, choices: Choices, source: str, service: dict[str, str], *, same_network: bool
+) -> None:
+    """Save the file from an outside copy, and print the next steps. Raises KairosError."""
+    path = config.path
     if path.exists():
         _set_aside(path)
     config.save()
@@ -238,7 +268,7 @@ def user_data(config: ConfigFile, release_url: str | None, *, join: bool = False
     )
 
 
-def _ask(given: Choices, *, pins_k3s: bool = True) -> Choices:
+def _ask(given: Choices, default_name: str = "", *, pins_k3s: bool = True) -> Choices:
     def prompt(value: Any, question: str, default: Any, kind: Any = None) -> Any:
         return click.prompt(question, default, type=kind, err=True) if value is None else value
 
@@ -251,14 +281,14 @@ def _ask(given: Choices, *, pins_k3s: bool = True) -> Choices:
     version = given.k3s_version
     if engine == "k3s" and pins_k3s:
         version = prompt(version, "k3s version or channel", "stable")
-    name = prompt(given.name, "Name of the cluster", "kairos")
+    name = prompt(given.name, "Name of the cluster", default_name or "kairos")
     dns = ask("Provide DNS names such as node-2.kairos?", default=True) if given.dns is None else given.dns
     return replace(given, nodes=nodes, masters=masters, engine=engine, k3s_version=version, name=name, dns=dns)
 
 
 def _create(path: Path, choices: Choices, *, may_ask: bool, pins_k3s: bool) -> ConfigFile:
     if may_ask:
-        choices = _ask(choices, pins_k3s=pins_k3s)
+        choices = _ask(choices, name_from_selection(path), pins_k3s=pins_k3s)
     choices = replace(choices, nodes=choices.nodes or max(3, choices.masters or 1))
     choices.check()
     if choices.engine in (None, "k3s") and (pins_k3s or choices.k3s_version):

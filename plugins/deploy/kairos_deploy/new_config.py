@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any
 
 import click
 
+from kairos_app.api.clusters import new_cluster_file, selected_name
 from kairos_app.cli.options import cluster_option
 from kairos_app.cli.token import new_cloud_config
 from kairos_core import ConfigError, load_yaml
@@ -60,7 +61,7 @@ _OPTIONS = (
     ),
     click.option("--nodes", type=click.IntRange(1, 1999), metavar="N", help="Number of machines at the start."),
     _MASTERS,
-    click.option("--name", help="Name of the cluster, and of its kubectl context.  [default: kairos]"),
+    click.option("--name", help="Name of the cluster, and of its kubectl context.  [default: --cluster, or kairos]"),
     click.option("--dns/--no-dns", default=None, help="Provide DNS names such as node-2.kairos.  [default: dns]"),
     click.option("--engine", envvar="KAIROS_ENGINE", help="Kubernetes engine: k3s, k0s or kubeadm.  [default: k3s]"),
     click.option("--k3s-version", metavar="VERSION", help="A k3s version, or a channel to look up.  [default: stable]"),
@@ -153,6 +154,15 @@ async def resolve_k3s_version(wanted: str, channel_url: str | None) -> str:
         ) from None
 
 
+def name_from_selection(path: Path) -> str:
+    """Return --cluster or $KAIROS_CLUSTER as a valid --name for the new file `path`, or "". Raises ConfigError."""
+    selected_file = new_cluster_file()
+    if selected_file.exists() and selected_file.resolve() != path.resolve():  # the shell has selected another cluster
+        return ""
+    words = re.findall("[a-z0-9]+", (selected_name() or "").lower())
+    return "-".join(words)[:32].rstrip("-")
+
+
 def new_config(
     path: Path,
     choices: Choices,
@@ -166,6 +176,7 @@ def new_config(
     `choices.k3s_version` must be a version or None. The VPN's subnet overlaps none of the networks in `avoid`.
     With `has_release`, the machines get the plugins of a release instead of this computer's.
     """
+    choices = replace(choices, name=choices.name or name_from_selection(path))
     base = load_yaml(new_cloud_config(choices.nodes or 1, avoid))
     missing = set() if has_release else _missing_features()
     lines = (

@@ -236,3 +236,36 @@ def test_the_file_of_a_lost_cluster_is_set_aside_if_the_user_agrees(monkeypatch)
     monkeypatch.setattr(init_command, "ask", lambda _: True)
     fetch(monkeypatch, P2P)
     assert (written().text, default_path().with_name("kairos.yaml.old-1").read_text()) == (P2P, lost)
+
+
+@pytest.mark.parametrize(
+    ("cluster", "options", "name"),
+    [("north", [], "north"), ("north", ["--name=n"], "n"), ("Shop_3.b", [], "shop-3-b"), ("_", [], "kairos")],
+)
+def test_a_new_cluster_is_named_after_its_selection(tmp_path, cluster, options, name) -> None:
+    assert f"deploy --cluster {cluster} USER@HOST" in init("--engine=kubeadm", "--cluster", cluster, *options).output
+    assert ConfigFile.read(tmp_path / f"kairos/{cluster}.yaml").summary.network_id == name
+
+
+def test_a_new_file_does_not_take_the_name_of_the_shells_cluster(monkeypatch, tmp_path) -> None:
+    monkeypatch.setenv("KAIROS_CLUSTER", "north")
+    init("--engine=kubeadm")
+    init("--engine=kubeadm", f"--config={tmp_path}/other.yaml")
+    assert ConfigFile.read(tmp_path / "other.yaml").summary.network_id == "kairos"
+
+
+def test_an_existing_cluster_keeps_its_name() -> None:
+    init("--engine=kubeadm", "--cluster=north", "--name=kairos")
+    assert 'network_id: "kairos"' in init("--cluster=north", "--cloud-init").stdout
+
+
+def test_the_copy_of_another_cluster_than_the_selected_one_needs_consent(monkeypatch, tmp_path) -> None:
+    south = f"{P2P}  network_id: south\n"
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
+    monkeypatch.setattr(init_command, "ask", lambda _: False)
+    assert "nothing was changed" in fetch(monkeypatch, south, "--cluster=north")
+    assert not (tmp_path / "kairos/north.yaml").exists()
+    assert "brings back the data of 'south'" in fetch(monkeypatch, south, "--cluster=drill", "--yes")
+    assert "Warning" not in fetch(monkeypatch, south, "--cluster=south")
+    assert "Warning" not in fetch(monkeypatch, south, "--cluster=second", "--name=south")
+    assert {each.stem for each in tmp_path.glob("kairos/*.yaml")} == {"drill", "south", "second"}

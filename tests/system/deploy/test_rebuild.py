@@ -66,7 +66,7 @@ async def rebuild(site, server, phrase):
     """Follow the page. Return the ID of the backup that is restored."""
     recover, init, deploy, restore, connect = commands_below("Rebuild the cluster", site, server)
     await type_in(site, recover, "Recovery phrase", phrase)
-    backup = re.search(r"The newest backup of this cluster .* is (\w+)", await type_in(site, init, *ACCESS_KEY))[1]
+    backup = re.search(r"The newest backup of the cluster .* is (\w+)", await type_in(site, init, *ACCESS_KEY))[1]
     await type_in(site, deploy)
     await site.sh("kairos backup create")  # the empty cluster has one after some minutes, which must not reach the copy
 

@@ -14,12 +14,15 @@ from kairos_fleet.recovery.outside import absolute, choose_cluster_file, operato
 @click.argument("destination")
 @service_options
 @click.option("--name", default="")
+@click.option("--preferred", default="")
 @click.option("--same-network", is_flag=True)
-def cluster_file(destination: str, name: str, *, same_network: bool = False, **service: str) -> str:
+def cluster_file(
+    destination: str, name: str, *, same_network: bool = False, preferred: str = "", **service: str
+) -> str:
     """Fetch the cluster's file from the copy outside the cluster."""
     operator_keys()  # a missing key comes before any question
     copies = read_copies(ask_destination(absolute(destination), **service))
-    text, newest = choose_cluster_file(copies, name, same_network=same_network)
+    text, newest = choose_cluster_file(copies, name, same_network=same_network, preferred=preferred)
     return text if same_network else config_for_rebuild(text, newest.entry.scope)
 
 

@@ -14,6 +14,7 @@ import click
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite.copy import entries_of
+from kairos_fleet.recovery.cluster_files import describe_cluster, read_cluster_files
 from kairos_fleet.recovery.outside import Copies, operator_keys, read_copies
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, cluster_directory, read_index
@@ -31,6 +32,8 @@ def list_outside(place: Destination, *, as_json: bool) -> None:
         return
     for each in copies:
         click.echo(printable(f"{each['directory']}:"))
+        name = each["name"] or "unknown, because this machine cannot read its file"
+        click.echo(printable(f"Cluster: {describe_cluster(name, each['peers'])}"))
         click.echo(_table(each["backups"], "kubernetes"))
         click.echo(_table(each["volumes"], "claim") if each["volumes"] else "This copy has no volumes.\n")
     click.echo("To go back to a backup and the volumes of its time: kairos restore DESTINATION --backup ID", err=True)
@@ -38,13 +41,17 @@ def list_outside(place: Destination, *, as_json: bool) -> None:
 
 async def _describe(copies: Copies) -> list[Row]:
     described: list[Row] = []
+    files = await read_cluster_files(copies.place, copies.indexes, operator_keys(), warn=lambda _: None)
     async with Store(copies.place) as store:
         for index in copies.indexes:
             search = await read_index(store, index.cluster_uid, "volumes", operator_keys())
             if search.refused:
                 warning = f"Warning: {search.refused[0]} is ignored. It is damaged, forged, or for another key."
                 click.echo(printable(warning), err=True)
+            file = files.get(index.cluster_uid)
             copy = {
+                "name": file.name if file else None,
+                "peers": list(file.summary.peers) if file else [],
                 "directory": f"{copies.place}/{cluster_directory(index.cluster_uid)}",
                 "cluster_uid": index.kubernetes_uid,
                 "backups": _backups(index),

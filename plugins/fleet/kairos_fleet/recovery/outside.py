@@ -16,13 +16,12 @@ import click
 
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.output import printable
-from kairos_app.doctor.config_summary import summarize_config
 from kairos_core import Identity
 from kairos_fleet.client.transfers import DownloadPrinter
 from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite import setup_files
-from kairos_fleet.offsite.cluster_file import open_cluster_file
 from kairos_fleet.offsite.copy import KIND, Entry, entries_of
+from kairos_fleet.recovery.cluster_files import ClusterFile, read_cluster_files
 from kairos_sdk.errors import OutageError
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, cluster_directory, list_clusters, read_index
@@ -34,6 +33,9 @@ MAX_CLUSTERS = 200
 
 MAX_FOLDERS = 50
 """Directories below a destination that are searched for a copy, at one request each."""
+
+DEFAULT_NAME = "kairos"
+"""The name of every cluster that was given none, so it tells no two apart."""
 
 SHOWN = 20
 """Backups that an error lists."""
@@ -188,46 +190,51 @@ def uids_of(indexes: Sequence[Index], scope: str) -> set[str]:
     return {each.uid for each in _backups(indexes) if each.entry.scope == scope}
 
 
-def choose_cluster_file(copies: Copies, name: str, *, same_network: bool) -> tuple[str, Found]:
-    """Return the text of a cluster's file, and the newest backup of that cluster. Raises KairosError."""
+def choose_cluster_file(copies: Copies, name: str, *, same_network: bool, preferred: str = "") -> tuple[str, Found]:
+    """Return the text of a cluster's file, and the newest backup of that cluster.
+
+    Without `name`, the name `preferred` is meant if a cluster has it. Raises KairosError, also if several clusters fit.
+    """
     place = copies.place
     current = [each for each in copies.indexes if newest_of(each).entry.id not in copies.superseded] or copies.indexes
-    files = asyncio.run(_read_cluster_files(place, current, name))
-    if not files:
-        problem = f"{place} has no file of a cluster" + (f" with the name {name!a}" if name else "")
-        raise FleetError(f"{problem}. Create a new file with kairos init. Then add --force to kairos restore")
-    if len(names := sorted({each for each, _ in files})) > 1:
-        raise FleetError(printable(f"{place} has several clusters: {', '.join(names)}. Choose one with --name"))
-    if same_network and len(files) > 1:
-        lines = (f"\n  {place}/{cluster_directory(each.cluster_uid)}: {newest_of(each)}" for each, _ in files.values())
-        raise FleetError(f"{place} has the files of several networks. Give --from one of these:{''.join(lines)}")
-    index, text = max(files.values(), key=lambda each: each[0].time)
-    _say(f"The newest backup of this cluster in {place} is {newest_of(index)}.")
-    if others := [newest_of(each) for each in current if each is not index]:  # this may be an empty successor
+    files = asyncio.run(read_cluster_files(place, current, operator_keys(), warn=_say))
+    wanted = name or preferred
+    name = _choose_name(place, {each.name for each in files.values()}, name, preferred)
+    named = [each for each in files.values() if each.name == name]
+    networks = {each.summary.network: each.index for each in named}  # the newest copy of each
+    chosen = named[-1]
+    newest = newest_of(chosen.index)
+    unnamed = [each for each in current if each.cluster_uid not in files]
+    candidates = list(networks.values())
+    if name != wanted or name == DEFAULT_NAME:  # the user may mean a cluster whose file is damaged
+        candidates += [each for each in unnamed if newest_of(each).entry.scope != newest.entry.scope]
+    if len({each.kubernetes_uid for each in candidates}) > 1 or (same_network and len(networks) > 1):
+        listing = "".join(_describe_copy(place, each, files.get(each.cluster_uid)) for each in candidates)
+        raise FleetError(f"{place} has the files of several networks. Give --from one of these:{listing}")
+    _say(f"The newest backup of the cluster {name!a} in {place} is {newest}.")
+    if others := [*(each.index for each in named[:-1]), *unnamed]:  # the chosen one may be an empty successor
         _say("The copy also has other clusters. To restore one of them, give kairos restore --backup with its ID:")
-        click.echo(_listing(others).lstrip("\n"), err=True)
-    return text, newest_of(index)
+        click.echo(_listing([newest_of(each) for each in others]).lstrip("\n"), err=True)
+    return chosen.text, newest
 
 
-async def _read_cluster_files(
-    place: Destination, indexes: Sequence[Index], name: str
-) -> dict[tuple[str, str], tuple[Index, str]]:
-    """Return the newest file with its index, by the name and the network of its cluster."""
-    files = {}
-    async with Store(place) as store:
-        for index in sorted(indexes, key=lambda each: each.time):
-            if not (named := index.content.get("cluster_file")):
-                continue
-            data = await store.read(named["file"], index.files[named["file"]].size)
-            try:
-                text = open_cluster_file(data or b"", bytes.fromhex(named["signature"]), operator_keys())
-            except FleetError as error:
-                _say(f"Warning: {named['file']} is left out: {error}.")
-                continue
-            summary = summarize_config([(named["file"], text)])
-            if name in ("", summary.network_id):
-                files[summary.network_id, summary.network] = index, text
-    return files
+def _choose_name(place: Destination, names: Collection[str], name: str, preferred: str) -> str:
+    listed = printable(", ".join(sorted(names)))
+    if not names:
+        advice = "Create a new file with kairos init. Then add --force to kairos restore"
+        raise FleetError(f"{place} has no file of a cluster. {advice}")
+    if name and name not in names:
+        raise FleetError(f"{place} has no file of a cluster with the name {name!a}. Give --name one of these: {listed}")
+    if name or preferred in names:
+        return name or preferred
+    if len(names) > 1:
+        raise FleetError(f"{place} has several clusters: {listed}. Choose one with --name")
+    return next(iter(names))
+
+
+def _describe_copy(place: Destination, index: Index, file: ClusterFile | None) -> str:
+    cluster = printable(str(file)) if file else "no valid file"
+    return f"\n  {place}/{cluster_directory(index.cluster_uid)}: {cluster}; newest backup {newest_of(index)}"
 
 
 async def _read_copies(place: Destination, keys: Sequence[Identity]) -> Copies:
