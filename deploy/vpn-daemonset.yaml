@@ -8,8 +8,8 @@ data:
     p2p:
       role: none                  # these machines have their Kubernetes
       dns: false
-      transport: {port: 7374}     # port and interface of its own: an agent may run on the same machine
-      vpn: {interface: kairos1}
+      transport: {port: 7374}     # ports and interface of its own: an agent may run on the same machine
+      vpn: {interface: kairos1, port: 0}
 ---
 apiVersion: apps/v1
 kind: DaemonSet

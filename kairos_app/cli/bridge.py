@@ -221,7 +221,7 @@ def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, A
     if not given["token"] and not paths:
         raise ConfigError(
             f"{command} needs the network token: give --token, set KAIROS_TOKEN, or pass the nodes' cloud-config with "
-            "--config"
+            "--config or --cluster"
         )
     text = json.dumps(flags, ensure_ascii=False)  # JSON is YAML
     config = read_config(lambda: [*_documents(paths), (f"the flags of {command}", text)], plugins, allow_missing=True)

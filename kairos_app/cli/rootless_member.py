@@ -12,6 +12,7 @@ from typing import Any
 
 import yaml
 
+from kairos_app.api.clusters import selected_cluster, selected_name
 from kairos_app.cli.bridge import joining_settings, read_operator_config
 from kairos_app.cli.log_format import set_up_logging, show_names_in_logs
 from kairos_app.cli.rootless import unprivileged
@@ -46,6 +47,9 @@ class RootlessMember:
         from kairos_core.config import plain_hostname
         from kairos_core.registry.registry import load_plugins
 
+        # Never the default cluster, because a manifest gives the token away.
+        if not (options["token"] or options["paths"]) and selected_name() and (cluster := selected_cluster()):
+            options = {**options, "paths": (cluster.file,)}
         plugins = load_plugins()
         # Use neither the port nor the name of an agent on this machine.
         any_port = {"transport": {"port": 0}} if "p2p.transport" in plugins.sections() else {}
@@ -80,7 +84,7 @@ class RootlessMember:
         """Join the network, run `work` until it ends or a signal arrives, and then leave. Raises KairosError.
 
         `work` starts before any peer is found. `state` keeps the identity; by default each run has a new one.
-        Without `state`, `key` can set the identity's 32 private bytes. `peer_services` add to or replace the plugins'.
+        `key` sets the 32 private bytes of a new identity. `peer_services` add to or replace the plugins'.
         """
         from kairos_core.agent.agent import Node
         from kairos_core.registry.registry import load_plugins
@@ -105,7 +109,7 @@ class RootlessMember:
             plugins = load_plugins(self._p2p.plugins.disabled)
             keys = operator_keys(self._config)
             own = Path(directory, self._command)
-            if key and not state:
+            if key and not (own / "identity").exists():
                 make_private_directory(own)
                 write_whole(own / "identity", key)
             node = Node(self._config, plugins, own, "operator", keys)

@@ -106,6 +106,7 @@ def test_the_manifest_quotes_text_that_kubectl_would_read_as_a_boolean_or_number
 
 def test_the_configuration_of_the_daemonset_is_valid() -> None:
     config_map, _ = yaml.safe_load_all((Path(__file__).parents[2] / "deploy/vpn-daemonset.yaml").read_text())
-    documents = [("secret", f"p2p: {{network_token: {TOKEN}}}"), *config_map["data"].items()]
+    documents = [("secret", f"p2p: {{network_token: {TOKEN}, vpn: {{port: 7376}}}}"), *config_map["data"].items()]
     config = parse_config(documents, load_plugins().sections())
     assert (config.p2p.role, config.warnings) == ("none", ())
+    assert not config.p2p.vpn.port, "the machine's own agent has the port of the file"

@@ -5,7 +5,7 @@ import io
 import pytest
 from kairos_notify.commands import _read_url
 
-from kairos_app.builtin.forward.expose import _key
+from kairos_app.builtin.forward.key_file import _key
 from kairos_app.cli.offsite_access import ask_destination
 from kairos_testing.k3s.authority import new_authority
 

@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 import pytest
+import yaml
 
 from kairos_app.cli.operator_key import format_phrase
 from kairos_core.crypto.identity import Identity
@@ -134,3 +135,31 @@ async def test_a_forwarded_connection_survives_secret_rotation_if_its_client_sta
     await forward.kill(signal.SIGTERM)
     again = await laptop.run(*command, "--wait=10", env=environment, check=False, timeout=90)
     assert "this token is not enough" in again.stderr
+
+
+async def start_pod(lab: Lab, name: str, manifest: str) -> Process:
+    """Run the command of a manifest's pod on a blank machine."""
+    secret, deployment, _ = yaml.safe_load_all(manifest)
+    [container] = deployment["spec"]["template"]["spec"]["containers"]
+    machine = await lab.add(name)
+    await machine.run("mount", "-t", "tmpfs", "tmpfs", "/dev/shm")
+    machine.path("/etc/kairos").mkdir(exist_ok=True)
+    for file, text in secret["stringData"].items():
+        machine.path(f"/etc/kairos/{file}").write_text(text)
+    return await machine.start(*container["command"], env={each["name"]: each["value"] for each in container["env"]})
+
+
+@pytest.mark.thorough
+async def test_a_forwarding_pod_that_is_replaced_after_a_secret_rotation_is_still_a_member(lab: Lab) -> None:
+    node = await lab.add("node")
+    network = Network.new(1, operator=True)
+    environment = {"KAIROS_TOKEN": network.token, "KAIROS_OPERATOR_KEY": "/run/operator.key"}
+    node.path("/run/operator.key").write_text(network.operator_key)
+    await until(await launch([node], network, role="none"), lambda seen: seen[0]["me"]["address"], 90, "a VPN")
+    command = ("kairos", "forward", "node:5432", "--dht=false", f"--peer={node.ipv4}:7373", "--manifest", "--image=x")
+    manifest = (await node.run(*command, env=environment, timeout=90)).stdout
+    first = await start_pod(lab, "first", manifest)
+    await says(first, "Forwarding")
+    await node.run("kairos", "rotate", "--yes", env=environment, timeout=90)
+    await first.kill(signal.SIGTERM)
+    await says(await start_pod(lab, "second", manifest), "Forwarding")

@@ -12,6 +12,7 @@ from click.core import ParameterSource
 
 from kairos_app.api.client import ApiClient
 from kairos_app.builtin.forward.client import Report
+from kairos_app.builtin.forward.key_file import key_option
 from kairos_app.builtin.forward.manifest import ForwardingPod
 from kairos_app.builtin.forward.remote import ServicePort, parse_remote
 from kairos_app.builtin.forward.session import ForwardRequest, listen_on, run_forward
@@ -64,6 +65,7 @@ _EXAMPLES = examples(
     type=click.Path(path_type=Path, file_okay=False),
     help="Directory in which to keep this member's identity.  [default: a new one each time]",
 )
+@key_option
 @click.option("--manifest", is_flag=True, help="Print a Deployment and a Service that forward inside a cluster.")
 @click.option("--image", help="With --manifest: a container image that contains kairos.")
 @click.option("--name", help="With --manifest: the name of the Service.  [default: NODE or NAME]")
@@ -82,7 +84,8 @@ def forward(remote: Address | ServicePort, listen: Address | None, **given: Any)
     if given["manifest"]:
         config = RootlessMember("forward", given).cloud_config()
         name = given["name"] or (remote.host.removesuffix(".kairos") if isinstance(remote, Address) else remote.name)
-        click.echo(ForwardingPod(name, given["image"] or "", remote, listen.port).manifest(config), nl=False)
+        pod = ForwardingPod(name, given["image"] or "", remote, listen.port)
+        click.echo(pod.manifest(config, given.get("key")), nl=False)
         return
     has_wait = click.get_current_context().get_parameter_source("wait") is not ParameterSource.DEFAULT
     wait = 0.0 if given["wait"] == math.inf else given["wait"]
@@ -93,7 +96,7 @@ def forward(remote: Address | ServicePort, listen: Address | None, **given: Any)
         return
     member = RootlessMember("forward", given)
     with listen_on(listen) as listener:
-        member.run(lambda host: run_forward(request, listener, host, report), given["state"])
+        member.run(lambda host: run_forward(request, listener, host, report), given["state"], key=given.get("key"))
 
 
 def _forward_through_agent(client: ApiClient, request: ForwardRequest, report: Report) -> None:

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import socket
-from pathlib import Path
 from typing import Any
 
 import click
 
+from kairos_app.builtin.forward.key_file import key_option
 from kairos_app.builtin.forward.manifest import ExposingPod, require_service_name
 from kairos_app.builtin.forward.server import Destination, ForwardServer
 from kairos_app.builtin.forward.wire import EXPOSED, Reason
 from kairos_app.cli.bridge import joining_options
+from kairos_app.cli.options import cluster_option
 from kairos_app.cli.output import printable
 from kairos_app.cli.rootless_member import RootlessMember
 from kairos_core import Address, JobHost, PeerService, PortRanges, Stream
-from kairos_sdk.text import decode_text
 
 RESOLVE_INTERVAL = 5.0
 """Seconds between two lookups of the host's name, whose address may change."""
@@ -67,26 +66,12 @@ def _target(_context: click.Context, _parameter: click.Parameter, text: str) -> 
         raise click.BadParameter(f"{text!r} is not a valid HOST:PORT (example: db.shop:5432)") from None
 
 
-def _key(_context: click.Context, _parameter: click.Parameter, file: Path | None) -> bytes | None:
-    if file is None:
-        return None
-    with file.open("rb") as opened:
-        text = decode_text(opened.read(400), is_lenient=True).strip()
-    if not re.fullmatch("[0-9a-fA-F]{64}", text):
-        raise click.BadParameter(f"{file} must contain 64 hexadecimal digits. Create it with: openssl rand -hex 32")
-    return bytes.fromhex(text)
-
-
 @click.command()
 @click.argument("target", metavar="HOST:PORT", callback=_target)
 @click.option("--name", required=True, help="The name by which members reach it: kairos forward NAME:PORT.")
 @joining_options
-@click.option(
-    "--key",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    callback=_key,
-    help="File with this member's private key, so that forwards survive a restart.  [default: a new key]",
-)
+@cluster_option
+@key_option
 @click.option("--manifest", is_flag=True, help="Print a Secret and a Deployment that expose it from inside a cluster.")
 @click.option("--image", help="With --manifest: a container image that contains kairos.")
 @click.option("--log-level", default="warning", show_default=True)

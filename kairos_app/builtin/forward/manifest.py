@@ -8,6 +8,7 @@ import secrets
 from dataclasses import dataclass
 from typing import Any
 
+from kairos_app.builtin.forward.key_file import KEY_VARIABLE
 from kairos_app.builtin.forward.remote import ServicePort
 from kairos_core import Address, ConfigError
 from kairos_sdk.engine.manifests import format_manifest
@@ -17,6 +18,7 @@ POD_PORT = 7400
 
 NOBODY = 65534
 
+_KEY_FILE = "/etc/kairos/key"
 _SERVICE_NAME = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")  # RFC 1035, as Kubernetes demands
 
 
@@ -43,8 +45,12 @@ class _Pod:
                 "Push a release's kairos-VERSION-image-ARCH.tar to your registry, and name it with --image"
             )
 
-    def _objects(self, command: str, flags: list[str], files: dict[str, str]) -> list[dict[str, Any]]:
-        """Return a Secret with the files of /etc/kairos, and a Deployment that runs the command."""
+    def _objects(self, command: str, flags: list[str], config: str, key: bytes | None) -> list[dict[str, Any]]:
+        """Return a Secret with the files of /etc/kairos, and a Deployment that runs the command.
+
+        The Secret holds the key, so each new pod is the same member, and needs no approval after a secret rotation.
+        """
+        files = {"kairos.yaml": config, "key": (key or secrets.token_bytes(32)).hex()}
         name = f"kairos-{command}-{self.name}"
         labels = {f"kairos.io/{command}": self.name}
         remote = str(self.remote).replace("$", "$$")  # $(NAME) is expanded
@@ -53,7 +59,8 @@ class _Pod:
         annotations = {"kairos.io/config": hashlib.sha256("".join(files.values()).encode()).hexdigest()[:16]}
         pod = _restricted_pod(self.image, words, name)
         template = {"metadata": {"labels": {**labels}, "annotations": annotations}, "spec": pod}
-        deployment = {"selector": {"matchLabels": {**labels}}, "template": template}
+        strategy = {"type": "Recreate"}  # two pods must not use one key at the same time
+        deployment = {"selector": {"matchLabels": {**labels}}, "template": template, "strategy": strategy}
         own = {"name": name, "labels": labels}
         return [
             {"apiVersion": "v1", "kind": "Secret", "metadata": own, "stringData": files},
@@ -67,26 +74,26 @@ class ForwardingPod(_Pod):
 
     port: int
 
-    def manifest(self, config: str) -> str:
+    def manifest(self, config: str, key: bytes | None = None) -> str:
         """Return the Secret, Deployment and Service as YAML. The Secret holds `config`, which contains the token."""
-        # /dev/shm belongs to the pod, so a restarted container is the same member.
+        # /dev/shm belongs to the pod, so a restarted container keeps its state.
         flags = ["--state=/dev/shm", f"--listen=0.0.0.0:{POD_PORT}"]
         labels = {"kairos.io/forward": self.name}
         spec = {"selector": {**labels}, "ports": [{"port": self.port, "targetPort": POD_PORT}]}
         metadata = {"name": self.name, "labels": labels}
         service = {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}
-        return format_manifest([*self._objects("forward", flags, {"kairos.yaml": config}), service])
+        secret, deployment = self._objects("forward", flags, config, key)
+        [container] = deployment["spec"]["template"]["spec"]["containers"]
+        container["env"] = [{"name": KEY_VARIABLE, "value": _KEY_FILE}]  # an image of 0.5.0 would refuse --key
+        return format_manifest([secret, deployment, service])
 
 
 class ExposingPod(_Pod):
     """The settings of a pod that runs `kairos expose`. Invalid values raise ConfigError."""
 
     def manifest(self, config: str, key: bytes | None = None) -> str:
-        """Return the Secret and Deployment as YAML. The Secret holds the key, so each new pod is the same member."""
-        files = {"kairos.yaml": config, "key": (key or secrets.token_bytes(32)).hex()}
-        secret, deployment = self._objects("expose", [f"--name={self.name}", "--key=/etc/kairos/key"], files)
-        deployment["spec"]["strategy"] = {"type": "Recreate"}  # two pods must not use one key at the same time
-        return format_manifest([secret, deployment])
+        """Return the Secret and Deployment as YAML. The Secret holds `config`, which contains the token."""
+        return format_manifest(self._objects("expose", [f"--name={self.name}", f"--key={_KEY_FILE}"], config, key))
 
 
 def _restricted_pod(image: str, command: list[str], secret: str) -> dict[str, Any]:
