@@ -7,7 +7,8 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli.options import PLACES, json_option, state_option
+from kairos_app.cli.config_files import own_or_selected
+from kairos_app.cli.options import PLACES, cluster_option, json_option, state_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.doctor.effective_config import effective_settings
 from kairos_app.install.machine_config import agent_documents
@@ -22,14 +23,16 @@ from kairos_core.registry.registry import load_plugins
 @click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
 @click.option("--all", "with_defaults", is_flag=True, help="Also show settings that are at their defaults.")
 @state_option
+@cluster_option
 @json_option
 def config(files: tuple[Path, ...], with_defaults: bool, state: Path, as_json: bool) -> None:
     """Show the effective settings, and the source of each.
 
     Reads cloud-config files as the agent does: it merges them and translates old setting names. Without arguments,
-    reads the files of this machine, and what `kairos apply` has set. Secrets are shown as ***.
+    reads the files of this machine, and what `kairos apply` has set. On a laptop, reads the selected cluster's file.
+    Secrets are shown as ***.
     """
-    documents = read_documents(files) if files else with_applied(agent_documents(), state)
+    documents = read_documents(files) if files else own_or_selected(lambda: with_applied(agent_documents(), state))
     if not documents:
         raise ConfigError(f"there is no configuration in {PLACES}. Name the files to show.")
     plugins = load_plugins()

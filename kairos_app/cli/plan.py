@@ -8,7 +8,8 @@ from typing import Any
 
 import click
 
-from kairos_app.cli.options import PLACES, json_option
+from kairos_app.cli.config_files import own_or_selected
+from kairos_app.cli.options import PLACES, cluster_option, json_option
 from kairos_app.cli.output import print_json
 from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.doctor.plugin_settings import as_the_agent
@@ -32,13 +33,14 @@ _HEADS = {StepKind.ARGUMENT: "arguments", StepKind.VARIABLE: "environment", Step
 @click.command()
 @click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
 @click.option("--role", type=click.Choice([role.value for role in Role]), help="Show only the plan for this role.")
+@cluster_option
 @json_option
 def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     """Show how Kubernetes would be started on this machine.
 
     Reads the given cloud-config files, or else those of this machine. For each role that this machine may get, shows
     the command, environment and files, each with its reason. Secrets are shown as ***. Values that are known only at
-    run time are shown in angle brackets.
+    run time are shown in angle brackets. On a laptop, the default is the selected cluster's file.
     """
     installed = load_plugins()
     config, plugins = as_the_agent(_read(files, installed), installed)
@@ -62,7 +64,7 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
 
 
 def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:
-    documents = read_documents(files) if files else with_applied(agent_documents())
+    documents = read_documents(files) if files else own_or_selected(lambda: with_applied(agent_documents()))
     if not documents:
         raise ConfigError(f"there is no configuration in {PLACES}. Name the configuration files to preview.")
     return parse_with_plugins(documents, plugins)

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import click
 
+from kairos_app.cli.config_files import own_or_selected
 from kairos_app.cli.config_schema import config_schema
-from kairos_app.cli.options import PLACES, json_option
+from kairos_app.cli.options import PLACES, cluster_option, json_option
 from kairos_app.cli.output import print_json
 from kairos_app.doctor.plugin_settings import plugin_problems
 from kairos_app.install.machine_config import edited_documents
@@ -27,19 +28,20 @@ from kairos_core.registry.registry import load_plugins
     is_flag=True,
     help="Only warn about plugins that are not installed here, for files that are meant for other machines.",
 )
+@cluster_option
 @json_option
 def validate(files: tuple[Path, ...], as_json: bool, allow_missing_plugins: bool = False) -> None:
     """Check cloud-config files (default: this machine's files).
 
     Files are merged in the order given; the files of a directory are merged in name order. Prints each error on one
     line, with its file and line number, and exits with status 1 if there is any. A choice in p2p.plugins with which
-    the agent would not start here is an error too.
+    the agent would not start here is an error too. On a laptop, the default is the selected cluster's file.
     """
     names: list[str] = []
     errors: list[str] = []
     warnings: list[str] = []
     try:
-        documents = read_documents(files) if files else with_applied(edited_documents())
+        documents = read_documents(files) if files else own_or_selected(lambda: with_applied(edited_documents()))
         names = [name for name, _ in documents]
         if not documents:
             raise ConfigError(f"there is no configuration in {PLACES}. Name the files to check.")

@@ -148,3 +148,21 @@ def test_by_default_a_bridge_is_idle_after_ten_minutes(monkeypatch: pytest.Monke
     timer = IdleTimer(idle_limit())
     assert not elapse(timer, 599)
     assert elapse(timer, 1)
+
+
+@pytest.mark.parametrize("command", ["validate", "config", "plan"])
+def test_on_a_laptop_the_commands_for_files_read_that_of_the_selected_cluster(directory, command):
+    add(directory, "kairos", "work")
+    for options, name in (((), "kairos"), (("--cluster", "work"), "work")):
+        result = run(command, *options)
+        assert result.exit_code == 0, result.output
+        assert f"Using {directory / name}.yaml\n" in result.stderr
+
+
+@pytest.mark.parametrize("command", ["forward", "expose"])
+def test_a_manifest_gets_the_token_only_of_a_cluster_that_was_selected(directory, command):
+    network = Network.new(1)
+    (directory / "work.yaml").write_text(network.cloud_config())
+    words = (command, "db:5432", "--name=db", "--manifest", "--image=x")
+    assert "needs the network token" in run(*words).stderr
+    assert network.token in run(*words, "--cluster=work").stdout
