@@ -63,15 +63,28 @@ def read_shares(
 
     `own` is the name of this cluster. All masters get the same result.
     """
-    authors = [each for each in members if each.peer in entries and each.cluster != own and is_namespace(each.cluster)]
-    # For each cluster, the author that sorts last wins. It may be a dead master, since its workers still serve.
-    authors.sort(key=lambda each: (each.alive, entries[each.peer].get("current") is True, each.peer))
-    by_cluster = {author.cluster: entries[author.peer] for author in authors}
+    by_cluster = _entries_by_cluster(entries, members, own)
     shares: list[Share] = []
     for cluster in sorted(by_cluster)[:MAX_CLUSTERS]:
         addresses = _addresses([each for each in members if each.cluster == cluster], pool)
         shares += [Share(cluster, name, ports, addresses) for name, ports in _services(by_cluster[cluster])]
     return shares
+
+
+def clusters_over_limit(entries: Mapping[PeerId, Mapping[str, Any]], members: Sequence[Member], own: str) -> list[str]:
+    """Return the clusters whose Services `read_shares` leaves out."""
+    return sorted(_entries_by_cluster(entries, members, own))[MAX_CLUSTERS:]
+
+
+def _entries_by_cluster(
+    entries: Mapping[PeerId, Mapping[str, Any]], members: Sequence[Member], own: str
+) -> dict[str, Mapping[str, Any]]:
+    """Return the entry that counts for each other cluster that shares something."""
+    authors = [each for each in members if each.peer in entries and each.cluster != own and is_namespace(each.cluster)]
+    # For each cluster, the author that sorts last wins. It may be a dead master, since its workers still serve.
+    authors.sort(key=lambda each: (each.alive, entries[each.peer].get("current") is True, each.peer))
+    by_cluster = {author.cluster: entries[author.peer] for author in authors}
+    return {cluster: entry for cluster, entry in by_cluster.items() if entry.get("services")}
 
 
 def _addresses(members: Sequence[Member], pool: IPv4Network) -> tuple[str, ...]:

@@ -14,11 +14,14 @@ from kairos_sdk.kubernetes.cache import Query, cache_of
 from kairos_sdk.kubernetes.client import MANAGED_BY, KubernetesClient
 from kairos_sdk.kubernetes.ownership import Reverts
 from kairos_sdk.kubernetes.tables import Table
-from kairos_shares.catalogue import TOPIC, is_namespace, read_shares
+from kairos_shares.catalogue import MAX_CLUSTERS, TOPIC, clusters_over_limit, is_namespace, read_shares
 from kairos_shares.convergence import KINDS, Convergence
 from kairos_shares.manifests import OWNER, Object, is_ours
 
 LABEL = "kairos.io/share=yes"
+
+MAX_NAMES = 5
+"""Clusters that a finding names."""
 
 RESYNC = 30.0
 """Seconds between full resyncs, while they depend on something that is not watched. Each costs three API requests."""
@@ -95,7 +98,8 @@ class ShareSync:
         me = self._host.me
         members = self._host.members()
         pool = self._host.vpn_subnet or self._pool
-        shares = read_shares(self._host.published(TOPIC), members, me.cluster, pool) if me.is_in_vpn else []
+        entries = self._host.published(TOPIC) if me.is_in_vpn else {}
+        shares = read_shares(entries, members, me.cluster, pool)
         obstacles = _obstacles(me) if labelled else []
         exported = () if obstacles else labelled
         listening = self._listen(members)
@@ -110,9 +114,10 @@ class ShareSync:
             self._last = last
             self._inputs = inputs
             self._due = time.monotonic() + RESYNC
-        self._publish(last.exported, [each for each in members if each.cluster == me.cluster and each.peer != me.peer])
+        self._publish(last.exported, [each for each in self._host.cluster_members() if each.peer != me.peer])
         summary = f"services shared with other clusters: {len(last.exported)}, by other clusters: {last.imported}"
-        return [Finding(TOPIC, Severity.OK, summary), *obstacles, *last.findings]
+        left_out = _left_out(clusters_over_limit(entries, members, me.cluster))
+        return [Finding(TOPIC, Severity.OK, summary), *obstacles, *left_out, *last.findings]
 
     def _on_change(self, _: object) -> None:
         self._has_changed = True
@@ -158,6 +163,17 @@ class ShareSync:
         me = self._host.me
         if entry := self._host.published(TOPIC).get(me.peer):
             self._host.publish(TOPIC, {**entry, "current": False} if me.role is None or me.role.is_master else None)
+
+
+def _left_out(clusters: Sequence[str]) -> list[Finding]:
+    if not clusters:
+        return []
+    names = ", ".join(clusters[:MAX_NAMES])
+    if len(clusters) > MAX_NAMES:
+        names += f" and {len(clusters) - MAX_NAMES} more"
+    message = f"the shared Services of {names} are missing: a cluster imports from at most {MAX_CLUSTERS} others"
+    remedy = f"In clusters that need not share anything, remove the label {LABEL} from all Services"
+    return [Finding(TOPIC, Severity.NOTE, message, remedy, code="shares-too-many-clusters")]
 
 
 def _obstacles(me: Member) -> list[Finding]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from ipaddress import IPv4Network
 
 import pytest
-from kairos_shares import Shares, convergence, job, sync
+from kairos_shares import Shares, catalogue, convergence, job, sync
 from kairos_shares.manifests import OWNER
 
 from kairos_core import ClusterObjects, Member, PeerId, Role, SecretStr, Severity
@@ -262,3 +262,17 @@ async def test_a_master_that_watches_imports_a_service_when_its_name_becomes_fre
         assert "already exists" in await settle(shop)
         assert await shop.user.delete("Service", "home", "db")
         await sync_until(shop, shop.made)
+
+
+async def test_a_cluster_beyond_the_limit_is_reported_until_another_one_shares_nothing(home, shop, monkeypatch):
+    monkeypatch.setattr(catalogue, "MAX_CLUSTERS", 1)
+    await home.service()
+    assert not await settle(home, shop)
+    attic = replace(home.me, peer=PeerId(b"a" * 32), cluster="attic")
+    shop.others.append(attic)
+    entries = shop.topics["shares"]
+    entries[attic.peer] = entries[home.me.peer]
+    assert "the shared Services of home are missing" in await settle(shop)
+    entries[attic.peer] = {"services": {}, "current": True}
+    assert not await settle(shop)
+    assert await shop.user.get("Service", "home", "db")
