@@ -15,7 +15,7 @@ from kairos_app.health.rival_clusters import ONE_CLUSTER, rival_clusters
 from kairos_app.health.summary import REVOCATION, WATCH
 from kairos_core.cluster import master_departure, master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Spec
-from kairos_core.cluster.election import JOIN_ONLY, guarantee, is_stranded, largest_needed_to_start
+from kairos_core.cluster.election import JOIN_ONLY, guarantee, is_quorum_too_large, is_stranded, largest_needed_to_start
 from kairos_core.cluster.paxos import read_quorum
 from kairos_core.cluster.role_authorization import authorized_view
 from kairos_core.cluster.view import Phase, View
@@ -150,6 +150,8 @@ def _quorum(it: ClusterFacts) -> Finding | None:
         online = "1 is" if here == 1 else f"{here or 'none'} are"
         message = f"{required} needed to elect the first master, and {online} online"
         remedy = Remedy("on the other machines, with this token: ", _START)
+        if it.view.generation == 1 and is_quorum_too_large(it.spec.rules, here):
+            message += ". The token sets that number, so a smaller cluster needs a token of its own"
         return Finding("quorum", Severity.NOTE, message, remedy, code="too-few-machines")
     message = f"no master is elected yet; {here} of the {len(known)} voting nodes are online, {needed} are needed"
     if here >= needed:

@@ -178,6 +178,11 @@ def needed_to_start(view: View, rules: Rules) -> int:
     return max(rules.quorum, rules.nodes_to_start if view.generation == 1 else 1)
 
 
+def is_quorum_too_large(rules: Rules, online: int) -> bool:
+    """Return True if `p2p.minimum_nodes` lets this many nodes start, but the token's quorum does not."""
+    return rules.expected is not None and rules.expected <= online < rules.quorum
+
+
 def largest_needed_to_start(view: View, rules: Rules) -> int:
     """Return the largest number of nodes that any online node waits for. Use this number only for display.
 
@@ -199,6 +204,8 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
         if needed == JOIN_ONLY and needed > rules.quorum:  # the token of 1,999 nodes has this quorum
             message = "waiting for the existing cluster to come online"
             needed = 0
+        elif view.generation == 1 and is_quorum_too_large(rules, here):
+            message += f". The token sets that number; a smaller cluster needs its own: kairos init --nodes {here}"
         return replace(election, phase=phase, message=message, needed=needed)
     eligible = roles.initialisers(view, view.generation)
     if not eligible:

@@ -435,3 +435,11 @@ def test_the_quorum_of_1999_nodes_is_not_taken_for_a_machine_that_only_joins(quo
     node = world.add(Rules("kairos", quorum=quorum, nodes_to_start=1000))
     world.run(until=10.0)
     assert node.actions.message == message
+
+
+@pytest.mark.parametrize(("minimum_nodes", "is_advised"), [(1, True), (3, False)])
+def test_a_cluster_that_is_too_small_for_its_token_is_told_to_get_its_own(minimum_nodes: int, is_advised: bool) -> None:
+    world = World(seed=1)
+    node = world.add(Rules("kairos", quorum=2, nodes_to_start=minimum_nodes, expected=minimum_nodes))
+    world.run(until=10.0)
+    assert node.actions.message.endswith("needs its own: kairos init --nodes 1") is is_advised
