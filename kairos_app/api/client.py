@@ -44,9 +44,9 @@ EVENTS_TIMEOUT = 60.0
 SEARCH_TIMEOUT = 10.0
 """Seconds that a command waits for a new bridge to find the nodes. Then it continues with what the bridge knows."""
 
-LISTED_TIMEOUT = 60.0
-"""The same if the DHT lists nodes, which read the bridge's address within 30 s. A higher value delays commands for
-longer after the cluster was switched off."""
+LISTED_TIMEOUT = 75.0
+"""The same if the DHT lists nodes. They read the bridge's address within 30 s, and a single one within 60 s. A higher
+value delays commands for longer after the cluster was switched off."""
 
 
 class AgentError(ControlError):

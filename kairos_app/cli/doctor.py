@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import AgentError, ApiClient, LeftError
-from kairos_app.cli.doctor_requests import examine_operator_key, is_bridge, waiting_guest_port
+from kairos_app.cli.doctor_requests import examine_operator_key, is_bridge, read_findings, waiting_guest_port
 from kairos_app.cli.examples import examples
 from kairos_app.cli.local_agent import has_agent_identity
 from kairos_app.cli.options import api_option, complete_nodes, config_option, json_option
@@ -205,7 +205,7 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
 def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
     """Return the agent's findings, or a finding that the agent is not reachable."""
     try:
-        return [_with_details(finding) for finding in ApiClient(api).get("doctor")]
+        return [_with_details(finding) for finding in read_findings(ApiClient(api))]
     except ControlError as error:
         if api:
             raise

@@ -20,7 +20,7 @@ from kairos_app.health.ledger_usage import ENTRY_NOT_PUBLISHED, examine_refused,
 from kairos_app.health.listed_members import examine_listed
 from kairos_app.health.peer_paths import examine_paths
 from kairos_app.health.port_forwarding import PortForward, examine_forward
-from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, left_out
+from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, judge_from_bridge, left_out
 from kairos_app.health.unnamed_sites import examine_sites
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
@@ -107,7 +107,11 @@ class NodeReport:
         )
 
     def _summary(self, facts: ClusterFacts, findings: Sequence[Finding]) -> Finding:
-        if not facts.situation.nodes and (self._reconciler.search_reason or self._node.listed.describe()):
+        node = self._node
+        # A bridge with only a token, and no sign of a machine, is how users watch a new network form.
+        if node.kind == "operator" and (node.config.paths or facts.situation.nodes or node.listed.describe()):
+            return judge_from_bridge(facts.situation, findings)
+        if not facts.situation.nodes and (self._reconciler.search_reason or node.listed.describe()):
             message = "this machine has not reached any node yet"
             return Finding(NETWORK, Severity.NOTE, message, WATCH, code="no-machines")
         return judge(facts.situation, findings)

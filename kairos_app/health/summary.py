@@ -81,6 +81,19 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
     return replace(first, check=NETWORK, message=message)
 
 
+def judge_from_bridge(it: Situation, findings: Sequence[Finding]) -> Finding:
+    """Return the summary for a bridge that expects a cluster. A new bridge knows no machine of one without power."""
+    summary = judge(it, findings)
+    if summary.verdict is Severity.WRONG or it.nodes & it.view.alive:
+        return summary
+    remedy = Remedy(
+        "check the machines' power and network, and this computer's network. If the cluster is new, run on each "
+        "machine: ",
+        Command("kairos start"),
+    )
+    return Finding(NETWORK, Severity.WRONG, "no machine answers", remedy, code="no-machines")
+
+
 def _has_cause(finding: Finding, cause: Cause) -> bool:
     return finding.kind is not None and finding.kind.cause is cause
 

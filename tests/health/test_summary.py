@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kairos_app.health.summary import LOOK_AT_CABLE, judge, left_out, machine_states
+from kairos_app.health.summary import LOOK_AT_CABLE, judge, judge_from_bridge, left_out, machine_states
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.situation import Situation
@@ -67,6 +67,15 @@ def test_with_two_machines_the_link_state_shows_which_one_is_disconnected() -> N
 def test_a_machine_that_has_just_started_reports_no_peer_as_unresponsive() -> None:
     started = replace(HEALTHY, view=replace(VIEW, alive=frozenset((B,))), arriving=frozenset((A, C, D, E)))
     assert judge(started, ()).verdict is not Severity.WRONG
+
+
+def test_a_new_bridge_reports_a_problem_until_a_machine_of_its_cluster_answers() -> None:
+    empty = Situation(View(me=LAPTOP, nodes={}, alive=frozenset((LAPTOP,))))
+    told_by_another_cluster = Situation(replace(empty.view, nodes=NODES), arriving=frozenset(NODES))
+    for situation in (empty, told_by_another_cluster):
+        finding = judge_from_bridge(situation, ())
+        assert (finding.verdict, finding.message) == (Severity.WRONG, "no machine answers")
+    assert judge_from_bridge(HEALTHY, ()) == judge(HEALTHY, ())
 
 
 def test_the_summary_shows_a_failed_doctor_check_with_its_fix() -> None:
