@@ -25,7 +25,7 @@ from typing import Any
 from kairos_core.errors import ConfigError, KairosError
 from kairos_sdk.system import directories
 
-__all__ = ["Cluster", "new_cluster_file", "remember_cluster", "selected_cluster", "selected_name"]
+__all__ = ["Cluster", "known_clusters", "new_cluster_file", "remember_cluster", "selected_cluster", "selected_name"]
 
 VARIABLE = "KAIROS_CLUSTER"
 DEFAULT = "kairos"

@@ -84,8 +84,12 @@ class OnDemandBridge:
     def _ask_to_stop(self, when: str) -> None:
         request = self.directory / "stop"
         request.write_text(when)
-        if not _wait(lambda: not request.exists() or not is_held(self.directory / "alive.lock"), STOP_TIMEOUT):
+        if not _wait(lambda: not request.exists() or self._has_ended(), STOP_TIMEOUT):
             raise ControlError(f"the bridge does not stop. End the process `kairos bridge --run-dir={self.directory}`.")
+
+    def _has_ended(self) -> bool:
+        # A new bridge listens before it takes the lock, and one that stops keeps the lock for longer.
+        return not is_held(self.directory / "alive.lock") and not self.is_on_demand
 
 
 class ClusterBridge(OnDemandBridge):
@@ -97,6 +101,7 @@ class ClusterBridge(OnDemandBridge):
         super().__init__(*self._network)
         self.has_started = False
         """Whether this object has started the bridge."""
+        self._user_locks: list[int] = []
 
     def find(self) -> str | None:
         """Return the API endpoint of the cluster's running bridge, or None. Starts nothing."""
@@ -105,17 +110,30 @@ class ClusterBridge(OnDemandBridge):
     def ensure_running(self, *, stays: bool = False) -> str:
         """Return the API endpoint of the cluster's bridge, and start one if none runs. Raises ControlError.
 
-        The bridge does not become idle while this process runs. With `stays`, a new one never does.
+        The bridge does not become idle until this process ends or calls `release`. With `stays`, a new one never does.
         """
         if not self.is_on_demand and (other := self._find_other()):
             return other
         with _locked(self.directory):
             if self.is_on_demand and self._is_outdated():
                 self._ask_to_stop("when unused")
-            hold(self.directory / "users.lock")
+            self._user_locks.append(hold(self.directory / "users.lock"))
             if not self.is_on_demand:
                 self._start(stays=stays)
         return str(self._endpoint)
+
+    def release(self) -> bool:
+        """Stop using the bridge, and stop it if this object has started it. Raises ControlError.
+
+        Return False if the bridge refuses, because it has other users or unfinished work. The call can be repeated.
+        """
+        while self._user_locks:
+            os.close(self._user_locks.pop())
+        if not self.has_started:
+            return True
+        with _locked(self.directory):
+            self._ask_to_stop("when unused")
+            return self._has_ended()
 
     def wait_for_nodes(self, timeout: float, listed_timeout: float = 0.0) -> bool:
         """Wait until the bridge has contact with a node. Return False after `timeout` seconds.
@@ -197,10 +215,12 @@ def bridged_network(endpoint: Endpoint) -> tuple[str, str] | None:
     return None
 
 
-def hold(path: Path) -> None:
-    """Touch a file, and share a lock on it until this process ends. Raises OSError."""
-    lock(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), shared=True, wait=True)
+def hold(path: Path) -> int:
+    """Touch a file, and share a lock on it until this process ends or closes the result. Raises OSError."""
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    lock(descriptor, shared=True, wait=True)
     path.touch()
+    return descriptor
 
 
 def is_held(path: Path) -> bool:
