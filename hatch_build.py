@@ -20,7 +20,7 @@ from hatchling.metadata.plugin.interface import MetadataHookInterface
 BUNDLE = (
     *("discovery_mdns", "discovery_dht", "discovery_portmap", "discovery_relay", "transport_tls"),
     *("store_sqlite", "net_vpn", "net_kubevip", "engine_k3s", "names", "shares", "fleet", "volumes", "deploy"),
-    *("apps", "images", "failover", "notify", "cluster_test"),
+    *("apps", "images", "failover", "notify", "cluster_test", "each"),
 )
 """The directories of the bundled plugins. Omitting one turns its feature off."""
 

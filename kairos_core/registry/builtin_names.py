@@ -80,8 +80,9 @@ SHARED_STATE_DIRECTORIES = ("images", "notify", "volumes")
 
 OWN_PLUGINS = (
     *("apps", "cluster_test", "deploy", "discovery_dht", "discovery_mdns", "discovery_portmap", "discovery_relay"),
-    *("engine_k0s", "engine_k3s", "engine_kubeadm", "failover", "fleet", "images", "names", "net_kubevip", "net_vpn"),
-    *("net_wireguard", "notify", "os_provider", "shares", "store_files", "store_sqlite", "transport_tls", "volumes"),
+    *("each", "engine_k0s", "engine_k3s", "engine_kubeadm", "failover", "fleet", "images", "names", "net_kubevip"),
+    *("net_vpn", "net_wireguard", "notify", "os_provider", "shares", "store_files", "store_sqlite", "transport_tls"),
+    "volumes",
 )
 """The directories in the repository's `plugins`. No index has them, so anyone could publish code under their names."""
 

@@ -55,6 +55,7 @@ SIGNS = {
     "discovery_mdns": Signs(words="mdns", is_default=True),
     "discovery_portmap": Signs(words="portmap KAIROS_PORTMAP"),
     "discovery_relay": Signs(commands="relay", words="relay relays"),
+    "each": Signs(commands="each", words="kairos-each"),
     "engine_k0s": Signs(words="k0s"),
     "engine_k3s": Signs(commands="k3s", words="k3s", is_default=True),
     "engine_kubeadm": Signs(words="kubeadm"),

@@ -24,6 +24,7 @@ BUNDLE = {
     "kairos-discovery-mdns",
     "kairos-discovery-portmap",
     "kairos-discovery-relay",
+    "kairos-each",
     "kairos-engine-k3s",
     "kairos-failover",
     "kairos-fleet",
