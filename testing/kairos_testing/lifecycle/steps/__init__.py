@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from kairos_testing.lifecycle.steps import (
+    all_clusters,
     applications,
     backups,
     cluster_test,
@@ -37,6 +38,7 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "write": objects.write,
     "access": applications.access,
     "cluster-test": cluster_test.check_cluster,
+    "each": all_clusters.visit,
     "backup": backups.back_up,
     "backup-test": backups.prove,
     "restore-in-place": backups.restore_in_place,
