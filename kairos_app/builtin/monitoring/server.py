@@ -16,6 +16,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.types import Receive, Scope, Send
 
 from kairos_app.api.server import serve_http
+from kairos_sdk.http_status import status_code
 
 MEDIA_TYPE = "text/plain; version=0.0.4"
 """The text format that every version of Prometheus reads."""
@@ -53,6 +54,6 @@ async def _read_metrics(api_socket: Path) -> Response:
             head, _, body = (await reader.read()).partition(b"\r\n\r\n")
     except OSError:
         return PlainTextResponse("the Kairos agent is starting or stopping\n", 503)
-    if head.split()[1:2] != [b"200"]:
+    if status_code(head) != 200:
         return PlainTextResponse("the Kairos agent cannot collect its metrics; see the agent's log\n", 500)
     return Response(body, media_type=MEDIA_TYPE)

@@ -21,6 +21,7 @@ from kairos_apps.backends import Service
 from kairos_apps.report import ANSWERING, Report, first_path
 from kairos_apps.states import HostState
 from kairos_core import Member
+from kairos_sdk.http_status import status_code
 from kairos_sdk.kubernetes.opt_outs import is_opt_out
 
 PORTS = {"http": 80, "https": 443}
@@ -44,7 +45,6 @@ NO_ANSWER = 0
 """The status of a request that the ingress controller has accepted, but not answered in time."""
 
 _FAILURES = (NO_ANSWER, HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
-_STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])")
 _STATUS_LENGTH = len("HTTP/1.1 200")
 _HOST = re.compile(r"[-a-z0-9]{1,63}(?:\.[-a-z0-9]{1,63})*")
 
@@ -151,7 +151,7 @@ class ProbeClient:
             writer.write(_encode(probe, "HEAD", "keep-alive"))
             async with asyncio.timeout(SHARED_TIMEOUT):
                 head = await reader.readuntil(b"\r\n\r\n")
-            status = _parse_status(head)
+            status = status_code(head)
             is_complete = status is not None and status >= HTTPStatus.OK
             if is_complete and head.startswith(b"HTTP/1.1") and b"\nconnection: close" not in head.lower():
                 stack.pop_all()
@@ -209,13 +209,8 @@ async def _read_status(reader: asyncio.StreamReader) -> int | None:
     """Return None if the server hangs up, as it does if it wants a client certificate, or if it speaks no HTTP."""
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
-            return _parse_status(await reader.readexactly(_STATUS_LENGTH))
+            return status_code(await reader.readexactly(_STATUS_LENGTH))
     except TimeoutError:
         return NO_ANSWER
     except (OSError, EOFError):
         return None
-
-
-def _parse_status(response: bytes) -> int | None:
-    match = _STATUS_LINE.match(response)
-    return int(match[1]) if match else None

@@ -6,16 +6,15 @@ No error quotes the proxy's URL, which may have a password, or any text of its r
 from __future__ import annotations
 
 import asyncio
-import re
 from base64 import b64encode
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from kairos_core import Address
 from kairos_sdk.host.download import tls_context
+from kairos_sdk.http_status import status_code
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _INVALID = "its value is not the URL of an HTTP proxy (example: http://proxy.example:3128)"
-_STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3})[ \r]")
 
 
 async def open_tunnel(proxy: str, target: Address, limit: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -53,12 +52,11 @@ def _request(target: Address, user: str | None, password: str | None) -> bytes:
 async def _read_response(reader: asyncio.StreamReader) -> None:
     """Read only the head of the response, since the target's first bytes may follow in the same segment."""
     try:
-        found = _STATUS_LINE.match(await reader.readuntil(b"\r\n\r\n"))
+        status = status_code(await reader.readuntil(b"\r\n\r\n"))
     except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-        found = None
-    if found is None:
+        status = None
+    if status is None:
         raise OSError("the proxy did not answer with HTTP")
-    status = int(found[1])
     if status == 407:
         raise OSError("the proxy needs another user name or password (HTTP 407)")
     if not 200 <= status < 300:
