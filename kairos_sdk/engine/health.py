@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from kairos_core.kubernetes.api_requests import NAMES, exchange, read_response, request_server, silence
@@ -33,12 +33,14 @@ class ServerHealth:
 
     trouble: str = ""
     nodes: tuple[str, ...] = ()
+    lacks_etcd: bool = field(default=False, compare=False)
+    """True if a readiness check for etcd fails. `trouble` names it too."""
 
 
 async def server_health(kubeconfig: str) -> ServerHealth:
     """Check the API server named in an admin kubeconfig. Connection and file errors are returned, not raised."""
-    if trouble := await server_trouble(kubeconfig):
-        return ServerHealth(trouble)
+    if (health := await _check_readiness(kubeconfig)).trouble:
+        return health
     try:
         return ServerHealth(nodes=await node_names(parse_kubeconfig(kubeconfig)))
     except OSError as error:
@@ -47,11 +49,19 @@ async def server_health(kubeconfig: str) -> ServerHealth:
 
 async def server_trouble(kubeconfig: str) -> str:
     """Return why the API server named in an admin kubeconfig is not ready, or "" if it is."""
+    return (await _check_readiness(kubeconfig)).trouble
+
+
+async def _check_readiness(kubeconfig: str) -> ServerHealth:
     try:
-        answer = await readiness(parse_kubeconfig(kubeconfig))
+        status, text = await ask_server(parse_kubeconfig(kubeconfig), "/readyz")
     except (OSError, ValueError) as error:
-        return silence(error)
-    return "" if answer == "ok" else f"the API server is not ready: {answer}"
+        return ServerHealth(silence(error))
+    if status == 200:
+        return ServerHealth()
+    failed = _failed_checks(text)
+    lacks_etcd = "etcd" in failed or "etcd-readiness" in failed
+    return ServerHealth(f"the API server is not ready: {_describe(status, failed)}", lacks_etcd=lacks_etcd)
 
 
 async def ask_server(credentials: Credentials, path: str, accept: str = NAMES) -> tuple[int, str]:
@@ -66,9 +76,14 @@ async def ask_server(credentials: Credentials, path: str, accept: str = NAMES) -
 async def readiness(credentials: Credentials) -> str:
     """Return "ok", or a description of the API server's failing readiness checks. Raises OSError or TimeoutError."""
     status, text = await ask_server(credentials, "/readyz")
-    if status == 200:
-        return "ok"
-    failed = [line[3:].split(" ")[0] for line in text.splitlines() if line.startswith("[-]")]
+    return "ok" if status == 200 else _describe(status, _failed_checks(text))
+
+
+def _failed_checks(text: str) -> list[str]:
+    return [line[3:].split(" ")[0] for line in text.splitlines() if line.startswith("[-]")]
+
+
+def _describe(status: int, failed: list[str]) -> str:
     others = [name for name in failed if not name.startswith("poststarthook/")]  # those are startup steps
     if others:
         return f"waiting for {', '.join(others)}"

@@ -88,7 +88,9 @@ async def test_the_timeout_is_long_enough_for_a_server_to_report_lost_etcd_quoru
         await _answering({"/readyz": (500, NOT_READY)})(reader, writer)
 
     async with _listening(slowly, pairs) as kubeconfig:
-        assert "waiting for etcd" in (await server_health(kubeconfig)).trouble
+        found = await server_health(kubeconfig)
+        assert "waiting for etcd" in found.trouble
+        assert found.lacks_etcd
 
 
 async def test_a_response_that_is_not_http_counts_as_unreachable(pairs: tuple[ssl.SSLContext, str]) -> None:

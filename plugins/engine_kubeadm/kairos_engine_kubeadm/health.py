@@ -80,7 +80,7 @@ class Health:
         admin = self._disk.read(paths.ADMIN_KUBECONFIG) or ""
         server = await server_health(admin)
         trouble = server.trouble or (await self._elastic_ip.trouble(admin, endpoint) if endpoint else "")
-        if "etcd" in trouble:
+        if server.lacks_etcd:
             trouble += ", which needs more than half of the masters"
         if trouble:
             return EngineStatus(EngineState.STARTING, trouble)
