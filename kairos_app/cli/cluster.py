@@ -40,7 +40,7 @@ class _ClusterGroup(CommandGroup):
 
 @click.group(cls=_ClusterGroup)
 def cluster() -> None:
-    """List clusters, change masters, or replace a cluster."""
+    """List, test or replace clusters, or change masters."""
 
 
 @cluster.command("list")

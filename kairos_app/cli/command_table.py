@@ -61,7 +61,7 @@ COMMANDS: dict[str, Builtin] = {
     ),
     "role": Builtin("kairos_app.cli.role:role", "List and set the roles of nodes.", "machines"),
     "cluster": Builtin(
-        "kairos_app.cli.cluster:cluster", "List clusters, change masters, or replace a cluster.", "machines"
+        "kairos_app.cli.cluster:cluster", "List, test or replace clusters, or change masters.", "machines"
     ),
     "leave": Builtin("kairos_app.cli.leave:leave", "Remove this machine from the cluster and the network.", "machines"),
     "join": Builtin(

@@ -29,9 +29,24 @@ _RESOLVED = "kairos.resolved"
 
 
 class CommandGroup(click.Group):
-    """A click group that describes each subcommand in a whole sentence, and suggests a name for a misspelt one."""
+    """A click group that describes each subcommand in a whole sentence, and suggests a name for a misspelt one.
+
+    For a name that users guess, `aliases` has the command to run instead, as the words after `kairos`, and `hints` has
+    a sentence for the error. The help lists neither.
+    """
 
     group_class = type  # tells click to use this class for nested groups too
+
+    aliases: Mapping[str, str] = {}
+    hints: Mapping[str, str] = {}
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name not in self.aliases:
+            return super().get_command(ctx, cmd_name)
+        command: click.Command | None = ctx.find_root().command
+        for word in self.aliases[cmd_name].split():
+            command = command.get_command(ctx, word) if isinstance(command, click.Group) else None
+        return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         commands = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
@@ -48,6 +63,8 @@ class CommandGroup(click.Group):
         except click.UsageError as error:
             from difflib import get_close_matches
 
+            if hint := self.hints.get(args[0]):
+                raise click.UsageError(f"{error.message} {hint}", ctx) from None
             near = get_close_matches(args[0], self.list_commands(ctx), n=1)
             if not near:
                 raise

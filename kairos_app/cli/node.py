@@ -37,6 +37,10 @@ def node() -> None:
     """Remove a machine, or replace a dead one."""
 
 
+node.aliases = {"list": "status"}
+node.hints = {"add": "To add a machine, run: kairos deploy USER@HOST"}
+
+
 @node.command()
 @click.argument("name", shell_complete=complete_nodes)
 @yes_option()

@@ -11,7 +11,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.operator_key import ensure_key, key_files, parse_phrase, read_keys, read_phrase, save_key
-from kairos_app.cli.options import api_option, json_option
+from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json, print_result, printable
 from kairos_app.cli.progress import confirm, yes_option
 from kairos_app.cli.rotate import (
@@ -91,7 +91,13 @@ def orders(api: str | None, as_json: bool = False) -> None:
 
 
 @operator.command()
-@click.option("--without", multiple=True, metavar="NODE", help="Do not give this machine the new secret.")
+@click.option(
+    "--without",
+    multiple=True,
+    metavar="NODE",
+    shell_complete=complete_nodes,
+    help="Do not give this machine the new secret.",
+)
 @yes_option()
 @secret_timeout_option
 @secret_no_wait_option

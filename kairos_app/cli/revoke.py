@@ -50,7 +50,13 @@ operator key before you enable HTTPS again."""
 
 @click.command()
 @click.argument("node", shell_complete=complete_nodes)
-@click.option("--without", multiple=True, metavar="NODE", help="Also withhold the new secret from this machine.")
+@click.option(
+    "--without",
+    multiple=True,
+    metavar="NODE",
+    shell_complete=complete_nodes,
+    help="Also withhold the new secret from this machine.",
+)
 @click.option("--force", is_flag=True, help="Revoke the machine even if it is a master.")
 @yes_option()
 @timeout_option(CONFIRMATION_TIME, "How long to wait for the new secret, and then for the deletion of the node.")

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
-from kairos_app.cli.options import api_option
+from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.signing import Signer
@@ -49,7 +49,13 @@ secret_no_wait_option = no_wait_option("Do not wait for the machines to confirm.
 
 
 @click.command("rotate")
-@click.option("--without", multiple=True, metavar="NODE", help="Exclude this machine; it then needs approval.")
+@click.option(
+    "--without",
+    multiple=True,
+    metavar="NODE",
+    shell_complete=complete_nodes,
+    help="Exclude this machine; it then needs approval.",
+)
 @click.option("--force", is_flag=True, help="Exclude the workers that could not use the new secret.")
 @yes_option()
 @secret_timeout_option

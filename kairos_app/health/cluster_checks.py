@@ -385,7 +385,7 @@ def _plugins(it: ClusterFacts) -> Finding | None:
             Command("kairos plugins list"),
             kind=_PLUGINS_BROKEN,
         )
-    return Finding("plugins", Severity.OK, f"{len(it.plugins)} are installed")
+    return Finding("plugins", Severity.OK, "none has failed to load")
 
 
 def _warnings(it: ClusterFacts) -> Sequence[Finding]:

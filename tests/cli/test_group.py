@@ -162,6 +162,30 @@ def test_the_short_command_aliases_of_upstream_kairos_work_but_are_hidden() -> N
     assert "  c " not in run("help", "--all").output
 
 
+@pytest.mark.parametrize(
+    ("alias", "command"), [("node list", "status"), ("vpn peer list", "vpn peers"), ("backup restore", "restore")]
+)
+def test_a_name_that_users_guess_runs_the_command(alias, command) -> None:
+    guessed, real = (run(*words.split(), "--help") for words in (alias, command))
+    assert guessed.exit_code == 0
+    assert guessed.stdout.splitlines()[1:] == real.stdout.splitlines()[1:]
+
+
+def test_node_add_names_the_command_that_adds_a_machine() -> None:
+    result = run("node", "add")
+    assert result.exit_code == 2
+    assert "kairos deploy USER@HOST" in result.stderr
+
+
+@pytest.mark.parametrize(
+    "line", ["restore --to", "apply --node", "vpn peer remove --via", "rotate --without", "rollout resume --skip"]
+)
+def test_completion_offers_machines_for_options(line, monkeypatch) -> None:
+    monkeypatch.setattr("kairos_app.api.client.ApiClient.get", lambda *_: {"machines": [{"name": "node-1"}]})
+    completions = ShellComplete(kairos, {}, "kairos", "_KAIROS_COMPLETE").get_completions(line.split(), "n")
+    assert [item.value for item in completions] == ["node-1"]
+
+
 def test_completion_offers_commands_with_their_help() -> None:
     completions = ShellComplete(kairos, {}, "kairos", "_KAIROS_COMPLETE").get_completions([], "ge")
     assert sorted((item.value, item.help) for item in completions) == [

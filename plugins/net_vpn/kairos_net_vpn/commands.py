@@ -26,7 +26,12 @@ from kairos_net_vpn.public_endpoints import parse_public_endpoints, with_public_
 _STATUS_LABELS = {"interface": "interface", "address": "address", "port": "UDP port", "mtu": "MTU", "peers": "peers",
             "sessions": "sessions", "bytes_sent": "bytes sent", "bytes_received": "bytes received"}  # fmt: skip
 
-_via_option = click.option("--via", metavar="NODE", help="On a bridge: the node that adds, or has added, the guest.")
+_via_option = click.option(
+    "--via",
+    metavar="NODE",
+    shell_complete=complete_nodes,
+    help="On a bridge: the node that adds, or has added, the guest.",
+)
 
 _public_option = click.option(
     "--public-endpoint",
@@ -115,9 +120,13 @@ def choose_exit(node: str | None, api: str | None, as_json: bool) -> None:
         )
 
 
-@vpn.group()
+@click.group(cls=CommandGroup)
 def peer() -> None:
     """Manage guests: phones, routers and other standard WireGuard clients."""
+
+
+vpn.add_command(peer)
+peer.aliases = {"list": "vpn peers"}
 
 
 @peer.command("add")

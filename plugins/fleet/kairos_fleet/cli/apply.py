@@ -10,7 +10,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
-from kairos_app.cli.options import api_option
+from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import ignore_budgets_option
 from kairos_app.cli.signing import Signer
@@ -51,7 +51,14 @@ _EXAMPLES = examples(
 
 @click.command(cls=RolloutCommand, epilog=_EXAMPLES)
 @click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--node", "nodes", multiple=True, metavar="NODE", help="Only this machine; may be repeated.")
+@click.option(
+    "--node",
+    "nodes",
+    multiple=True,
+    metavar="NODE",
+    shell_complete=complete_nodes,
+    help="Only this machine; may be repeated.",
+)
 @click.option("--role", type=click.Choice(["master", "worker"]), help="Only machines with this role.")
 @click.option("--site", "sites", multiple=True, metavar="SITE", help="Only machines at this site; may be repeated.")
 @click.option("--unset", multiple=True, metavar="SETTING", help="Remove an applied setting or block; may be repeated.")

@@ -183,6 +183,7 @@ def key(backup: str | None, api: str | None, as_json: bool) -> None:
 
 group.add_command(backup_test)
 group.add_command(mirror)
+group.aliases = {"restore": "restore"}
 
 
 def _print_result(text: str, document: object, *, as_json: bool) -> None:

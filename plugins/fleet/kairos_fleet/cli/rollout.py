@@ -11,7 +11,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.group import CommandGroup
-from kairos_app.cli.options import api_option, json_option
+from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.progress import ignore_budgets_option
 from kairos_fleet.client.rollout_waiting import RolloutCommand, rollout_timeout_option, waiting_options
@@ -91,7 +91,11 @@ def abort(kind: str | None, api: str | None) -> None:
 @group.command(cls=RolloutCommand, epilog=_KIND_HELP)
 @_kind_argument
 @click.option(
-    "--skip", multiple=True, metavar="NODE", help="Leave this machine out, also during its turn; may be repeated."
+    "--skip",
+    multiple=True,
+    metavar="NODE",
+    shell_complete=complete_nodes,
+    help="Leave this machine out, also during its turn; may be repeated.",
 )
 @ignore_budgets_option()
 @waiting_options

@@ -18,7 +18,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
-from kairos_app.cli.progress import timeout_option
+from kairos_app.cli.progress import timeout_option, yes_option
 from kairos_core import ControlError, KairosError
 from kairos_images.catalog import CURRENT, PREVIOUS, REGISTRY, Image, parse_name
 from kairos_images.cli.pushing import outdated, publish, remove_expired, upload
@@ -145,8 +145,9 @@ def list_command(api: str | None, as_json: bool) -> None:
 @group.command()
 @click.argument("names", metavar="NAME:TAG[@DIGEST]...", nargs=-1, required=True)
 @click.option("--force", is_flag=True, help="Remove an image although a workload uses it, or may use it.")
+@yes_option("Do not ask. An image that is in use still needs --force.")
 @api_option
-def remove(names: tuple[str, ...], force: bool, api: str | None) -> None:
+def remove(names: tuple[str, ...], force: bool, api: str | None, yes: bool = False) -> None:
     """Remove all images of a tag, or one by its digest, and free their disk space.
 
     Running pods continue, but nodes can no longer pull the images.
@@ -160,7 +161,7 @@ def remove(names: tuple[str, ...], force: bool, api: str | None) -> None:
     images = [image for each in chosen.values() for image in each]
     if not force and (objections := _objections(tags, images)):
         say(*objections)
-        if not confirm("Remove anyway? Pods then cannot start on a node that lacks the image"):
+        if yes or not confirm("Remove anyway? Pods then cannot start on a node that lacks the image"):
             raise ControlError("nothing was removed. To remove it although pods may need it, add --force")
     tags.remove(images)
     for name, each in chosen.items():
