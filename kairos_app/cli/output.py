@@ -6,7 +6,7 @@ import json
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext, redirect_stdout
+from contextlib import AbstractContextManager, nullcontext, redirect_stdout, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -14,7 +14,7 @@ import click
 
 from kairos_core.errors import ControlError
 
-__all__ = ["format_columns", "print_json", "print_or_save", "printable"]
+__all__ = ["format_columns", "print_json", "print_line", "print_or_save", "printable", "say"]
 
 VERDICT_COLORS = {"ok": "green", "note": "yellow", "wrong": "red"}
 
@@ -29,6 +29,17 @@ class Colored(NamedTuple):
         """Return the escaped text for `print_colored`, padded with spaces to `width` characters."""
         text = printable(self.text)
         return (click.style(text, fg=self.color) if self.color else text) + " " * (width - len(text))
+
+
+def say(line: str) -> None:
+    """Print a line of progress or advice on standard error. It may have text from peers."""
+    with suppress(OSError):  # a closed terminal must not prevent a command's cleanup
+        click.echo(printable(line), err=True)
+
+
+def print_line(line: str) -> None:
+    """Print a line of a command's result on standard output. It may have text from peers."""
+    click.echo(printable(line))
 
 
 def print_colored(text: str) -> None:

@@ -13,7 +13,7 @@ import click
 
 from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.durations import has_time_unit, parse_duration
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import printable, say
 from kairos_core.errors import ControlError
 
 __all__ = [
@@ -139,16 +139,12 @@ def wait_option(default: str | float, help: str = "How long to wait.") -> Callab
     return duration_option("--wait", default=default if isinstance(default, str) else f"{default:g}s", help=help)
 
 
-def _say(line: str) -> None:
-    click.echo(printable(line), err=True)
-
-
 class Reminder:
     """Repeats what a command waits for after REMINDER seconds of silence, so that the command does not seem to hang."""
 
-    def __init__(self, say: Callable[[str], None] = _say) -> None:
+    def __init__(self, say: Callable[[str], None] = say) -> None:
         """Start a wait. `say` prints a line; the default prints on standard error."""
-        self._say = say
+        self.say = say
         self._started = time.monotonic()
         self._silent_since = self._started
 
@@ -161,7 +157,7 @@ class Reminder:
         now = time.monotonic()
         if now - self._silent_since >= REMINDER:
             self._silent_since = now
-            self._say(f"{message} ({now - self._started:.0f} s)")
+            self.say(f"{message} ({now - self._started:.0f} s)")
 
 
 class Progress:
@@ -184,7 +180,7 @@ class Progress:
         if message != self._printed and time.monotonic() - self._started >= QUIET_TIME:
             self._printed = message
             self._reminder.postpone()
-            _say(message)
+            say(message)
 
     def pause(self, seconds: float | None = None) -> None:
         """Sleep until the next check is due. During a long wait, repeat the last message with the time so far."""

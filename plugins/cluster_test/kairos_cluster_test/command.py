@@ -11,14 +11,14 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
 from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import print_json
+from kairos_app.cli.output import print_json, say
 from kairos_app.cli.progress import timeout_option
 from kairos_cluster_test.checks import Checks
 from kairos_cluster_test.manifests import OWNER, Options
 from kairos_cluster_test.namespace import Namespace
 from kairos_cluster_test.report import Check, Report
 from kairos_cluster_test.survey import LanAddresses, read_lan_addresses, survey_cluster
-from kairos_cluster_test.waiting import retry, say, step
+from kairos_cluster_test.waiting import retry, step
 from kairos_core import EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.system.event_loop import on_signals, run

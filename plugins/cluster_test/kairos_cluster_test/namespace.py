@@ -10,9 +10,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
 
+from kairos_app.cli.output import say
 from kairos_cluster_test import manifests
 from kairos_cluster_test.manifests import LIFETIME, STORAGE, Options
-from kairos_cluster_test.waiting import POLL, retry, say
+from kairos_cluster_test.waiting import POLL, retry
 from kairos_core import EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.text import clean

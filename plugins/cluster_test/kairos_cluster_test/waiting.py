@@ -8,9 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import TypeVar
 
-import click
-
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import say
 from kairos_app.cli.progress import Reminder
 from kairos_core import ApiServerUnavailableError
 
@@ -21,12 +19,6 @@ OUTAGE = 30.0
 """Seconds for which the API server may be unavailable, as while another master takes over."""
 
 T = TypeVar("T")
-
-
-def say(line: str) -> None:
-    """Print a line on standard error."""
-    with suppress(OSError):  # a closed terminal must not prevent the cleanup
-        click.echo(printable(line), err=True)
 
 
 @asynccontextmanager

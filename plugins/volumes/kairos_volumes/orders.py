@@ -18,7 +18,7 @@ import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from kairos_core import JobHost
 from kairos_volumes.topics import report_key
@@ -40,6 +40,21 @@ WOULD_LEAVE = "would-leave"
 
 KEPT = "kept"
 """Follows `DONE` if no backup was restored. Otherwise, the path of the replaced directory may follow."""
+
+
+class Outcome(NamedTuple):
+    """How the restore with the ID `order` has ended. `word` is one of those above, such as `DONE`."""
+
+    order: str
+    word: str
+    detail: str
+
+    @staticmethod
+    def parse(annotation: str) -> Outcome:
+        """Read `Volume.restore`. All fields are empty if the volume was never restored."""
+        order, _, rest = annotation.partition(" ")
+        word, _, detail = rest.partition(" ")
+        return Outcome(order, word, detail)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

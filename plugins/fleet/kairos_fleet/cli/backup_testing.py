@@ -11,7 +11,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes, json_option
-from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.output import format_columns, print_json, say
 from kairos_app.cli.progress import timeout_option
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import number
@@ -35,7 +35,7 @@ def backup_test(
 
     A master starts a second, isolated API server on a copy of the backup, and reads all objects, including Secrets.
     """
-    session = Session(ApiClient(api), "test a backup", _say)
+    session = Session(ApiClient(api), "test a backup", say)
     master = _choose_master(session.cluster, node)
     if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
         file = session.backups.inspect(Path(backup))
@@ -44,7 +44,7 @@ def backup_test(
     else:
         source = session.source(session.backups.find(backup))
     name = source.blob.digest[:8]
-    _say(f"Testing the backup {name} on {master.name}.")
+    say(f"Testing the backup {name} on {master.name}.")
     result = _parse_test_result(session.test(master, source, timeout), master)
     if as_json:
         print_json({"id": name, "node": master.name, **result})
@@ -75,7 +75,3 @@ def _parse_test_result(answer: str, master: Machine) -> dict[str, Any]:
         }
     except (ValueError, LookupError, TypeError, AttributeError):
         raise FleetError(f"the Kairos on {master.name} is too old to test backups. Upgrade Kairos there") from None
-
-
-def _say(line: str) -> None:
-    click.echo(clean(line, 1000), err=True)

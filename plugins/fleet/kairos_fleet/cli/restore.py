@@ -11,6 +11,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
 from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.options import api_option, complete_nodes
+from kairos_app.cli.output import say
 from kairos_app.cli.progress import ignore_budgets_option, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, keep_old_names
 from kairos_fleet.cli.backup_mirror import continue_copy
@@ -26,7 +27,6 @@ from kairos_fleet.recovery.steps import (
     FETCH_KUBECONFIG,
     finish,
     print_lines,
-    say,
 )
 from kairos_fleet.restore_requests import Operation
 
@@ -51,7 +51,13 @@ _EXAMPLES = examples(
 
 @click.command("restore", epilog=_EXAMPLES)
 @click.argument("backup", required=False)
-@click.option("--to", "node", metavar="NODE", help="The new master. Default: an online master, a spare, or a worker.")
+@click.option(
+    "--to",
+    "node",
+    metavar="NODE",
+    shell_complete=complete_nodes,
+    help="The new master. Default: an online master, a spare, or a worker.",
+)
 @click.option("--force", is_flag=True, help="Accept the backup of another cluster. All running pods are replaced.")
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @click.option("--backup", "wanted", metavar="ID", help="The backup in an outside copy.  [default: the newest]")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kairos_app.cli.output import say
 from kairos_core import ControlError
 from kairos_fleet.client.rollouts import Options
 from kairos_fleet.recovery.choices import Machine, choose_additional
@@ -13,7 +14,6 @@ from kairos_fleet.recovery.steps import (
     PROBE,
     confirm_plan,
     hand_over,
-    say,
     side_effects,
 )
 

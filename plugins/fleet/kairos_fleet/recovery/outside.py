@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.operator_key import read_operator_keys
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import printable, say
 from kairos_core import Identity
 from kairos_fleet.client.transfers import DownloadPrinter
 from kairos_fleet.errors import FleetError
@@ -136,7 +136,7 @@ def download_backup(place: Destination, found: Found, path: Path) -> None:
             store.on_progress = DownloadPrinter()
             await store.get(found.entry.file, path, found.index.files[found.entry.file])
 
-    _say(f"Downloading the backup {found} from {place}.")
+    say(f"Downloading the backup {found} from {place}.")
     try:
         asyncio.run(download())
     except OutageError as error:
@@ -175,12 +175,15 @@ def choose_backup(  # noqa: PLR0913 - the first four are released
     own_uids = {each.uid for each in own}
     foreign = [each for each in newest if each.uid not in own_uids]
     foreign = [each for each in foreign if each.entry.id not in superseded] or foreign
-    fitting = own + [each for each in foreign if each.uid in uids_of(indexes, rebuilds)] or foreign
+    predecessors = [each for each in foreign if each.uid in uids_of(indexes, rebuilds)]
+    fitting = [*own, *predecessors]
+    if not fitting:  # the cluster's file was not made from this copy
+        fitting = foreign
     if len(fitting) > 1:  # such as a new, empty cluster, or an old one that has run on after its rebuild
         listing = _listing(fitting, (scope, running))
         raise FleetError(f"the copy has backups of several clusters. Add --backup with one ID:{listing}")
     if others := [each for each in foreign if each is not fitting[0]]:
-        _say("The copy also has clusters with another file. To restore one of them, add --force, and --backup with:")
+        say("The copy also has clusters with another file. To restore one of them, add --force, and --backup with:")
         click.echo(_listing(others).lstrip("\n"), err=True)
     return fitting[0]
 
@@ -197,7 +200,7 @@ def choose_cluster_file(copies: Copies, name: str, *, same_network: bool, prefer
     """
     place = copies.place
     current = [each for each in copies.indexes if newest_of(each).entry.id not in copies.superseded] or copies.indexes
-    files = asyncio.run(read_cluster_files(place, current, operator_keys(), warn=_say))
+    files = asyncio.run(read_cluster_files(place, current, operator_keys(), warn=say))
     wanted = name or preferred
     name = _choose_name(place, {each.name for each in files.values()}, name, preferred)
     named = [each for each in files.values() if each.name == name]
@@ -211,9 +214,9 @@ def choose_cluster_file(copies: Copies, name: str, *, same_network: bool, prefer
     if len({each.kubernetes_uid for each in candidates}) > 1 or (same_network and len(networks) > 1):
         listing = "".join(_describe_copy(place, each, files.get(each.cluster_uid)) for each in candidates)
         raise FleetError(f"{place} has the files of several networks. Give --from one of these:{listing}")
-    _say(f"The newest backup of the cluster {name!a} in {place} is {newest}.")
+    say(f"The newest backup of the cluster {name!a} in {place} is {newest}.")
     if others := [*(each.index for each in named[:-1]), *unnamed]:  # the chosen one may be an empty successor
-        _say("The copy also has other clusters. To restore one of them, give kairos restore --backup with its ID:")
+        say("The copy also has other clusters. To restore one of them, give kairos restore --backup with its ID:")
         click.echo(_listing([newest_of(each) for each in others]).lstrip("\n"), err=True)
     return chosen.text, newest
 
@@ -264,7 +267,7 @@ async def _look_around(store: Store) -> tuple[Destination, str]:
     if len(found) > 1:
         raise FleetError(printable(f"{place} has copies in several places. Name one of them: {', '.join(found)}"))
     if found:
-        _say(f"The copy is in {found[0]}.")
+        say(f"The copy is in {found[0]}.")
     return replace(place, url=found[0]) if found else place, ""
 
 
@@ -287,9 +290,9 @@ async def _indexes(store: Store, uids: Sequence[str], keys: Sequence[Identity]) 
         search = await read_index(store, uid, KIND, keys)
         is_refused = is_refused or bool(search.refused)
         if search.index and search.refused:
-            _say(f"Warning: {search.refused[0]} is damaged, forged or for another key, so an older index is used.")
+            say(f"Warning: {search.refused[0]} is damaged, forged or for another key, so an older index is used.")
         if limit := search.explain_limit():
-            _say(f"Warning: {limit}.")
+            say(f"Warning: {limit}.")
         if search.index and entries_of(search.index):
             indexes.append(search.index)
     if indexes:
@@ -316,7 +319,3 @@ def _listing(backups: Sequence[Found], running: tuple[str, str] | None = None) -
         mark = ": the cluster that runs now" if (each.entry.scope, each.uid) == running else ""
         lines.append(f"\n  {each}{mark}")
     return "".join(lines)
-
-
-def _say(line: str) -> None:
-    click.echo(printable(line), err=True)

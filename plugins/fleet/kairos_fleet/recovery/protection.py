@@ -11,6 +11,7 @@ from typing import Any
 
 from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import selected_cluster
+from kairos_app.cli.output import say
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_app.doctor.config_summary import summarize_config
@@ -22,7 +23,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.masters import add_masters
 from kairos_fleet.recovery.outside import Found
 from kairos_fleet.recovery.session import Session
-from kairos_fleet.recovery.steps import finish, say
+from kairos_fleet.recovery.steps import finish
 from kairos_fleet.restore_requests import Operation
 from kairos_sdk.offsite.destination import Destination
 

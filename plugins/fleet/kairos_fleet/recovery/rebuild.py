@@ -20,6 +20,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.loss_handlers import recover
+from kairos_app.cli.output import say
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, load_yaml
 from kairos_core.interfaces.loss import Rebuild, Recovery
@@ -35,7 +36,7 @@ from kairos_fleet.recovery.outside import Copies, Found, download_backup, newest
 from kairos_fleet.recovery.protection import NewCopy, SetUpCopy, find_own_file, find_writer, grow_again, mirror_command
 from kairos_fleet.recovery.restore import Choice, restore_cluster
 from kairos_fleet.recovery.session import START, Session, Source
-from kairos_fleet.recovery.steps import FETCH_KUBECONFIG, print_lines, say
+from kairos_fleet.recovery.steps import FETCH_KUBECONFIG, print_lines
 from kairos_sdk.offsite_settings import SECTION
 
 _KEPT_OPTIONS = ("destination", "keep_all", "volumes", "limit_mbit")

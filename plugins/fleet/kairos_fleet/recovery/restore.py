@@ -13,6 +13,7 @@ from typing import Protocol
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.output import say
 from kairos_core import ControlError
 from kairos_fleet.apply.layers import Layer
 from kairos_fleet.client.backups import BackupClient
@@ -31,7 +32,6 @@ from kairos_fleet.recovery.steps import (
     finish,
     hand_over,
     print_lines,
-    say,
     side_effects,
 )
 from kairos_fleet.rollout.order import Order

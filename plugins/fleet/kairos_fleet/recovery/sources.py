@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.loss_handlers import recover
+from kairos_app.cli.output import say
 from kairos_app.cli.progress import confirm
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
@@ -25,7 +26,6 @@ from kairos_fleet.recovery.rebuild import Rebuilder, Request, read_state
 from kairos_fleet.recovery.restore import VOLUMES_FOLLOW, restore_cluster
 from kairos_fleet.recovery.same_token import older_writers
 from kairos_fleet.recovery.session import Session
-from kairos_fleet.recovery.steps import say
 from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite_owner import OWNER_PREFIX

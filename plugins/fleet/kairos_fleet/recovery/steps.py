@@ -7,6 +7,7 @@ from collections.abc import Callable
 import click
 
 from kairos_app.cli.activities import warn_of_activities
+from kairos_app.cli.output import say
 from kairos_app.cli.progress import confirm
 from kairos_core import PeerId
 from kairos_fleet.client.rollouts import Options
@@ -73,8 +74,3 @@ def print_lines(lines: list[str]) -> None:
     """Print results, which may contain a peer's text."""
     for line in lines:
         click.echo(clean(line, 1000))
-
-
-def say(line: str) -> None:
-    """Print a line of a plan, or of the progress."""
-    click.echo(clean(line, 1000), err=True)

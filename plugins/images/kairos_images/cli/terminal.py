@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import sys
 
-import click
-
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import say as say_line
 from kairos_app.cli.progress import ask
 
 
 def say(*lines: str) -> None:
     """Print lines that may have text from peers."""
     for line in lines:
-        click.echo(printable(line), err=True)
+        say_line(line)
 
 
 def confirm(question: str) -> bool:

@@ -16,12 +16,12 @@ from kairos_volumes.volume import Volume
 
 def note_restore(host: JobHost, volume: Volume, history: History) -> bool:
     """If the volume was restored or moved since `history` has seen it, go on from that backup, and return True."""
-    name, _, outcome = volume.restore.partition(" ")
-    if volume.restore == history.restore or not outcome.startswith(orders.DONE):
+    outcome = orders.Outcome.parse(volume.restore)
+    if volume.restore == history.restore or outcome.word != orders.DONE:
         return False
     restored = None
-    order = orders.restores(host).get(name)
-    if outcome == f"{orders.DONE} {orders.KEPT}" and not history.is_new:  # it has stayed here, with its data
+    order = orders.restores(host).get(outcome.order)
+    if outcome.detail == orders.KEPT and not history.is_new:  # it has stayed here, with its data
         history.restore = volume.restore
         return False
     if order is not None:  # also if files were kept: they may be a new database that a pod has just created

@@ -11,13 +11,14 @@ from dataclasses import replace
 import click
 
 from kairos_app.api.client import NotFoundError
+from kairos_app.cli.output import print_line
 from kairos_app.cli.progress import Progress, ask
 from kairos_core import ControlError, KairosError, keep_old_names
 from kairos_core.interfaces.loss import Recovery
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.cli.choices import Doubt
-from kairos_volumes.cli.client import JOIN_TIME, Application, VolumeClient, say
+from kairos_volumes.cli.client import JOIN_TIME, Application, VolumeClient
 from kairos_volumes.cli.directing import carry_out, wait_for_pods, wait_until_scheduled
 from kairos_volumes.cli.outside_copy import OutsideCopy
 from kairos_volumes.cli.plans import Plan
@@ -41,7 +42,7 @@ def restore_lost_volumes(recovery: Recovery) -> None:
         copy = OutsideCopy(recovery.destination)
         chosen = OutsideSource(client, copy, name=recovery.copy, before=recovery.time)
         for claim in sorted(copy.claims_of(recovery.copy) - {each["claim"] for each in volumes}):
-            say(f"The cluster has no claim {claim}. For its backup: {_command(claim, chosen)} --into NEW_CLAIM")
+            print_line(f"The cluster has no claim {claim}. For its backup: {_command(claim, chosen)} --into NEW_CLAIM")
         _name_unsupported_volumes(volumes)
         if recovery.time is not None and recovery.rebuild is None:
             _name_later_volumes(volumes, chosen)
@@ -57,7 +58,9 @@ def _name_unsupported_volumes(volumes: Sequence[Document]) -> None:
         if volume["unsupported"]:
             claims.setdefault(volume["unsupported"], []).append(volume["claim"])
     for reason, names in sorted(claims.items()):
-        say(f"Not restored: the data of {', '.join(sorted(names))}. Kairos does not back up a volume if {reason}.")
+        print_line(
+            f"Not restored: the data of {', '.join(sorted(names))}. Kairos does not back up a volume if {reason}."
+        )
 
 
 def _name_later_volumes(volumes: Sequence[Document], source: Source) -> None:
@@ -65,7 +68,7 @@ def _name_later_volumes(volumes: Sequence[Document], source: Source) -> None:
     for volume in volumes:
         if volume["is_online"] and (backup := _last_backup(volume, source)):
             command = f"{_command(volume['claim'], source)} {backup.record.id} --replace-existing"
-            say(f"The volume {volume['claim']} keeps its present data. To take it back too: {command}")
+            print_line(f"The volume {volume['claim']} keeps its present data. To take it back too: {command}")
 
 
 def _last_backup(volume: Document, source: Source) -> Backup | None:
@@ -134,7 +137,9 @@ def _name_shared_volume(volume: Document, source: Source) -> None:
     has_moved = "," in volume["machines"]
     is_affected = has_moved or volume["is_stranded"] or not volume["is_online"]
     if is_affected and volume["machines"] and volume["mode"] != "no":
-        say(f"Not restored: the volume {claim}, which nodes share. If its data is lost: {_command(claim, source)}")
+        print_line(
+            f"Not restored: the volume {claim}, which nodes share. If its data is lost: {_command(claim, source)}"
+        )
 
 
 def _command(claim: str, source: Source) -> str:
@@ -196,8 +201,8 @@ def _after_repeated_order(client: VolumeClient, volume: Document) -> Document | 
     volume = client.wait(claim, is_decided, "waiting until a master has repeated its last move or restore", REPEAT_TIME)
     if not is_ahead(volume):
         return volume
-    say(f"The last move or restore of the volume {claim} was to {volume['order']['node']}, which is offline.")
-    say(f"If that machine is lost: kairos volume restore {claim}")
+    print_line(f"The last move or restore of the volume {claim} was to {volume['order']['node']}, which is offline.")
+    print_line(f"If that machine is lost: kairos volume restore {claim}")
     return None
 
 
@@ -205,15 +210,15 @@ def _announce(volume: Document, source: Source, *, yes: bool) -> bool:
     """Say what has happened to a volume, if anything. Return True if a restore should be offered."""
     claim = volume["claim"]
     if volume["progress"]:
-        say(f"The volume {claim} is being restored: {volume['progress']}. See: kairos volume list")
+        print_line(f"The volume {claim} is being restored: {volume['progress']}. See: kairos volume list")
     if volume["is_stranded"]:
-        say(f"The volume {claim} is stranded: the machine with its data is gone.")
+        print_line(f"The volume {claim} is stranded: the machine with its data is gone.")
         return True
     if volume["progress"] or volume["is_online"] or not volume["machines"]:
         return False
-    say(f"The volume {claim} is on {volume['node']}, which is offline.")  # such as the master before a restore
+    print_line(f"The volume {claim} is on {volume['node']}, which is offline.")  # such as the master before a restore
     if yes:  # it may return with newer data, so only a person decides
-        say(f"If that machine is lost: {_command(claim, source)}")
+        print_line(f"If that machine is lost: {_command(claim, source)}")
     return not yes
 
 
@@ -226,7 +231,7 @@ def _offer(client: VolumeClient, volume: Document, source: Source, *, yes: bool,
     if not (is_needed_empty or any(source.of(application).values())):
         if volume["mode"] != "no" and (reason := source.explain_absence(claim)):
             raise ControlError(reason)
-        say("No online machine has a backup of it.")
+        print_line("No online machine has a backup of it.")
         return None
     names = _backups_to_name(application, source) if replaces else []
     try:
@@ -239,7 +244,7 @@ def _offer(client: VolumeClient, volume: Document, source: Source, *, yes: bool,
     warn_of_offline_holders(client, plan)
     warn_of_other_work(client, application, plan.target)
     if not (yes or ask(f"Restore {plan.claims}?", default=volume["is_stranded"] or replaces)):
-        say(f"To restore it later: {shlex.join(_command_for(plan, source))}")
+        print_line(f"To restore it later: {shlex.join(_command_for(plan, source))}")
         return None
     with ExitStack() as stack:
         carry_out(client, source.serve(plan, stack), WAIT, yes=yes)
@@ -265,7 +270,7 @@ def _becomes_ready(client: VolumeClient, plan: Plan) -> bool:
 
 def _say_error(error: KairosError) -> None:
     for line in str(error).splitlines():
-        say(line)
+        print_line(line)
 
 
 keep_old_names(__name__)

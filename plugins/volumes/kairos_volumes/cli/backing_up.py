@@ -9,12 +9,13 @@ from collections.abc import Sequence
 import click
 
 from kairos_app.cli.options import api_option
+from kairos_app.cli.output import print_line
 from kairos_app.cli.progress import confirm, duration_option, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError
 from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.cli.backup_watch import BackupWatch
 from kairos_volumes.cli.choices import owner_of
-from kairos_volumes.cli.client import VolumeClient, parse_claim, say
+from kairos_volumes.cli.client import VolumeClient, parse_claim
 from kairos_volumes.orders import BackupOrder, PlannedMove
 from kairos_volumes.outside_claims import claims_in
 from kairos_volumes.record import latest_date
@@ -37,7 +38,7 @@ def backup(claim: str, wait: float, api: str | None, accept: bool = False, no_wa
     application = client.application(claim)
     if no_wait:
         _send_order(client, application.volume, secrets.token_hex(4), accepts=accept)
-        say(f"A backup of {claim} is ordered. To see it: kairos volume list {claim}")
+        print_line(f"A backup of {claim} is ordered. To see it: kairos volume list {claim}")
         return
     take_backups(client, application.frozen_with(application.volume), wait, accepts=accept)
 
@@ -174,19 +175,19 @@ def require_not_cancelled(client: VolumeClient, move: PlannedMove) -> None:
 def _say_result(backup: Backup, report: Document) -> None:
     record = backup.record
     pause = f" Its pods paused for {record.frozen_ms / 1000:.2f} s." if record.frozen_ms else ""
-    say(f"Backup {backup} of {record.claim} is stored on {', '.join(sorted(backup.holders.values()))}.{pause}")
+    print_line(f"Backup {backup} of {record.claim} is stored on {', '.join(sorted(backup.holders.values()))}.{pause}")
     if report.get("follower") and len(backup.holders) == 1:
-        say(f"It can be restored now. Its second copy is on its way to {report['follower']}.")
+        print_line(f"It can be restored now. Its second copy is on its way to {report['follower']}.")
     if report.get("error"):
-        say(f"A copy is missing. {report['error']}")
+        print_line(f"A copy is missing. {report['error']}")
     if record.has_dump:
-        say("Its pod's backup command has run in place of the freeze.")
+        print_line("Its pod's backup command has run in place of the freeze.")
     elif record.live and not record.missing:
-        say(f"It may be inconsistent, because {record.live}.")
+        print_line(f"It may be inconsistent, because {record.live}.")
     if record.break_reason:
-        say(f"Its data has a break: {record.break_reason}.")
-        say(f"  To get the earlier data back: kairos volume restore {record.claim} {record.before_break}")
-        say(f"  If the present data is right: kairos volume backup {record.claim} --accept")
+        print_line(f"Its data has a break: {record.break_reason}.")
+        print_line(f"  To get the earlier data back: kairos volume restore {record.claim} {record.before_break}")
+        print_line(f"  If the present data is right: kairos volume backup {record.claim} --accept")
 
 
 @click.command()
@@ -196,12 +197,12 @@ def enable(yes: bool, api: str | None) -> None:
     """Turn the regular backups of volumes on."""
     client = VolumeClient(api)
     send = client.orders("turn on backups of volumes")
-    say("Each node will back up its local volumes regularly, by default every hour.")
-    say("- The pods of a volume pause while its changed files are read, by default for 10 s at most.")
-    say("- Two other machines hold each backup. By default, each uses up to 50 GB of its disk for all of them.")
+    print_line("Each node will back up its local volumes regularly, by default every hour.")
+    print_line("- The pods of a volume pause while its changed files are read, by default for 10 s at most.")
+    print_line("- Two other machines hold each backup. By default, each uses up to 50 GB of its disk for all of them.")
     confirm("Turn on backups of volumes?", yes=yes)
     send("enable", "", True)
-    say("Backups of volumes are on, except on machines with p2p.volumes.enable: false. See: kairos volume list")
+    print_line("Backups of volumes are on, except on machines with p2p.volumes.enable: false. See: kairos volume list")
 
 
 @click.command()
@@ -209,7 +210,7 @@ def enable(yes: bool, api: str | None) -> None:
 def disable(api: str | None) -> None:
     """Turn the regular backups of volumes off. Existing backups stay."""
     VolumeClient(api).orders("turn off backups of volumes")("enable", "", False)
-    say("Backups of volumes are off. To turn them on again: kairos volume enable")
+    print_line("Backups of volumes are off. To turn them on again: kairos volume enable")
 
 
 @click.command()
@@ -240,15 +241,15 @@ def forget(claim: str, older_than: float, yes: bool, api: str | None) -> None:
         raise ControlError(f"{message}. {_KEPT}" if is_kept else message)
     if deleted:
         count = f"{len(deleted)} of the {len(backups)}"
-        say(f"This deletes {count} backups of {claim}: all from before {format_time(before)}.")
+        print_line(f"This deletes {count} backups of {claim}: all from before {format_time(before)}.")
         if (name := backups[0].record.before_break) in deleted:
-            say(f"That includes {name}, the last good backup from before a break in the data.")
+            print_line(f"That includes {name}, the last good backup from before a break in the data.")
     if is_kept:
-        say(f"{_KEPT}.")
+        print_line(f"{_KEPT}.")
     elif is_outside:
-        say(f"The copy outside the cluster loses all its backups of {claim} from before {format_time(before)}.")
+        print_line(f"The copy outside the cluster loses all its backups of {claim} from before {format_time(before)}.")
     confirm("Delete them permanently?", yes=yes)
     send("forget", claim, before)
     if is_outside and not is_kept:
         send("expire", claim, [before, outside["cluster_uid"]])
-    say("The machines delete them now.")
+    print_line("The machines delete them now.")

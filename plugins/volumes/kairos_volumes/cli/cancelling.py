@@ -11,13 +11,14 @@ from functools import partial
 import click
 
 from kairos_app.cli.options import api_option
+from kairos_app.cli.output import print_line
 from kairos_app.cli.progress import no_wait_option, timeout_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Document
 from kairos_volumes.cli.backing_up import claim_argument
-from kairos_volumes.cli.client import VolumeClient, say
+from kairos_volumes.cli.client import VolumeClient
 from kairos_volumes.cli.directing import wait_until_ready
 from kairos_volumes.orders import PlannedMove, Restore
 
@@ -59,7 +60,9 @@ def cancel(claim: str, timeout: float, no_wait: bool, api: str | None) -> None:
     volume = _volume(client, claim)
     is_open = order is not None and (volume is None or not _outcome(volume, order))
     if planned and not is_open:
-        say(f"The move of {claim} is cancelled before it has stopped any pod. A backup that has begun runs to its end.")
+        print_line(
+            f"The move of {claim} is cancelled before it has stopped any pod. A backup that has begun runs to its end."
+        )
         return
     if order is None:
         raise ControlError(f"no move or restore of {claim} is in progress. See: kairos status")
@@ -68,7 +71,9 @@ def cancel(claim: str, timeout: float, no_wait: bool, api: str | None) -> None:
             _require_cancellable(volume, order)
         send("cancel", claim, order.id)
         if no_wait:
-            say(f"The cancellation of the {_noun(order)} of {claim} is sent. To see its result: kairos volume list")
+            print_line(
+                f"The cancellation of the {_noun(order)} of {claim} is sent. To see its result: kairos volume list"
+            )
             return
     _follow(client, order, timeout)
 
@@ -104,8 +109,8 @@ def _outcome(volume: Document, order: Restore) -> str:
     """Return the word with which an order has ended, or "" while it is in progress."""
     if volume["uid"] != order.uid or volume.get("is_lost"):  # no master will carry it out
         return orders.FAILED
-    name, _, outcome = volume["restore"].partition(" ")
-    return str(outcome.partition(" ")[0]) if name == order.id and not volume["is_switching"] else ""
+    outcome = orders.Outcome.parse(volume["restore"])
+    return outcome.word if outcome.order == order.id and not volume["is_switching"] else ""
 
 
 def _require_cancellable(volume: Document, order: Restore) -> None:
@@ -141,11 +146,11 @@ def _follow(client: VolumeClient, order: Restore, timeout: float) -> None:
             advice = f"To see its backups: kairos volume list {claim}"
         raise ControlError(f"it is too late to cancel, because the {_noun(order)} of {claim} has finished. {advice}")
     ending = "is cancelled" if outcome == orders.CANCELLED else "has already ended without a change"
-    say(f"The {_noun(order)} of {claim} {ending}.")
+    print_line(f"The {_noun(order)} of {claim} {ending}.")
     if volume["is_stranded"] or not volume["is_online"] or volume.get("is_lost"):
-        say("Its pods cannot run, because the machine with its data is not online. See: kairos volume list")
+        print_line("Its pods cannot run, because the machine with its data is not online. See: kairos volume list")
         return
-    say(f"{claim} is on {volume['node']}, with the data that it had.")
+    print_line(f"{claim} is on {volume['node']}, with the data that it had.")
     wait_until_ready(client, client.application(claim), claim, timeout)
 
 

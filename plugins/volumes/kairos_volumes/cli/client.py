@@ -66,11 +66,6 @@ class Application:
         ]
 
 
-def say(line: str) -> None:
-    """Print a line that may contain the names that peers have chosen."""
-    click.echo(printable(line))
-
-
 def parse_claim(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
     """Read a claim as NAMESPACE/NAME. A name alone is in the namespace `default`."""
     claim = text if text is None or "/" in text else f"default/{text}"

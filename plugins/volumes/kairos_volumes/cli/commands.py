@@ -10,14 +10,14 @@ import click
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.output import format_columns, print_json, print_line, printable
 from kairos_sdk.text import format_size
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.catalog.origins import Origins, by_claim
 from kairos_volumes.cli.backing_up import backup, disable, enable, forget
 from kairos_volumes.cli.cancelling import cancel
-from kairos_volumes.cli.client import VolumeClient, parse_claim, say
+from kairos_volumes.cli.client import VolumeClient, parse_claim
 from kairos_volumes.cli.export import export, password
 from kairos_volumes.cli.fetch_restic import fetch_restic
 from kairos_volumes.cli.fetching import fetch, files
@@ -59,13 +59,13 @@ def list_command(claim: str | None, api: str | None, as_json: bool) -> None:
     if as_json:
         print_json(rows)
     elif not rows:
-        say(f"No online machine has a backup of {claim}." if claim else "The cluster has no bound claims.")
+        print_line(f"No online machine has a backup of {claim}." if claim else "The cluster has no bound claims.")
     elif claim:
         _print_backups(rows)
     else:
         _print_volumes(rows)
     if not as_json and (copied := outside.get(claim or "")):
-        say(f"The newest backup in the copy outside the cluster is from {format_time(copied.time)}.")
+        print_line(f"The newest backup in the copy outside the cluster is from {format_time(copied.time)}.")
 
 
 def _print_backups(rows: Sequence[Document]) -> None:
@@ -81,7 +81,7 @@ def _print_backups(rows: Sequence[Document]) -> None:
     if notes:
         click.echo()
     for note in notes:
-        say(note)
+        print_line(note)
 
 
 def _kind_cell(row: Document) -> str:
@@ -96,14 +96,14 @@ def _print_volumes(rows: Sequence[Document]) -> None:
     if groups := sorted({tuple(row["group"]) for row in rows if row["group"]}):
         click.echo()
     for claims in groups:
-        say(f"Backed up together: {', '.join(claims)}")
+        print_line(f"Backed up together: {', '.join(claims)}")
     for row in (row for row in rows if row["problem"]):
         click.echo()
-        say(f"{row['claim']} {row['problem']['reason']}")
-        say(f"  {row['problem']['remedy']}")
+        print_line(f"{row['claim']} {row['problem']['reason']}")
+        print_line(f"  {row['problem']['remedy']}")
     for row in (row for row in rows if row["failure"]):
         click.echo()
-        say(f"The last restore or move of {row['claim']} has changed nothing: {row['failure']}")
+        print_line(f"The last restore or move of {row['claim']} has changed nothing: {row['failure']}")
 
 
 def _volume_rows(origins: Origins, backups: Sequence[Backup], absent: str) -> list[dict[str, Any]]:

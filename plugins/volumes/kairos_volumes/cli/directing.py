@@ -12,13 +12,13 @@ from dataclasses import replace
 
 import click
 
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import print_line, printable
 from kairos_app.cli.progress import Progress, ask
 from kairos_core import ControlError, PeerId, seal_for
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Document
 from kairos_volumes.cli.choices import is_on
-from kairos_volumes.cli.client import Application, VolumeClient, password_of, say, transfers_of
+from kairos_volumes.cli.client import Application, VolumeClient, password_of, transfers_of
 from kairos_volumes.cli.plans import Item, Plan
 from kairos_volumes.orders import Restore
 from kairos_volumes.places import Place
@@ -71,7 +71,7 @@ def carry_out(client: VolumeClient, plan: Plan, wait: float, *, yes: bool) -> No
 def start(client: VolumeClient, plan: Plan) -> None:
     """Send the orders, and say how to follow them. If data is in the way, the master changes nothing."""
     _send(client, plan)
-    say(f"The {_noun(plan)} of {plan.claims} is ordered. To follow it: kairos volume list")
+    print_line(f"The {_noun(plan)} of {plan.claims} is ordered. To follow it: kairos volume list")
 
 
 def _noun(plan: Plan) -> str:
@@ -153,13 +153,14 @@ def _outcome(client: VolumeClient, order: Restore, wait: float) -> tuple[str, st
     def is_done(volume: Document) -> bool:
         latest = volume.get("order") or {"id": order.id}
         is_replaced = latest["id"] != order.id and latest["time"] >= order.time
-        if is_replaced and time.monotonic() - sent > GOSSIP_TIME and not volume["restore"].startswith(order.id):
+        has_ended = orders.Outcome.parse(volume["restore"]).order == order.id
+        if is_replaced and time.monotonic() - sent > GOSSIP_TIME and not has_ended:
             raise ControlError(f"a later command for {order.claim} has replaced this one. See: kairos volume list")
-        return bool(volume["restore"].startswith(order.id) and not volume["is_switching"])
+        return has_ended and not volume["is_switching"]
 
-    outcome = client.wait(order.claim, is_done, "waiting for a master", wait)["restore"].partition(" ")[2]
-    word, _, message = outcome.partition(" ")
-    return word, message
+    volume = client.wait(order.claim, is_done, "waiting for a master", wait)
+    outcome = orders.Outcome.parse(volume["restore"])
+    return outcome.word, outcome.detail
 
 
 def _decide(plan: Plan, word: str, message: str, *, yes: bool) -> str:
@@ -202,12 +203,12 @@ def _report(plan: Plan, item: Item, message: str) -> None:
     node = plan.target["node"]
     if message != orders.KEPT:
         outcome = "moved to" if plan.is_move else "restored on"
-        say(f"{item.claim} is {outcome} {node}.")
+        print_line(f"{item.claim} is {outcome} {node}.")
         if message:
-            say(f"The replaced directory stays on {node} until you delete it: {message}")
+            print_line(f"The replaced directory stays on {node} until you delete it: {message}")
     elif not plan.stays(item):
         files = "the files that were there" if item.backup else "no restored files"
-        say(f"{item.claim} is on {node}, with {files}.")
+        print_line(f"{item.claim} is on {node}, with {files}.")
 
 
 def wait_until_scheduled(client: VolumeClient, plan: Plan) -> None:
@@ -243,4 +244,4 @@ def wait_until_ready(client: VolumeClient, application: Application, claims: str
             )
         progress.report(f"{names}: {reason}")
         progress.pause(PAUSE)
-    say(f"The pods of {names} are ready.")
+    print_line(f"The pods of {names} are ready.")

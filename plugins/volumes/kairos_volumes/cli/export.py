@@ -16,6 +16,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.options import api_option
+from kairos_app.cli.output import print_line
 from kairos_core import ControlError, KairosError, ProtocolError
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import disk_errors
@@ -25,7 +26,7 @@ from kairos_volumes.catalog.export_plan import gap_of, reason_for_no_backup, wan
 from kairos_volumes.catalog.layout import list_of, placed, record_of, repository_of
 from kairos_volumes.catalog.origins import Origins, by_claim, has_name
 from kairos_volumes.cli.bucket_repositories import record_in_bucket
-from kairos_volumes.cli.client import VolumeClient, parse_claim, password_of, say
+from kairos_volumes.cli.client import VolumeClient, parse_claim, password_of
 from kairos_volumes.cli.downloads import FilesProgress, download, route_of
 from kairos_volumes.cli.path_type import PathParamType, is_bucket
 from kairos_volumes.cli.survey import survey
@@ -55,7 +56,9 @@ def export(directory: Path, claim: str | None, name: str | None, api: str | None
     else:
         run.copy_newest(latest)
     if claim and origins.volumes.get(claim, {}).get("group"):
-        say(f"{claim}: warning: its pods use other claims too, which a restore needs. To export them, omit --claim")
+        print_line(
+            f"{claim}: warning: its pods use other claims too, which a restore needs. To export them, omit --claim"
+        )
     if run.failed:
         raise ControlError(
             f"the export of {', '.join(sorted(run.failed))} is incomplete. To continue, fix the cause and run it "
@@ -90,14 +93,16 @@ class _Export:
             raise ControlError(f"no online machine has the backup {name!a}. See: kairos volume list CLAIM")
         for backup in found:
             if not self._origins.is_credible(backup):
-                say(f"{backup.record.claim}: warning: {_not_by_owner(backup)}")
+                print_line(f"{backup.record.claim}: warning: {_not_by_owner(backup)}")
             if not self._copy(backup):
                 self.failed.add(backup.record.claim)
         claims = {each.record.claim for each in found}
         groups = {self._origins.volumes.get(each.record.claim, {}).get("freeze_group") for each in found}
         for claim, volume in self._origins.volumes.items():
             if claim not in claims and volume.get("freeze_group") and volume["freeze_group"] in groups:
-                say(f"{claim}: warning: it belongs to the same pods, but no online machine has its backup {name}")
+                print_line(
+                    f"{claim}: warning: it belongs to the same pods, but no online machine has its backup {name}"
+                )
 
     def _search(self, claims: Iterable[str], name: str) -> list[Backup]:
         """Return the backups with a name. Each claim costs a request to all machines, and a group has one namespace."""
@@ -115,12 +120,12 @@ class _Export:
         """Export the credible backups of a claim that have these IDs. Return those that are now in the directory."""
         if doubtful := next((each for each in latest if not self._origins.is_credible(each)), None):
             options = f"--claim {claim} --backup {doubtful.record.digest[:24]}"
-            say(f"{claim}: skipped: {_not_by_owner(doubtful)}. To export it, use: {options}")
+            print_line(f"{claim}: skipped: {_not_by_owner(doubtful)}. To export it, use: {options}")
         backups = [each for each in latest if self._origins.is_credible(each)]
         if not ids <= {each.record.id for each in backups}:
             backups = [each for each in self._client.backups(claim) if self._origins.is_credible(each)]
         for name in sorted(ids - {each.record.id for each in backups}):
-            say(f"{claim}: warning: a restore may need its backup {name}, which no online machine has")
+            print_line(f"{claim}: warning: a restore may need its backup {name}, which no online machine has")
         exported = []
         for backup in reversed([each for each in backups if each.record.id in ids]):
             if self._copy(backup):
@@ -133,13 +138,13 @@ class _Export:
         claim = volume["claim"]
         if reason := reason_for_no_backup(volume):
             outcome = "gets no new backups" if exported else "not exported"
-            say(f"{claim}: {outcome}, because {reason}")
+            print_line(f"{claim}: {outcome}, because {reason}")
         elif gap := gap_of(volume, exported):
-            say(f"{claim}: missing in the export: {gap}")
+            print_line(f"{claim}: missing in the export: {gap}")
             self.failed.add(claim)
         else:
             for warning in warnings_of(volume, exported, time.time()):
-                say(f"{claim}: warning: {warning}")
+                print_line(f"{claim}: warning: {warning}")
 
     def _copy(self, backup: Backup) -> bool:
         """Export a backup, and print the result. Return True on success."""
@@ -149,9 +154,9 @@ class _Export:
             with disk_errors(f"write to {repository}"):
                 _export(self._client, backup, repository)
         except KairosError as error:
-            say(f"{record.claim}: cannot export the backup {record.id}: {error}")
+            print_line(f"{record.claim}: cannot export the backup {record.id}: {error}")
             return False
-        say(f"{record.claim}: the backup {self._origins.describe(backup)} is in {repository}")
+        print_line(f"{record.claim}: the backup {self._origins.describe(backup)} is in {repository}")
         self.has_copied = True
         return True
 
@@ -173,7 +178,7 @@ def password(repository: str | Path) -> None:
         record = found
     else:
         raise ControlError(f"{repository} is not an exported repository. Those are at DIRECTORY/NAMESPACE/CLAIM/NAME")
-    say(password_of(record).decode(errors="replace"))
+    print_line(password_of(record).decode(errors="replace"))
 
 
 def _export(client: VolumeClient, backup: Backup, repository: Path) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import print_json, printable
+from kairos_app.cli.output import print_json, print_line, printable
 from kairos_app.cli.progress import Progress
 from kairos_core import ControlError
 from kairos_sdk.text import format_size
@@ -18,7 +18,7 @@ from kairos_volumes.catalog.backups import Backup, format_time
 from kairos_volumes.catalog.origins import Origins
 from kairos_volumes.cli.backing_up import claim_argument
 from kairos_volumes.cli.choices import Doubt, choose_backup
-from kairos_volumes.cli.client import VolumeClient, password_of, say
+from kairos_volumes.cli.client import VolumeClient, password_of
 from kairos_volumes.cli.downloads import download
 from kairos_volumes.cli.survey import survey
 
@@ -47,11 +47,11 @@ def files(claim: str, paths: Sequence[str], name: str | None, api: str | None, a
     if as_json:
         print_json([_row(each) for each in entries])
         return
-    say(f"{'SIZE':>9}  {'MODIFIED':23}  PATH")
+    print_line(f"{'SIZE':>9}  {'MODIFIED':23}  PATH")
     for entry in entries:
         size = format_size(entry.size) if entry.kind == "file" else "-"
         suffix = {"dir": "/", "symlink": f" -> {entry.target}"}.get(entry.kind, "")
-        say(f"{size:>9}  {format_time(entry.time)}  {entry.path}{suffix}")
+        print_line(f"{size:>9}  {format_time(entry.time)}  {entry.path}{suffix}")
 
 
 @click.command()
@@ -84,7 +84,7 @@ def fetch(claim: str, paths: Sequence[str], name: str | None, output: Path | Non
     for path, reason in islice(result.failed.items(), MAX_NAMED):
         _note(f"Cannot write {path}: {reason}")
     noun = "file" if result.count == 1 else "files"
-    say(f"Fetched {result.count} {noun} ({format_size(result.size)}) into {output}")
+    print_line(f"Fetched {result.count} {noun} ({format_size(result.size)}) into {output}")
     if missing := len(result.failed) + len(result.skipped.keys() & map(_normalize, paths)):
         raise ControlError(f"{missing} of the paths could not be fetched. To get them, use: kairos volume export")
 

@@ -10,14 +10,14 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient, NotFoundError
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import print_line, printable
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, keep_old_names
 from kairos_core.interfaces.loss import Loss
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Document
-from kairos_volumes.cli.client import say, transfers_of
+from kairos_volumes.cli.client import transfers_of
 
 PLAN_TIME = 120.0
 """Seconds to wait for the plan. It needs a few requests for each claim."""
@@ -34,7 +34,7 @@ def describe_loss(loss: Loss) -> None:
     if (plan := _plan(ApiClient(loss.api), loss)) is None:
         return
     for line in _describe(plan):
-        say(line)
+        print_line(line)
     if reason := plan.get("reason"):
         click.echo(printable(f"The backups of volumes that it may hold could not be checked: {reason}"), err=True)
 
@@ -135,9 +135,9 @@ def _copy(client: ApiClient, peer: str, planned: Sequence[Document], progress: P
         names = _names(each["claim"] for each in lost)
         raise _refusal(peer, f"backups of {names} would be lost. {lost[0]['reason']}. Fix that, and run this again")
     for line in _shortages([each for each in result["claims"] if not each["lost"]], "still"):
-        say(line)
+        print_line(line)
     if not result["claims"]:
-        say("Other machines now hold its backups.")
+        print_line("Other machines now hold its backups.")
 
 
 def _cannot_copy(peer: str, answer: Document) -> ControlError:

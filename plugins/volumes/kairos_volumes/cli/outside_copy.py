@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.operator_key import read_operator_keys
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import print_line, printable
 from kairos_core import ControlError
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors
@@ -22,7 +22,7 @@ from kairos_sdk.offsite.index import Index, list_clusters, read_index
 from kairos_sdk.offsite.store import DamagedFileError, Store, StoredFile
 from kairos_sdk.text import format_age
 from kairos_volumes.catalog.layout import list_of, placed
-from kairos_volumes.cli.client import VolumeClient, say
+from kairos_volumes.cli.client import VolumeClient
 from kairos_volumes.cli.downloads import FilesProgress, route_of
 from kairos_volumes.cli.export import is_uploaded, upload
 from kairos_volumes.offsite.contents import KIND, Contents, repository_in
@@ -129,7 +129,7 @@ class OutsideCopy:
                     click.echo(printable(f"Warning: {limit}."), err=True)
                 if index := search.index:
                     age = format_age(time.time() - index.time)
-                    say(f"The volumes of the cluster {uid} in {self.destination} were last updated {age}.")
+                    print_line(f"The volumes of the cluster {uid} in {self.destination} were last updated {age}.")
                     self._indexes |= {each.record: index for each in Contents.of(index).backups}
 
     async def _list_files(self, records: Sequence[Record], file: Path) -> set[Blob]:

@@ -12,7 +12,7 @@ import click
 from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.options import api_option, complete_nodes
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import print_line, printable
 from kairos_app.cli.progress import confirm, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError, keep_old_names
 from kairos_volumes import orders
@@ -20,7 +20,7 @@ from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.cli.backing_up import claim_argument, require_not_cancelled, take_backups
 from kairos_volumes.cli.cancelling import announced
 from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_on
-from kairos_volumes.cli.client import Application, VolumeClient, parse_claim, password_of, say
+from kairos_volumes.cli.client import Application, VolumeClient, parse_claim, password_of
 from kairos_volumes.cli.directing import can_ask, carry_out, start, wait_for_pods
 from kairos_volumes.cli.new_claims import provide_claim
 from kairos_volumes.cli.outside_copy import OutsideCopy, is_outside_copy
@@ -188,7 +188,7 @@ def choose_plan(  # noqa: PLR0913 - the options of the command
         except Doubt as doubt:
             if doubt.common and isinstance(source, OutsideSource) and doubt.common.record.id not in names:
                 # The last run of the copy has missed one claim. A database needs all of them from one moment.
-                say(f"The newest backup that the copy has of all claims of the pod is {doubt.common}.")
+                print_line(f"The newest backup that the copy has of all claims of the pod is {doubt.common}.")
                 names = [*names, doubt.common.record.id]
             elif can_ask(yes=yes):
                 names = [*names, _ask_which(doubt)]
@@ -210,14 +210,14 @@ def explain(plan: Plan) -> None:
         if item.backup is not None:
             password_of(item.backup.record)
     for line in describe_restore(plan):
-        say(line)
+        print_line(line)
 
 
 def warn_of_offline_holders(client: VolumeClient, plan: Plan) -> None:
     """Name the machines that could have a newer backup, if the volume's own machine no longer says which is newest."""
     volume = plan.application.volume
     if not volume["report"] and (offline := [name for name in client.offline if name != volume["node"]]):
-        say(f"- These machines are offline, and may have a newer backup: {', '.join(offline)}.")
+        print_line(f"- These machines are offline, and may have a newer backup: {', '.join(offline)}.")
 
 
 def warn_of_other_work(client: VolumeClient, application: Application, target: Document) -> None:
@@ -277,9 +277,9 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
     copied = [each for each in volumes if each["mode"] != "no" or each["claim"] == claim]
     for volume in volumes:
         way = f"This moves {volume['claim']} from {volume['node']} to {target['name']}, through a backup."
-        say(way if volume in copied else describe_excluded(volume, target))
+        print_line(way if volume in copied else describe_excluded(volume, target))
     for line in (*describe_manifests(volumes, target), *describe_pods(application, target)):
-        say(line)
+        print_line(line)
     warn_of_other_work(client, application, target)
     claims = [each["claim"] for each in volumes]
     confirm(f"Move {', '.join(claims)}?", yes=yes)
@@ -303,7 +303,7 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
         else:
             carry_out(client, plan, wait, yes=yes)
     for volume in volumes:
-        say(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
+        print_line(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
     if stays_pending:
         _warn_of_pending_pods(plan)
     elif not no_wait:
