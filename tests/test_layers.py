@@ -33,8 +33,8 @@ PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 LAYERS = {
     "kairos_core": "errors version deprecation settings model older_agents yaml net crypto ledger gossip trust "
     "config interfaces hookspecs cluster health node system host kubernetes registry runtime agent",
-    "kairos_sdk": "errors text findings offsite_settings offsite_owner system transfers host peers probing kernel "
-    "firewall overlay service blobs offsite datastore kubernetes engine",
+    "kairos_sdk": "errors text http_status findings offsite_settings offsite_owner system transfers host peers "
+    "probing kernel firewall overlay service blobs offsite datastore kubernetes engine",
     "kairos_app": "health kubeconfig load_balancer doctor install control api cli builtin",
 }
 """From the lowest to the highest. A package may import those before it."""

@@ -11,13 +11,16 @@ from collections.abc import Generator, Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 from urllib.parse import quote, urlencode
 
 from kairos_app.api.agent_address import Endpoint, find_endpoints, is_laptop, named_endpoint, port_owner, trusted_users
 from kairos_app.api.clusters import VARIABLE, ClusterNotice, cluster_of, known_clusters, selected_cluster
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.system import IS_LINUX
+
+if TYPE_CHECKING:
+    from kairos_app.api.status import StatusDocument
 
 __all__ = ["ApiClient", "NotFoundError"]
 
@@ -119,6 +122,11 @@ class ApiClient:
     def get(self, *segments: str) -> Any:
         """Send a GET request to the given path segments under /api/v1, and return the JSON. Raises ControlError."""
         return _json(*self._request("GET", segments))
+
+    def status(self) -> StatusDocument:
+        """Return the status of the agent or bridge, with the machines of its cluster. Raises ControlError."""
+        status: StatusDocument = self.get("status")
+        return status
 
     def text(self, *segments: str, query: Mapping[str, str] | None = None) -> str:
         """Send a GET request with optional query parameters, and return the response text. Raises ControlError."""
@@ -235,7 +243,7 @@ class ApiClient:
     def _name_cluster(self, endpoint: Endpoint, notice: ClusterNotice) -> None:
         """Ask for the cluster of this machine's agent, or of a bridge that the user has started."""
         with suppress(KairosError):  # the command's own request may still work, and the next one asks again
-            match ApiClient(str(endpoint), self._environment).get("status"):
+            match ApiClient(str(endpoint), self._environment).status():
                 case {"network_id": str(network_id)} as status:
                     cluster = cluster_of(status)
                     notice.reach(cluster.name if cluster else network_id, is_known=cluster is not None)

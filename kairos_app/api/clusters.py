@@ -14,16 +14,19 @@ import json
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from kairos_core.errors import ConfigError, KairosError
 from kairos_sdk.system import directories
+
+if TYPE_CHECKING:
+    from kairos_app.api.status import StatusDocument
 
 __all__ = ["Cluster", "known_clusters", "new_cluster_file", "remember_cluster", "selected_cluster", "selected_name"]
 
@@ -103,7 +106,7 @@ def known_clusters() -> dict[str, Cluster]:
     return dict(sorted(found.items()))
 
 
-def cluster_of(status: Mapping[str, Any]) -> Cluster | None:
+def cluster_of(status: StatusDocument) -> Cluster | None:
     """Return the known cluster that an agent or bridge is in, given its status."""
     for cluster in known_clusters().values():
         with suppress(KairosError):  # another cluster's file is invalid

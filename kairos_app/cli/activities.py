@@ -30,7 +30,7 @@ def warn_of_activities(
     Call it after printing a plan, also for `--dry-run` and `--yes`. Activities of `except_kind` are left out.
     """
     try:
-        status = client.get("status")
+        status = client.status()
     except KairosError:  # a warning must not stop the command, which reports an unreachable agent itself
         return
     found = [each for each in status.get("activities", ()) if each["kind"] != except_kind]

@@ -109,7 +109,7 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
 
 def _explain_new_generation(client: ApiClient, masters: str) -> None:
     """Explain what replacing the cluster does."""
-    status = client.get("status")
+    status = client.status()
     names = {"cluster": printable(status["cluster_id"] or "(none yet)"), "generation": status["generation"]}
     click.echo(WHAT_IT_DOES.format(**names), err=True)
     if masters:

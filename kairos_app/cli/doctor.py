@@ -194,7 +194,7 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
     except KairosError as error:
         documents["configuration.txt"] = str(error)
     try:
-        documents["status.json"] = ApiClient(api).get("status")
+        documents["status.json"] = ApiClient(api).status()
     except ControlError as error:
         documents["status.json"] = str(error)
     services = [name for kind in Kind for offer in plugins.offers(kind).values() for name in offer.services]

@@ -31,13 +31,13 @@ def read_findings(client: ApiClient) -> list[dict[str, Any]]:
 
 
 def _has_arriving_nodes(client: ApiClient) -> bool:
-    return any(each["kind"] == "node" and each["state"] == "arriving" for each in client.get("status")["machines"])
+    return any(each["kind"] == "node" and each["state"] == "arriving" for each in client.status()["machines"])
 
 
 def is_bridge(client: ApiClient) -> bool:
     """Return True if a bridge answers instead of an agent."""
     try:
-        return bool(client.get("status")["me"]["kind"] == "operator")
+        return bool(client.status()["me"]["kind"] == "operator")
     except KairosError:
         return False
 
@@ -45,7 +45,7 @@ def is_bridge(client: ApiClient) -> bool:
 def waiting_guest_port(client: ApiClient) -> int:
     """Return the UDP port of the running VPN if a WireGuard guest is not connected to it, or else 0."""
     with suppress(KairosError):  # the agent's own findings say why
-        for name in client.get("status").get("networks", ()):
+        for name in client.status().get("networks", ()):
             state = client.get("networks", name)
             guests = (member for member in state.get("members", ()) if member.get("kind") == "guest")
             # A router with a fixed endpoint connects through a closed firewall, because the node sends first.

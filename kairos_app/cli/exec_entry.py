@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_app.api.clusters import Cluster, cache_directory, cluster_of
+from kairos_app.api.status import StatusDocument
 from kairos_core.errors import ConfigError
 
 API_VERSION = "client.authentication.k8s.io/v1beta1"
@@ -28,7 +29,7 @@ _INHERITED = ("KAIROS_OPERATOR_KEY", "XDG_CONFIG_HOME", "XDG_CACHE_HOME", "KAIRO
 """Variables that are saved in the kubeconfig, because a graphical program does not get them from the shell."""
 
 
-def with_exec_entry(kubeconfig: str, status: dict[str, Any]) -> str:
+def with_exec_entry(kubeconfig: str, status: StatusDocument) -> str:
     """Make a kubeconfig start the bridge that it came from; `status` is that bridge's. Raises KairosError.
 
     The kubeconfig is returned unchanged if it is an agent's, or if this user has no file for the cluster.

@@ -100,7 +100,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
 
         context = context or checked_network(client, None)
         if is_local:
-            kubeconfig = with_exec_entry(kubeconfig, client.get("status"))
+            kubeconfig = with_exec_entry(kubeconfig, client.status())
         _merge(file or default_file(), kubeconfig, context, replace=replace, as_json=as_json)
     elif as_json:
         from kairos_core.yaml.parsers import load_yaml
@@ -154,7 +154,7 @@ def fetch_kubeconfig(
             is_permanent = isinstance(error, LeftError) or isinstance(error.__cause__, PermissionError)
             if progress is None and NOT_SHARED_YET in str(error):
                 progress = Progress(SHARE_TIMEOUT)
-            if progress is None and isinstance(error, NotFoundError) and client.get("status").get("searching"):
+            if progress is None and isinstance(error, NotFoundError) and client.status().get("searching"):
                 progress = Progress(SHARE_TIMEOUT if _wait_for_search(client) else 0.0)
                 continue
             if progress is None or progress.is_over or is_permanent:
@@ -166,7 +166,7 @@ def fetch_kubeconfig(
 def _wait_for_search(client: ApiClient) -> bool:
     """Wait while the agent expects to reach a cluster at another site. Return True if it has found one meanwhile."""
     progress = Progress()  # the agent limits the time
-    while (status := client.get("status"))["searching"]:
+    while (status := client.status())["searching"]:
         progress.report(f"Waiting for the cluster: {status['searching']}")
         progress.pause()
     return bool(status["cluster_id"])

@@ -27,7 +27,7 @@ def fetch_granted(
 
     Return None if such an order would not help. Raises ControlError.
     """
-    status = client.get("status")
+    status = client.status()
     book = read_book(client)
     me = status["me"]
     if book is None or me["kind"] != "operator" or not status["cluster_id"] or book.get(OPERATOR, me["peer"]):

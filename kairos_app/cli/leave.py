@@ -59,7 +59,7 @@ def leave(  # noqa: PLR0913 - one parameter for each option
                 _warn(client, api)
             confirm_on_terminal("Erase Kubernetes, its data and the identity on this machine now?", yes=yes)
         else:
-            loss = Loss(api=api, peer=client.get("status")["me"]["peer"], will_save=True, timeout=timeout)
+            loss = Loss(api=api, peer=client.status()["me"]["peer"], will_save=True, timeout=timeout)
             removal = _checked_removal(client, loss.peer)
             drain = find_drain(client, removal["node"] if removal else "", ignore_budgets=ignore_budgets)
             _print_plan(client, loss, removal, drain.plan())
@@ -78,7 +78,7 @@ def leave(  # noqa: PLR0913 - one parameter for each option
 
 
 def _warn(client: ApiClient, api: str | None) -> None:
-    peer = client.get("status")["me"]["peer"]
+    peer = client.status()["me"]["peer"]
     warn_of_losses(api, peer)
     warn_of_erasure(client, find_removal(client, peer))
 
@@ -107,7 +107,7 @@ def wait_until_left(client: ApiClient, progress: Progress) -> None:
     """Print the agent's progress in leaving the network, until the agent has exited. Raises ControlError."""
     while True:
         try:
-            status = client.get("status")
+            status = client.status()
         except HungAgentError:
             if progress.is_over:
                 raise

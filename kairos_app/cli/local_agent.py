@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kairos_app.api.client import ApiClient
+from kairos_app.api.status import StatusDocument
 from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import ControlError
 from kairos_core.system import IS_LINUX
@@ -39,7 +40,7 @@ def has_agent_identity() -> bool:
 class LocalAgent:
     """The agent of this machine. `status` is None if the agent is stopped, or if this user may not query it."""
 
-    status: Mapping[str, Any] | None
+    status: StatusDocument | None
 
     @classmethod
     def find(cls) -> LocalAgent | None:
@@ -47,7 +48,7 @@ class LocalAgent:
         if not IS_LINUX:
             return None
         try:
-            return cls(ApiClient(f"unix://{AGENT_SOCKET}", {}).get("status"))
+            return cls(ApiClient(f"unix://{AGENT_SOCKET}", {}).status())
         except ControlError:
             return cls(None) if has_agent_identity() else None
 

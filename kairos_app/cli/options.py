@@ -146,7 +146,7 @@ def complete_nodes(context: click.Context, _: click.Parameter, incomplete: str) 
     from kairos_app.api.client import ApiClient
 
     try:
-        machines = ApiClient(context.params.get("api"), os.environ).get("status")["machines"]
+        machines = ApiClient(context.params.get("api"), os.environ).status()["machines"]
     except KairosError:
         return []
     # A peer chooses its own name, and bash inserts a completion into the command line without quotes.
@@ -175,7 +175,7 @@ def checked_network(client: ApiClient, wanted: str | None) -> str:
     """Return the id of the agent's network. Raises ControlError if `wanted` names a different network."""
     from kairos_core.config.values import network_id
 
-    actual: str = client.get("status")["network_id"]
+    actual: str = client.status()["network_id"]
     if wanted and network_id(wanted) != actual:
         advice = "Omit --network-id, or select an agent of that network with --api."
         raise ControlError(f"the agent is in network {actual!r}, not {wanted!r}. {advice}")

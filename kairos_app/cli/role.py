@@ -49,7 +49,7 @@ def list_roles(network_id: str | None, api: str | None, as_json: bool) -> None:
     if as_json:
         print_json(rows)
         return
-    names = machine_names(rows)
+    names = machine_names(machines)
     table = [
         (names[each["peer"]], machine_words(each).role, each["address"], "yes" if each["alive"] else "no")
         for each in machines
@@ -158,7 +158,7 @@ def _refuse_second_master(client: ApiClient, peer: str) -> None:
     """Raise ControlError if another node is the only master of the cluster."""
     from kairos_core.cluster.roles import SECOND_MASTER
 
-    status = client.get("status")
+    status = client.status()
     if status["cluster_id"] and has_other_single_master(status["machines"], peer):
         raise ControlError(SECOND_MASTER)
 

@@ -199,7 +199,7 @@ class Signer:
         if not isinstance(entry, dict) or entry.get("kind") == "operator":
             return ""
         network_id = str(entry.get("network_id", ""))
-        return "" if network_id == self.client.get("status")["network_id"] else network_id
+        return "" if network_id == self.client.status()["network_id"] else network_id
 
     def confirm(self, draft: Mapping[str, Any]) -> None:
         """Sign and send an order that declares this cluster to be the valid one. Raises ControlError."""

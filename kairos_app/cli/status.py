@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -16,8 +17,11 @@ from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
 from kairos_app.cli.output import print_colored, print_result
-from kairos_app.cli.status_text import Document, format_machine, format_status, format_verbose_status, machines_of
+from kairos_app.cli.status_text import format_machine, format_status, format_verbose_status, machines_of
 from kairos_core.errors import ControlError
+
+if TYPE_CHECKING:
+    from kairos_app.api.status import MachineDocument, StatusDocument
 
 STATE_DIRECTORY = Path("/var/lib/kairos")
 WATCH_INTERVAL = 2.0
@@ -47,7 +51,7 @@ def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = No
     client = ApiClient(api)
 
     def read() -> str:
-        document = client.get("status")
+        document = client.status()
         machine = None if node is None else _find_machine(document, node)
         if as_json:
             return json.dumps(machine or document, indent=None if watch else 2)
@@ -67,7 +71,7 @@ def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = No
         _watch(read, as_json=as_json)
 
 
-def _find_machine(document: Document, node: str) -> Document:
+def _find_machine(document: StatusDocument, node: str) -> MachineDocument:
     from kairos_core.cluster.machine_lookup import MachineNames, find_machine
 
     return find_machine(node, machines_of(document), MachineNames.from_json)
@@ -104,7 +108,7 @@ def uuid(api: str | None, as_json: bool, state: Path | None) -> None:
 def _peer(api: str | None) -> str:
     """Return the peer id from the agent. If no agent is running and --api is not given, read the state directory."""
     try:
-        return str(ApiClient(api).get("status")["me"]["peer"])
+        return str(ApiClient(api).status()["me"]["peer"])
     except ControlError as error:
         if api or not (STATE_DIRECTORY / "identity").exists():
             raise

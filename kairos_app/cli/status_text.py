@@ -8,14 +8,15 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 from kairos_app.cli.activities import format_activities
 from kairos_app.cli.output import VERDICT_COLORS, Colored, format_columns, format_table, printable
 from kairos_app.health.words import machine_words
 from kairos_core import older_agents
 
-Document = dict[str, Any]
+if TYPE_CHECKING:
+    from kairos_app.api.status import MachineDocument, StatusDocument
 
 CABLE = "cable"
 """The `check` name of the summary when this machine is disconnected."""
@@ -41,7 +42,7 @@ _STATE_COLORS = {
 }
 
 
-def format_status(status: Document) -> str:
+def format_status(status: StatusDocument) -> str:
     """Return the health summary and the table of machines. Problems and work in progress add their own lines."""
     facts = status.get("facts", {})
     kinds = {each["kind"] for each in status.get("activities", ())}
@@ -55,12 +56,12 @@ def format_status(status: Document) -> str:
     return "\n".join([*_findings(status), *down, *work, table, *([""] if messages else []), *messages])
 
 
-def _in_progress(status: Document) -> list[str]:
+def _in_progress(status: StatusDocument) -> list[str]:
     activities = status.get("activities")
     return ["In progress:", *format_activities(activities, status), ""] if activities else []
 
 
-def _findings(status: Document) -> Iterator[str]:
+def _findings(status: StatusDocument) -> Iterator[str]:
     """Yield the health summary and the other warnings, each followed by its fix."""
     summary = status.get("verdict", {})
     found = [(summary.get("verdict", ""), summary.get("message") or _phase(status), summary.get("remedy", ""))]
@@ -73,13 +74,15 @@ def _findings(status: Document) -> Iterator[str]:
         yield ""
 
 
-def _warnings(status: Document) -> Iterator[tuple[str, str]]:
+def _warnings(status: StatusDocument) -> Iterator[tuple[str, str]]:
     """Yield the message and the remedy of each warning that the health summary does not repeat."""
     summary = status.get("verdict", {})
     findings = status.get("findings")
     if not findings:
         parts = map(older_agents.split_warning, status["warnings"])
-        findings = [{"message": message, "remedy": remedy} for message, remedy in parts]
+        findings = [
+            {"check": "", "verdict": "wrong", "message": message, "remedy": remedy} for message, remedy in parts
+        ]
     for each in findings:
         if each.get("code"):
             is_repeated = (each["code"], each["subject"]) == (summary.get("code"), summary.get("subject"))
@@ -89,7 +92,7 @@ def _warnings(status: Document) -> Iterator[tuple[str, str]]:
             yield each["message"], each["remedy"]
 
 
-def _machine_messages(status: Document) -> Iterator[str]:
+def _machine_messages(status: StatusDocument) -> Iterator[str]:
     """Yield the status messages of online machines that are not ready. Machines with the same message share a line."""
     names = _names(status)
     groups: dict[str, list[str]] = {}
@@ -106,13 +109,13 @@ def _machine_messages(status: Document) -> Iterator[str]:
         yield "To see the messages of all machines: kairos status --verbose"
 
 
-def machines_of(status: Document) -> list[Document]:
+def machines_of(status: StatusDocument) -> list[MachineDocument]:
     """Return the machines in a status response, including this machine even before it has joined the network."""
     is_listed = any(machine["peer"] == status["me"]["peer"] for machine in status["machines"])
     return list(status["machines"]) if is_listed else [status["me"], *status["machines"]]
 
 
-def format_machines(status: Document, *, verbose: bool = False) -> str:
+def format_machines(status: StatusDocument, *, verbose: bool = False) -> str:
     """Return the table of machines. `verbose` adds each machine's short peer id and message."""
     names = _names(status)
     rows = [
@@ -131,7 +134,7 @@ def format_machines(status: Document, *, verbose: bool = False) -> str:
     return format_table(("NAME", "ROLE", "STATE", "ADDRESS", "KAIROS", "KUBERNETES", "PATH", "PEER", "MESSAGE"), rows)
 
 
-def machine_names(machines: Iterable[Document]) -> dict[str, str]:
+def machine_names(machines: Iterable[MachineDocument]) -> dict[str, str]:
     """Return the name of each machine by peer id. A missing or duplicate name gets the machine's short peer id."""
     names = {machine["peer"]: machine["name"] for machine in machines}
     counts = Counter(names.values())
@@ -145,23 +148,23 @@ def _distinct_name(peer: str, name: str, machines_with_name: int) -> str:
     return name if machines_with_name == 1 else f"{name} ({peer[-8:]})"
 
 
-def _names(status: Document) -> dict[str, str]:
+def _names(status: StatusDocument) -> dict[str, str]:
     return machine_names(machines_of(status))
 
 
-def _colored_state(machine: Document) -> Colored:
+def _colored_state(machine: MachineDocument) -> Colored:
     state = machine_words(machine).state
     is_closed_bridge = machine["kind"] == "operator" and not machine["alive"]
     return Colored(state, _STATE_COLORS.get("removed" if is_closed_bridge else state, "yellow"))
 
 
-def _path(machine: Document, status: Document) -> str:
+def _path(machine: MachineDocument, status: StatusDocument) -> str:
     if machine["peer"] == status["me"]["peer"]:
         return "this machine"
     return " by ".join(filter(None, (machine.get("path"), machine.get("relayed_by"))))
 
 
-def _message(machine: Document, status: Document) -> str:
+def _message(machine: MachineDocument, status: StatusDocument) -> str:
     """Return a machine's status message. The last message of an offline machine is labelled as outdated."""
     state, _, message = machine_words(machine)
     if not machine["alive"]:
@@ -169,11 +172,11 @@ def _message(machine: Document, status: Document) -> str:
     return "cut off: local workloads keep running" if state == "unknown" and _is_cut_off(status) else message
 
 
-def _is_cut_off(status: Document) -> bool:
+def _is_cut_off(status: StatusDocument) -> bool:
     return bool(status.get("verdict", {}).get("check") == CABLE)
 
 
-def format_machine(machine: Document, status: Document) -> str:
+def format_machine(machine: MachineDocument, status: StatusDocument) -> str:
     """Return the known facts about one machine, one on each line."""
     details = machine.get("details", {})
     return _labelled(
@@ -216,7 +219,7 @@ def _labelled(facts: Iterable[tuple[str, object]]) -> str:
     return "\n".join(f"{printable(label):<11} {value.render()}" for label, value in colored)
 
 
-def format_verbose_status(status: Document) -> str:
+def format_verbose_status(status: StatusDocument) -> str:
     """Return the whole status: this node's facts and counters, the machines, and the reason for each path."""
     me = status["me"]
     summary = status.get("verdict", {})
@@ -240,7 +243,7 @@ def format_verbose_status(status: Document) -> str:
     return "\n".join([_labelled(facts), "", *_in_progress(status), table, *_path_reasons(status)])
 
 
-def _path_reasons(status: Document) -> list[str]:
+def _path_reasons(status: StatusDocument) -> list[str]:
     """Return a table that shows how this node reaches each peer, and why. Identical rows are merged into one."""
     names = _names(status)
     reached = (machine for machine in status["machines"] if machine.get("path"))
@@ -250,7 +253,7 @@ def _path_reasons(status: Document) -> list[str]:
     return ["", format_columns(("TO", "PATH", "WHY"), rows)] if rows else []
 
 
-def _phase(status: Document) -> str:
+def _phase(status: StatusDocument) -> str:
     phase = status["phase"]
     message = status["me"]["message"]
     if phase == "ready" and _is_cut_off(status):
@@ -258,7 +261,7 @@ def _phase(status: Document) -> str:
     return f"{phase}: {message}" if message else str(phase)
 
 
-def _cluster(status: Document) -> str:
+def _cluster(status: StatusDocument) -> str:
     name = status["cluster_id"] or "none yet"
     generation = status["generation"]
     return str(name) if generation == 1 else f"{name} (generation {generation})"

@@ -113,7 +113,7 @@ def _check_losses(*, force: bool) -> None:
     api = DEFAULT_ENDPOINTS[0]  # another endpoint could be the agent of another machine
     client = ApiClient(api)
     try:
-        status = client.get("status")
+        status = client.status()
         peer = status["me"]["peer"]
         removal = find_removal(client, peer)
     except KairosError:

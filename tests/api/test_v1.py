@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from kairos_app.api import schema
+from kairos_app.api import status as status_types
 from kairos_app.api.app import build_app, route_table
 from kairos_app.api.auth import make_guard
 from kairos_app.api.json_codec import MAX_DEPTH
@@ -310,3 +312,8 @@ def test_the_api_returns_409_when_a_network_plugin_refuses_a_request(agent: Serv
     agent.control.refusal = ControlError("the name is taken")
     answer = agent.ask("POST", "/api/v1/networks/vpn", b"{}")
     assert (answer.status, answer.code) == (409, "refused")
+
+
+@pytest.mark.parametrize("name", ["Status", "Machine", "Finding", "Activity"])
+def test_the_clients_types_have_the_keys_that_the_server_sends(name):
+    assert set(getattr(status_types, f"{name}Document").__annotations__) == names(getattr(schema, f"{name}Shape"))

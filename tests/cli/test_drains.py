@@ -48,7 +48,13 @@ def agent(cluster, monkeypatch):
     def request(*_):
         return asyncio.run(cluster.api.patch("Node", "", "two", {"spec": {"unschedulable": True}}))
 
-    agent = SimpleNamespace(get=lambda *_: answer, text=lambda *_, query: json.dumps(answer), post=request, put=request)
+    agent = SimpleNamespace(
+        status=lambda: answer,
+        get=lambda *_: answer,
+        text=lambda *_, query: json.dumps(answer),
+        post=request,
+        put=request,
+    )
     for module in (node, role, leave):
         monkeypatch.setattr(module, "ApiClient", lambda _: agent)
     monkeypatch.setattr(node.Signer, "find", lambda *_: None)

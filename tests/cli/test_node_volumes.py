@@ -25,7 +25,7 @@ def removal(monkeypatch):
     def recover(api, yes):
         click.echo(f"recovers through {api}, {yes=}")
 
-    client = SimpleNamespace(get=lambda *_: removal, text=lambda *_, query: json.dumps(removal))
+    client = SimpleNamespace(status=lambda: removal, get=lambda *_: removal, text=lambda *_, query: json.dumps(removal))
     monkeypatch.setattr(node, "ApiClient", lambda _: client)
     monkeypatch.setattr(node.Signer, "find", lambda *_: None)
     monkeypatch.setattr(node, "key_holder_reason", lambda *_: "")

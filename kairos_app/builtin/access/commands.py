@@ -117,7 +117,7 @@ def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairo
     admin_kubeconfig = fetch_kubeconfig(client, network_id=network_id, wait=wait)
     accounts = RetryingAccounts(client, admin_kubeconfig, DEFAULT_WAIT if wait is None else wait)
     cluster = connection.cluster_entry(fetch_kubeconfig(client, direct=True), server)
-    cluster_name = client.get("status")["network_id"]
+    cluster_name = client.status()["network_id"]
     advice = connection.connection_advice(client, user, cluster["server"])
     failure = "No kubeconfig was created. Run the command again."
     found = accounts.run(Accounts.list, failure)

@@ -81,7 +81,7 @@ def removal_advice(client: ApiClient, user: str) -> str | None:
 
 def _guest_command(client: ApiClient, arguments: str, peer: str) -> str:
     """Return where and how to run `kairos vpn peer ARGUMENTS`, so that the node with the ID `peer` makes the change."""
-    status = client.get("status")
+    status = client.status()
     name = printable(next((each["name"] for each in status["machines"] if each["peer"] == peer), peer))
     if status["me"]["kind"] == "operator":
         place = "run"

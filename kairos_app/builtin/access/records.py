@@ -31,7 +31,7 @@ def record_issue(client: ApiClient, granted: Access, server: str) -> None:
     """Record a new kubeconfig, whose API server has the URL `server`. A failure only prints a warning."""
     with _warning_that("`kairos restore` cannot tell whether this kubeconfig still works"):
         host = urlsplit(server).hostname or ""
-        machines = client.get("status")["machines"]
+        machines = client.status()["machines"]
         is_machine = any(_is_named(each, host) for each in machines if each["kind"] == "node")
         value = {"user": granted.user, "expires": granted.expires, "host": host if is_machine else "", "revoked": False}
         _Records(client).set(granted.service_account, value)
@@ -57,7 +57,7 @@ class _Records:
 
     def __init__(self, client: ApiClient) -> None:
         self._client = client
-        self._cluster = client.get("status")["network_id"]
+        self._cluster = client.status()["network_id"]
         self._signer = None
         with suppress(ControlError):  # root on a master manages access without the key
             self._signer = Signer.find(client, "record a colleague's access")
@@ -80,7 +80,7 @@ class _Records:
             self._signer.set_value(PREFIX + name, value)
 
     def delete_expired(self) -> None:
-        if any(each.get("code") == "clock-skew" for each in self._client.get("status").get("findings", ())):
+        if any(each.get("code") == "clock-skew" for each in self._client.status().get("findings", ())):
             return  # a revocation that only seems to have expired must still protect a restore
         now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
         for name, value in self.items():

@@ -68,6 +68,6 @@ def _report_on(client: ApiClient, host: str) -> Report | None:
 
 
 def _require_master(client: ApiClient, host: str) -> None:
-    masters = (each for each in client.get("status")["machines"] if str(each["role"]).startswith("master"))
+    masters = (each for each in client.status()["machines"] if str(each["role"]).startswith("master"))
     if not any(each["alive"] and each["engine"] == "ready" for each in masters):
         raise ControlError(f"cannot look up {host}, because no master is ready. See: kairos status")

@@ -120,7 +120,7 @@ def _errors_as_notes() -> Iterator[None]:
 
 
 def _certificates(client: ApiClient) -> Mapping[str, str]:
-    return dict(Signer.signed_values(client, AUTHORITIES).get(client.get("status")["network_id"], {}))
+    return dict(Signer.signed_values(client, AUTHORITIES).get(client.status()["network_id"], {}))
 
 
 def _root(client: ApiClient) -> str:
@@ -142,7 +142,7 @@ def _sign_authority(client: ApiClient, timeout: float) -> None:
     signer = Signer.require(client, "enable HTTPS")
     before = _certificates(client)
     root = Authority.root(signer.key)
-    name = AUTHORITIES + client.get("status")["network_id"]
+    name = AUTHORITIES + client.status()["network_id"]
     value = {"operator": str(signer.key.peer_id), "root": root.certificate}
     if not before:
         signer.set_value(name, value)

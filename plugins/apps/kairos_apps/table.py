@@ -57,7 +57,7 @@ def get_reports(client: ApiClient, host: str = "") -> list[Report]:
 
 def require_contact(client: ApiClient) -> None:
     """Raise ControlError if no node is online. A new bridge then has an empty ledger, which proves nothing."""
-    if not any(each["kind"] == "node" and each["alive"] for each in client.get("status")["machines"]):
+    if not any(each["kind"] == "node" and each["alive"] for each in client.status()["machines"]):
         raise ControlError("cannot list the applications, because no node is online. See: kairos doctor")
 
 

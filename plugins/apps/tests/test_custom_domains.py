@@ -19,6 +19,9 @@ class Bridge:
     def __init__(self, *, has_master=True):
         self._has_master = has_master
 
+    def status(self):
+        return self.get("status")
+
     def get(self, path):
         if path == "status":
             return {"machines": [{"role": "master", "alive": self._has_master, "engine": "ready"}]}

@@ -43,6 +43,9 @@ class Answers:
     def __init__(self, **answers):
         self._answers = answers
 
+    def status(self):
+        return self.get("status")
+
     def get(self, path):
         return self._answers[path]
 

@@ -60,9 +60,9 @@ def read_lan_addresses(agent: ApiClient) -> LanAddresses:
     except NotFoundError:
         return {}
     found = {}
-    for machine in agent.get("status")["machines"]:
+    for machine in agent.status()["machines"]:
         match entries.get(machine["peer"]):
-            case {"hosts": list(hosts)}:  # host ports have no IPv6 unless the pods do
+            case {"hosts": list(hosts)} if machine["address"]:  # host ports have no IPv6 unless the pods do
                 found[machine["address"]] = [each for each in valid_addresses(hosts) if ":" not in each]
     return found
 

@@ -170,7 +170,7 @@ class Bridge:
         """Return True if commands without --cluster would reach an agent, or another cluster's bridge."""
         default = f"unix://{self._run_directory(_DEFAULT_UNIT) / 'api.sock'}"
         with suppress(ControlError):
-            return self.api != default and bool(ApiClient(default).get("status"))
+            return self.api != default and bool(ApiClient(default).status())
         return False
 
     def _get(self, name: str) -> dict[str, Any]:

@@ -27,6 +27,9 @@ class FakeApi:
         self.request, self.candidates = None, [str(WORKER)]
         self.roles = {}
 
+    def status(self):
+        return self.get("status")
+
     def get(self, *route):
         if route == ("rollouts",):
             return {"cluster": "kairos", "machines": [], "rollouts": []}

@@ -36,6 +36,9 @@ class Bridge:
     def write(self, _, versions):
         self.versions = versions
 
+    def status(self):
+        return self.get("status")
+
     def get(self, route, *_):
         is_online = self._now not in self._outage
         if route == "status":

@@ -45,6 +45,6 @@ class GuestsLossHandler(LossHandler):
 def _node_for(client: ApiClient, guest: str) -> str:
     """Return the name of an online node. After a repeated command, that is the one that has the guest already."""
     owners = [peer for peer, names in guests_by_node(client).items() if guest in names]
-    nodes = [each for each in client.get("status")["machines"] if each["kind"] == "node" and each["alive"]]
+    nodes = [each for each in client.status()["machines"] if each["kind"] == "node" and each["alive"]]
     nodes = [each for each in nodes if each["peer"] in owners] or nodes
     return min((str(each["name"]) for each in nodes), default="")

@@ -27,7 +27,7 @@ def run(monkeypatch):
 
     def run(answers, *options, activities=((),)):
         statuses = ({"network_id": "kairos", "activities": each} for each in activities)
-        client = SimpleNamespace(post=lambda *_: answers.pop(0), get=lambda _: next(statuses))
+        client = SimpleNamespace(post=lambda *_: answers.pop(0), status=lambda: next(statuses))
         monkeypatch.setattr(handing_over, "ApiClient", lambda api: client)
         result = CliRunner().invoke(loss_handler.hand_over, ["peer", "--wait=100", *options])
         assert not answers

@@ -54,7 +54,7 @@ class Network:
     @staticmethod
     def read(client: ApiClient) -> Network:
         """Ask the agent or the bridge, which needs no master for this. Raises ControlError."""
-        status = client.get("status")
+        status = client.status()
         leases = {}
         with suppress(NotFoundError):  # a cluster without a VPN
             leases = client.get("ledger", "leases")
@@ -62,7 +62,7 @@ class Network:
         nodes = [each for each in status["machines"] if each["kind"] == "node"]
         return Network(
             applications=tuple(map(Report.from_json, client.get("apps"))),
-            vpn={each["address"]: each["alive"] for each in members},
+            vpn={each["address"]: each["alive"] for each in members if each["address"]},
             nodes={each["name"]: each["address"] for each in nodes if each["alive"] and each["address"]},
             is_node=status["me"]["kind"] == "node",
             is_in_vpn=any(each["peer"] == status["me"]["peer"] for each in members),

@@ -116,11 +116,11 @@ class Colleagues:
 
     @cached_property
     def _network_id(self) -> str:
-        return str(self._client.get("status")["network_id"])
+        return str(self._client.status()["network_id"])
 
     @cached_property
     def _machines(self) -> list[Mapping[str, Any]]:
-        return list(self._client.get("status")["machines"])
+        return list(self._client.status()["machines"])
 
 
 def _unchecked(error: KairosError, records: Mapping[str, Issued]) -> list[str]:

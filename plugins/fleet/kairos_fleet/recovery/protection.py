@@ -51,7 +51,7 @@ SetUpCopy = Callable[[ApiClient, NewCopy], None]
 
 def find_own_file(client: ApiClient) -> OwnFile | None:
     """Look for the running cluster's file among those of the bridge, and of the selected cluster."""
-    status = client.get("status")
+    status = client.status()
     paths = [Path(each) for each in client.get("backups").get("config_paths", ())]
     with suppress(KairosError):
         paths += [cluster.file] if (cluster := selected_cluster()) else []

@@ -64,7 +64,7 @@ class Request:
 
 def read_state(client: ApiClient) -> RebuildState | None:
     """Return the state of this cluster's last rebuild, if it has had one. Raises KairosError."""
-    return RebuildState.from_json(Signer.signed_values(client, PREFIX).get(client.get("status")["network_id"]))
+    return RebuildState.from_json(Signer.signed_values(client, PREFIX).get(client.status()["network_id"]))
 
 
 def _is_later(newest: Found, chosen: Found) -> bool:
@@ -84,7 +84,7 @@ class Rebuilder:
         self._path = path
         self._outside = outside
         self._signer = Signer.require(client, "rebuild the cluster")
-        self._cluster = client.get("status")["network_id"]
+        self._cluster = client.status()["network_id"]
         self._state = read_state(client)
         setup = BackupClient(client).read_setup(path)
         self._setup = OldSetup(self._signer, setup, self._cluster) if setup else None

@@ -71,7 +71,7 @@ class Session:
         self.backups = BackupClient(client)
         self.say = say
         self.signer = Signer.find(client, purpose)
-        machines = client.get("status")["machines"]
+        machines = client.status()["machines"]
         self._details = {each["peer"]: each.get("details", {}) for each in machines}
         self._addresses = {each["peer"]: each.get("address") for each in machines}
         self.cluster = self._read()
@@ -314,7 +314,7 @@ class Session:
         # A machine reports its version of Kubernetes once it has been ready.
         has_pods = row.get("engine") == "ready" or "kubernetes" in details
         fields = row | {"progress": Progress.from_json(row["progress"]), "address": self._addresses.get(row["peer"])}
-        return Machine(**fields, has_pods=has_pods, engine_name=details.get("engine", ""))
+        return Machine(**fields, has_pods=has_pods, engine_name=str(details.get("engine", "")))
 
 
 def _engine_news(master: Machine) -> str:

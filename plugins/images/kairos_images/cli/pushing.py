@@ -143,5 +143,5 @@ def _row_of(api: ApiClient, image: Image) -> Mapping[str, Any]:
 
 
 def _require_online_node(api: ApiClient, image: Image) -> None:
-    if not any(each["kind"] == "node" and each["alive"] for each in api.get("status")["machines"]):
+    if not any(each["kind"] == "node" and each["alive"] for each in api.status()["machines"]):
         raise ControlError(f"{image.name} was not pushed, because no node is online. Check the network, and push again")

@@ -19,7 +19,7 @@ class Tags:
 
     def __init__(self, api: ApiClient, purpose: str) -> None:
         self.api = api
-        self.status = api.get("status")
+        self.status = api.status()
         self._purpose = purpose
         self._network = self.status["network_id"]
         Signer.require(api, purpose)

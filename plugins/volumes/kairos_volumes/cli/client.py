@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.api.status import ActivityDocument, StatusDocument
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
@@ -104,9 +105,9 @@ class VolumeClient:
         """The entry of `outside_claims`, at the last call of `backups`. It is empty without an outside copy."""
 
     @cached_property
-    def status(self) -> Document:
+    def status(self) -> StatusDocument:
         """The status of the agent or bridge."""
-        return dict(self.api.get("status"))
+        return self.api.status()
 
     def listing(self, claim: str = "", *, is_fresh: bool = True) -> Document:
         """Return the master's list of volumes, or of one claim's volume together with the usable nodes."""
@@ -202,7 +203,7 @@ class VolumeClient:
         raise ControlError(f"{claim} is not done yet, and the work continues. To follow it: kairos volume list")
 
 
-def transfers_of(status: Document, peer: str) -> list[Document]:
+def transfers_of(status: StatusDocument, peer: str) -> list[ActivityDocument]:
     """Return the moves and restores in a status' work in progress that need a machine."""
     found = (each for each in status.get("activities", ()) if peer in each["machines"])
     return [each for each in found if each["kind"] in ("volume-move", "volume-restore")]

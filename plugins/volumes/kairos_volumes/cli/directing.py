@@ -93,7 +93,7 @@ def _run(client: VolumeClient, plan: Plan, wait: float) -> list[tuple[str, str]]
 def _wait_until_unlisted(client: VolumeClient, target: str) -> None:
     """Wait until the finished work has left the status, so that the next command of a script is not refused for it."""
     progress = Progress(UNLISTING_TIME)
-    while transfers_of(client.api.get("status"), target) and not progress.is_over:
+    while transfers_of(client.api.status(), target) and not progress.is_over:
         progress.pause()
 
 

@@ -70,7 +70,7 @@ def _require_no_transfer(client: ApiClient, peer: str) -> None:
     Without its source, a move loses the writes since its first backup. Waiting is no better: the volume may end up on
     the machine, although the removal's plan has not named it.
     """
-    status = client.get("status")
+    status = client.status()
     signed_values = partial(Signer.signed_values, client)
     is_move_planned = bool(orders.planned_moves(signed_values, status["network_id"]))
     progress = Progress(LISTING_TIME)
@@ -78,7 +78,7 @@ def _require_no_transfer(client: ApiClient, peer: str) -> None:
         if not is_move_planned or progress.is_over:
             return
         progress.pause()
-        status = client.get("status")
+        status = client.status()
     raise _still_needed(peer, found[0])
 
 
