@@ -48,7 +48,7 @@ def test_the_complete_example_passes_the_tests_that_are_printed_with_it(tmp_path
 
 
 def test_the_checks_on_the_page_about_omitting_plugins_work_as_printed(tmp_path, monkeypatch) -> None:
-    page = (ROOT / "docs/how-to/omit-plugins.md").read_text()
+    page = (ROOT / "docs/how-to/add-plugins.md").read_text()
     monkeypatch.chdir(tmp_path)
     created = CliRunner().invoke(kairos, ["create-config"]).stdout
     for block in re.findall(r"```yaml\np2p:\n(.*?)```", page, re.DOTALL):

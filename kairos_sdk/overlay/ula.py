@@ -2,7 +2,7 @@
 
     fd | 40 bits of the token | 0000 | 32 zero bits | IPv4 address of the lease       (RFC 4193, section 3.1)
 
-Why the lease and not the peer id: docs/decisions/vpn.md.
+Why the lease and not the peer id: docs/explanation/vpn.md.
 """
 
 from __future__ import annotations

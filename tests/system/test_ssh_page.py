@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/ssh-to-a-node.md log in to a real sshd, in one LAN and across two NATs."""
+"""The commands of docs/how-to/forward-a-port.md log in to a real sshd, in one LAN and across two NATs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kairos_testing.lab.sshd import add_user
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)]
 
-PAGE = (Path(__file__).parents[2] / "docs/how-to/ssh-to-a-node.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/how-to/forward-a-port.md").read_text()
 AS_NOBODY = Path(__file__).with_name("as_nobody.sh")
 UID = 65534  # the user of as_nobody.sh
 TIMEOUT = 120.0

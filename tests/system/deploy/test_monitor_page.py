@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/monitor.md work as written after `kairos deploy` by a user without root."""
+"""The commands of docs/how-to/notifications.md work as written after `kairos deploy` by a user without root."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1500)]
 
-PAGE = Path(__file__).parents[3] / "docs/how-to/monitor.md"
+PAGE = Path(__file__).parents[3] / "docs/how-to/notifications.md"
 TIMEOUT = 240.0
 SUDOERS = f"""\
 Defaults env_keep += "{" ".join(ISOLATED)}"

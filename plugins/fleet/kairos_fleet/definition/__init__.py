@@ -1,1 +1,1 @@
-"""The cluster's definition: one numbered record that every machine follows. See docs/explanation/definition.md."""
+"""The cluster's definition: one numbered record that every machine follows. See docs/explanation/rollouts.md."""
