@@ -24,7 +24,8 @@ admin ALL=(ALL) NOPASSWD: ALL
 
 
 async def test_the_commands_of_the_monitoring_page_work_after_a_deployment(site):
-    commands, root_bridge = re.findall(r"```sh\n(.*?)\n```", PAGE.read_text(), re.DOTALL)
+    section = PAGE.read_text().partition("\n## Monitor with Prometheus\n")[2]
+    commands, root_bridge = re.findall(r"```sh\n(.*?)\n```", section, re.DOTALL)
     *preparation, prometheus = commands.splitlines()
     site.env |= ISOLATED
     site.laptop.path("/etc/sudoers").write_text(SUDOERS)
