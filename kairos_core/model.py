@@ -353,7 +353,7 @@ class Finding:
     `subject` together identify a problem for as long as it lasts. A `Remedy` or a `Command` sets `commands`.
     """
 
-    check: str
+    check: str  # a short name, such as "space"
     verdict: Severity
     message: str
     remedy: str = ""

@@ -12,6 +12,7 @@ import inspect
 import re
 import typing
 from collections.abc import Callable, Iterator
+from enum import Enum
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
@@ -121,19 +122,50 @@ def classes(*names: str) -> Iterator[str]:
         interface = getattr(import_module(module or "kairos_core"), short)
         yield f"### {short}\n"
         yield from paragraphs(interface.__doc__)
+        overridden: set[str] = set()
         for base in interface.__mro__:
             if base.__module__.startswith("kairos_"):
-                yield from members(base)
+                yield from attributes(base)
+                yield from methods(base, overridden)
+                overridden.update(vars(base))
         yield ""
 
 
-def members(interface: type) -> Iterator[str]:
-    """Yield a list item for each public attribute and method that a class defines."""
+def attributes(interface: type) -> Iterator[str]:
+    """Yield a list item for each public attribute or enum member, with its docstring or the comment on its line."""
+    source = inspect.getsource(interface)
     docstrings = attribute_docstrings(interface)
-    for name, annotation in inspect.get_annotations(interface).items():
-        yield f"- `{name}: {annotation}` {inline(docstrings.get(name, ''))}"
+    keywords = {name for name, field in getattr(interface, "__dataclass_fields__", {}).items() if field.kw_only is True}
+    for node in ast.parse(source).body[0].body:
+        if isinstance(node, ast.AnnAssign):
+            name = node.target.id
+            declaration = f"{name}: {ast.unparse(node.annotation)}{default_of(node.value)}"
+        elif isinstance(node, ast.Assign) and issubclass(interface, Enum):
+            name = declaration = node.targets[0].id
+        else:
+            continue
+        if not name.startswith("_"):
+            comment = source.splitlines()[node.end_lineno - 1].partition("  # ")[2]
+            note = " (keyword only)" if name in keywords else ""
+            yield f"- `{declaration}`{note} {inline(docstrings.get(name, comment))}"
+
+
+def default_of(value: ast.expr | None) -> str:
+    """Return ` = DEFAULT` for the value that is assigned to an attribute, or "" if it has no default."""
+    if isinstance(value, ast.Call) and ast.unparse(value.func) == "field":
+        options = {keyword.arg: keyword.value for keyword in value.keywords}
+        if "default_factory" in options:
+            return f" = {ast.unparse(options['default_factory'])}()"
+        value = options.get("default")
+    return f" = {ast.unparse(value)}" if value else ""
+
+
+def methods(interface: type, overridden: set[str]) -> Iterator[str]:
+    """Yield a list item for each public method and property that a class defines, except the overridden ones."""
     for node in ast.parse(inspect.getsource(interface)).body[0].body:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and not node.name.startswith("_"):
+            if node.name in overridden:
+                continue
             decorators = " ".join(map(ast.unparse, node.decorator_list))
             arguments = re.sub(r"^(self|cls)(, )?", "", ast.unparse(node.args))
             signature = f"{node.name}: " if "property" in decorators else f"{node.name}({arguments}) -> "

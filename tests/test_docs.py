@@ -10,6 +10,7 @@ import shlex
 import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 
@@ -290,6 +291,7 @@ def _documented_keys() -> set[str]:
 # -- names ------------------------------------------------------------------------------------------------------
 
 
+@cache
 def rendered(page: Path) -> str:
     """Return a page's prose as the site shows it, with the parts that are generated from the code."""
     return runpy.run_path(str(ROOT / "scripts/reference.py"))["on_page_markdown"](prose(page))
@@ -336,13 +338,11 @@ def test_every_method_of_the_interfaces_is_in_the_reference(name: str) -> None:
 
 
 @pytest.mark.parametrize("interface", [Job, JobHost, Member, Finding, Metric, PeerService, Stream, Route, Call])
-def test_the_page_for_plugin_authors_explains_every_member_without_generated_text(interface: type) -> None:
-    page = (DOCS / "reference" / "jobs-and-routes.md").read_text()
-    section = page.split(f"# {interface.__name__}\n")[1].split("\n#")[0]
+def test_the_page_for_plugin_authors_generates_every_member(interface: type) -> None:
+    section = rendered(DOCS / "reference" / "jobs-and-routes.md").split(f"\n### {interface.__name__}\n")[-1]
+    listed = re.findall(r"^- `(?:async )?(\w+)", section.split("\n#")[0], flags=re.MULTILINE)
     members = {name for name in (*vars(interface), *inspect.get_annotations(interface)) if not name.startswith("_")}
-    for_the_server = {"takes_body", "needs_token"}
-    missing = members - for_the_server - set(re.findall(r"`(?:async )?(\w+)", section))
-    assert missing == set(), "add these to docs/reference/jobs-and-routes.md"
+    assert members <= set(listed)
 
 
 def test_the_list_of_public_names_is_current() -> None:

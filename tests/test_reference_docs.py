@@ -79,6 +79,28 @@ def test_each_subcommand_and_option_is_in_the_section_of_its_command() -> None:
     assert missing == []
 
 
+@pytest.mark.parametrize(
+    ("name", "item"),
+    [
+        ("kairos_core.model.FindingKind", "- `delay: float = 120.0` (keyword only) seconds for which"),
+        ("kairos_core.model.Cause", "- `NONE` nothing else"),
+        ("Finding", "- `code: str = ''` (keyword only) the kind of problem"),
+        ("Metric", "- `labels: Mapping[str, str] = dict()` (keyword only) Tell several"),
+        ("Manifest", "- `content: str` long"),
+    ],
+)
+def test_a_generated_attribute_has_its_default_and_its_comment_or_docstring(name: str, item: str) -> None:
+    text = "\n".join(HOOK["classes"](name))
+    assert item in text
+    assert "KW_ONLY" not in text
+
+
+def test_an_overridden_method_is_listed_once() -> None:
+    items = HOOK["classes"]("kairos_sdk.kubernetes.client.KubernetesClient")
+    [item] = [each for each in items if each.startswith("- `async list(")]
+    assert "namespace: str" in item
+
+
 def test_help_text_is_not_interpreted_as_markdown_or_html() -> None:
     text = HOOK["inline"]("Shows *** for\n  <NAME> or `<a_b>`. [default: a|b]")
     assert text == r"Shows \*\*\* for &lt;NAME> or `<a_b>`. \[default: a\|b]"

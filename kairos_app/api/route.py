@@ -47,7 +47,7 @@ class Call:
     body: bytes
     stopping: asyncio.Event  # set when the server stops, so that streams end
     is_remote: bool = field(default=False, kw_only=True)  # the client may be on another machine
-    caller: Caller | None = field(default=None, kw_only=True, repr=False)
+    caller: Caller | None = field(default=None, kw_only=True, repr=False)  # not for plugins: use `is_signed_in`
 
     @property
     def is_signed_in(self) -> bool:
@@ -67,9 +67,9 @@ class Route:
     """
 
     method: str
-    path: str
+    path: str  # each {name} matches one segment, which the handler finds in `Call.parameters`
     handler: Handler
-    summary: str
+    summary: str  # one line for openapi.json
     answer: Any = None  # any type that pydantic's TypeAdapter accepts; None for "no content" or text
     body: Any = None
     is_secret: bool = False
@@ -79,10 +79,12 @@ class Route:
 
     @property
     def takes_body(self) -> bool:
+        """True if the server reads the request's body."""
         return self.body is not None
 
     @property
     def needs_token(self) -> bool:
+        """True if a request over TCP needs the API token, even on a loopback address."""
         return self.is_secret or self.method != "GET"
 
 
