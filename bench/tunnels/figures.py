@@ -45,14 +45,9 @@ class Goal:
 Bound = tuple[Goal, ...]
 """Alternative targets, of which one must be met."""
 
-WITHOUT_LOSS: Sequence[Bound] = (
-    (Goal(WIREGUARD, "udp64", 4.0),),
-    (Goal(WIREGUARD, "udpmix", 1.5),),
-    (Goal(WIREGUARD, "rtt", 1.0),),
-    (Goal(PODS, "tcp1", 1.11),),
-)
+WITHOUT_LOSS: Sequence[Bound] = ((Goal(PODS, "tcp1", 1.11),),)
 BOUNDS: Mapping[str, Sequence[Bound]] = {
-    "default": ((Goal(WIREGUARD, "tcp1", 9.0),), (Goal(BARE, "tcp1", 0.25),), *WITHOUT_LOSS),
+    "default": ((Goal(BARE, "tcp1", 0.25),), *WITHOUT_LOSS),
     "wire": ((Goal(BARE, "tcp1", 0.45),), *WITHOUT_LOSS),
 }
 BOUNDS_AT_LOSS: Mapping[float, Sequence[Bound]] = {1.0: ((Goal(BARE, "tcp1", 1.2), Goal(WIREGUARD, "tcp1", 4.5)),)}

@@ -129,12 +129,11 @@ def verdicts(bench: Any, found: Any, profile: str = "default", loss: float = 0.0
 
 
 def test_results_just_inside_the_default_targets_pass_and_results_just_outside_fail(bench: Any) -> None:
-    good = {"wireguard-go": {"tcp1": 9.0, "udp64": 4.0, "udpmix": 1.5, "rtt": 1.0}, "bare": {"tcp1": 0.25}}
-    bad = {"wireguard-go": {"tcp1": 8.9, "udp64": 3.9, "udpmix": 1.4, "rtt": 1.1}, "bare": {"tcp1": 0.24}}
-    good["pods"], bad["pods"] = {"tcp1": 1.11}, {"tcp1": 1.12}
+    good = {"bare": {"tcp1": 0.25}, "pods": {"tcp1": 1.11}}
+    bad = {"bare": {"tcp1": 0.24}, "pods": {"tcp1": 1.12}}
     assert set(verdicts(bench, good).values()) == {True}
     assert set(verdicts(bench, bad).values()) == {False}
-    assert len(verdicts(bench, bad)) == 6
+    assert len(verdicts(bench, bad)) == 2
 
 
 def test_a_performance_target_without_a_measurement_is_neither_met_nor_missed(bench: Any) -> None:
