@@ -22,6 +22,7 @@ from kairos_testing.lab.sshd import add_user
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)]
 
 PAGE = (Path(__file__).parents[2] / "docs/how-to/forward-a-port.md").read_text()
+SECTION = PAGE.partition("\n## SSH to a node\n")[2].partition("\n## ")[0]
 AS_NOBODY = Path(__file__).with_name("as_nobody.sh")
 UID = 65534  # the user of as_nobody.sh
 TIMEOUT = 120.0
@@ -33,7 +34,7 @@ admin ALL=(ALL) NOPASSWD: ALL
 
 
 def blocks(language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", PAGE, re.DOTALL)
+    return re.findall(rf"```{language}\n(.*?)```", SECTION, re.DOTALL)
 
 
 def commands() -> list[str]:

@@ -1,3 +1,18 @@
-"""The VPN between Kairos nodes. The data plane also imports this module, so keep its imports light."""
+"""The VPN between Kairos nodes. The data plane also imports this module, so keep its imports light.
+
+Each package imports only those above it:
+
+    host          this machine's device, addresses and routes
+    records       Kairos' own format for encrypted packets; no I/O
+    wireguard     WireGuard's handshake; no I/O
+    peers         sessions and paths; no I/O
+    dataplane     the process that forwards packets
+    routing       kernel routes for subnets and pods
+    members       the agent's view of nodes and guests
+    supervision   the agent's control of the data plane
+
+`network.py` leases the address and follows the ledger, by the rules of `kairos_sdk.overlay`. Modules without I/O get
+the time and random numbers as arguments.
+"""
 
 import kairos_core  # noqa: F401 - resolves the old paths of modules that have moved

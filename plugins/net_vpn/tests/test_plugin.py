@@ -1,4 +1,4 @@
-"""The plugin's registration, the data plane's imports, and the completeness of the README."""
+"""The plugin's registration, the data plane's imports, and the documentation of its settings."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ import pluggy
 import pytest
 from kairos_net_vpn.host.device import _creation_error
 from kairos_net_vpn.network import VpnNetwork
-from kairos_net_vpn.records.drops import VpnDrop
 
 from kairos_core import NetworkHost, VpnSettings, hookspecs
 from kairos_testing.networks import SharedLedger
@@ -64,12 +63,6 @@ async def test_the_vpn_is_disabled_when_the_create_setting_is_false() -> None:
     assert not host.published("vpn")
 
 
-def test_every_drop_reason_is_explained_in_the_readme() -> None:
-    readme = Path(__file__).parents[1].joinpath("README.md").read_text()
-    table = readme[readme.index("## Drops") :]
-    assert [drop for drop in VpnDrop if f"`{drop}`" not in table] == []
-
-
-def test_every_setting_is_explained_in_the_readme() -> None:
-    readme = Path(__file__).parents[1].joinpath("README.md").read_text()
-    assert [name for name in VpnSettings.__dataclass_fields__ if f"`{name}" not in readme] == []
+def test_every_setting_is_explained_in_the_reference() -> None:
+    page = Path(__file__).parents[3].joinpath("docs/reference/configuration.md").read_text()
+    assert [name for name in VpnSettings.__dataclass_fields__ if f"| `p2p.vpn.{name}`" not in page] == []

@@ -92,7 +92,7 @@ class ControlChannel:
         """The socket that arrived with the last AddPath. Its user sets this to None."""
         self.poller = select.poll()
         """The poll object of the main loop. Not epoll: on some paths the kernel would trigger 44 wake-ups for each
-        super-packet that the process sends (docs/explanation/vpn.md)."""
+        super-packet that the process sends."""
         self.drops: Counter[VpnDrop] = Counter()
         self._agent: socket.socket | None = connection
         self._handover_socket = handover_socket

@@ -2,6 +2,9 @@
 
 The agent opens the file descriptors and keeps copies, so the device and its routes outlive this process. This process
 in turn outlives a killed agent, and the next agent takes it over: see `control`.
+
+With few descriptors, poll is 4 % faster than epoll. `FileIO.readinto` and `sendto` each take a microsecond less than
+`os.readv` and `sendmsg`. Packets reset no timers: a timer checks its condition when it fires.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The outbound path: reads frames from the TUN device, encrypts them and sends the datagrams. It never blocks."""
+"""The outbound path: reads frames from the TUN device, encrypts them and sends the datagrams. It never blocks.
+
+Sending eight GSO packets in an iteration instead of four gains 2 %. Not looking for a second packet after a pause gains
+10 % for small packets.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 A group is lost when one of its datagrams is lost and not retransmitted (`retransmit_requests.py`). Large groups need
 less CPU time (one cipher call, one copy of the headers); small groups lose less data. While data flows, the receiver
 reports once per second, and earlier when many datagrams arrive.
+
+Lost probes of the path's MTU do not count, or streams would start with small groups.
 """
 
 from __future__ import annotations
