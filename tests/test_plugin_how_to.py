@@ -57,7 +57,8 @@ def test_the_checks_on_the_page_about_omitting_plugins_work_as_printed(tmp_path,
             result = CliRunner().invoke(kairos, shlex.split(line))
             assert (result.exit_code, result.stderr) == (0, ""), line
             assert result.stdout == "valid\n" or re.search(r"^discovery +dht .* - +discovery_dht", result.stdout, re.M)
-    names = re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE)
+    official = (ROOT / "docs/reference/official-plugins.md").read_text()
+    names = re.findall(r"^\| `(\w+)` \|", page + official, re.MULTILINE)
     assert len(names) > 10
     assert load_plugins(names).warnings == ()
 

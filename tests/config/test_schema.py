@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import pytest
 from pydantic import BaseModel, Field
 
 from kairos_core.config import config_schema
+from kairos_core.registry.registry import load_plugins
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "configuration.md"
 
@@ -60,11 +60,13 @@ def test_internal_fields_are_not_in_the_schema() -> None:
     assert not {"settings", "warnings"} & set(KEYS)
 
 
-@pytest.mark.parametrize("path", [path for path, node in KEYS.items() if "properties" not in node])
-def test_the_reference_page_names_every_key(path: str) -> None:
-    name = path if not path.startswith("p2p.ha.") else "p2p.ha"
+def test_the_reference_page_names_every_key_of_the_core_and_the_plugins() -> None:
+    schema = config_schema(load_plugins().sections())
+    paths = {path for path, node in keys(schema, schema) if "properties" not in node}
+    assert {"p2p.role", "p2p.volumes.interval", "kubeadm.proxy"} <= paths
+    names = {"p2p.ha" if path.startswith("p2p.ha.") else path for path in paths}
     page = PAGE.read_text()
-    assert f"`{name}`" in page or f"`{name}:" in page
+    assert {name for name in names if f"`{name}`" not in page and f"`{name}:" not in page} == set()
 
 
 class Part(BaseModel):

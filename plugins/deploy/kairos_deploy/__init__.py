@@ -1,4 +1,17 @@
-"""The commands `deploy`, `init` and `build-archive`. Agents load this module too, so it imports nothing else."""
+"""The commands `deploy`, `init` and `build-archive`. Agents load this module too, so it imports nothing else.
+
+The steps of a deployment, in order:
+
+    check the machines        preflight, facts
+    choose the masters        masters, hardware, master_plan
+    build the archives        archives, builder, kairos_supply, shipping
+    copy the files            machine, k3s_supply
+    prepare the machines      preflight, memory_cgroup
+    install the service       remote.sh
+    wait for Kubernetes       readiness
+    offer more masters        masters, growth
+    merge the kubeconfig      kubectl_access, bridge
+"""
 
 from __future__ import annotations
 
