@@ -25,24 +25,23 @@ def test_the_site_menu_lists_every_how_to_page() -> None:
 
 
 @pytest.mark.parametrize(
-    ("page", "command"),
+    ("section", "page", "command"),
     [
-        ("add-a-machine", "kairos deploy"),
-        ("remove-a-machine", "kairos node remove"),
-        ("upgrade", "kairos upgrade"),
-        ("change-settings", "kairos apply"),
-        ("backup", "kairos restore"),
-        ("remote-machines", "kairos logs"),
-        ("monitor", "kairos metrics"),
-        ("colleague-access", "kairos get-kubeconfig --user"),
+        ("Everyday tasks", "add-a-machine", "kairos deploy"),
+        ("Everyday tasks", "add-a-machine", "kairos node remove"),
+        ("Everyday tasks", "upgrade", "kairos upgrade"),
+        ("Everyday tasks", "upgrade", "kairos apply"),
+        ("Everyday tasks", "read-status", "kairos logs"),
+        ("Everyday tasks", "notifications", "kairos metrics"),
+        ("Backups", "backup", "kairos restore"),
+        ("Security", "operator-key", "kairos get-kubeconfig --user"),
     ],
 )
-def test_the_page_of_an_everyday_task_starts_with_its_command(page: str, command: str) -> None:
+def test_a_common_task_has_its_command_right_below_a_heading(section: str, page: str, command: str) -> None:
     path = f"docs/how-to/{page}.md"
-    assert path in menu_pages("Everyday tasks")
-    first_block = re.match(r"# .+\n\n```sh\n([^`]+)```", (ROOT / path).read_text())
-    assert first_block
-    assert command in first_block[1]
+    assert path in menu_pages(section)
+    first_blocks = re.findall(r"^##? .+\n\n```sh\n([^`]+)```", (ROOT / path).read_text(), re.MULTILINE)
+    assert command in "".join(first_blocks)
 
 
 def test_the_site_includes_linked_files_outside_docs_but_none_outside_the_repository(tmp_path: Path) -> None:
@@ -61,9 +60,10 @@ def test_the_site_includes_linked_files_outside_docs_but_none_outside_the_reposi
     assert HOOKS["linked_files"](root) == {"README.md", "docs/page.md", "plugin/README.md", "plugin/picture.png"}
 
 
-def test_the_glossary_defines_every_term_that_the_readme_introduces() -> None:
+def test_the_glossary_defines_every_term_that_the_readme_or_the_overview_introduces() -> None:
     section = (ROOT / "README.md").read_text().partition("\n## How it works")[2].partition("\n## ")[0]
-    introduced = {" ".join(term.split()) for term in re.findall(r"\*\*(.+?)\*\*", section, re.DOTALL)}
+    overview = (ROOT / "docs/explanation/overview.md").read_text()
+    introduced = {" ".join(term.split()) for term in re.findall(r"\*\*(.+?)\*\*", section + overview, re.DOTALL)}
     singular = {re.sub(r"ies$", "y", term).removesuffix("s") for term in introduced}
     glossary = (ROOT / "docs/reference/glossary.md").read_text().partition("\n## Older names")[0]
     defined = set(re.findall(r"^\| ([^|,]+)[^|]* \|", glossary, re.MULTILINE))
