@@ -88,7 +88,10 @@ async def _use_a_volume(script):
     else:
         await script.run("kairos volume restore shop/db", "--yes", code=1)
         await script.read("kairos volume files shop/docs --backup 3f9a0c1d")
-        await script.run("kairos volume restore shop/db 3f9a0c1d --replace-existing", "--yes")
+        if script.manual.version == "0.4.0":
+            await script.run("kairos volume restore shop/db 3f9a0c1d --replace-existing", "--yes")
+        else:  # the manual names the option in its text
+            await script.run("kairos volume restore shop/db 3f9a0c1d", "--replace-existing", "--yes")
     assert data.read_text() == "monday"
     assert [each.read_text() for each in data.parents[1].glob("db.replaced-*/file")] == ["a mistake"]
 

@@ -20,9 +20,12 @@ pytestmark = [
         [
             ("0.3.0", everyday),
             ("0.4.0", everyday),
+            ("0.5.0", everyday),
             pytest.param("0.3.0", losses, marks=pytest.mark.thorough),
             pytest.param("0.4.0", losses, marks=pytest.mark.thorough),
             pytest.param("0.4.0", rebuild, marks=pytest.mark.thorough),
+            pytest.param("0.5.0", losses, marks=pytest.mark.thorough),
+            pytest.param("0.5.0", rebuild, marks=pytest.mark.thorough),
         ],
     ),
 ]
