@@ -12,7 +12,7 @@ from click.core import ParameterSource
 
 from kairos_app.api.client import ApiClient
 from kairos_app.builtin.forward.client import Report
-from kairos_app.builtin.forward.key_file import key_option
+from kairos_app.builtin.forward.key_file import KEY_VARIABLE, key_option
 from kairos_app.builtin.forward.manifest import ForwardingPod
 from kairos_app.builtin.forward.remote import ServicePort, parse_remote
 from kairos_app.builtin.forward.session import ForwardRequest, listen_on, run_forward
@@ -65,7 +65,7 @@ _EXAMPLES = examples(
     type=click.Path(path_type=Path, file_okay=False),
     help="Directory in which to keep this member's identity.  [default: a new one each time]",
 )
-@key_option
+@key_option(KEY_VARIABLE)
 @click.option("--manifest", is_flag=True, help="Print a Deployment and a Service that forward inside a cluster.")
 @click.option("--image", help="With --manifest: a container image that contains kairos.")
 @click.option("--name", help="With --manifest: the name of the Service.  [default: NODE or NAME]")

@@ -71,7 +71,7 @@ def _target(_context: click.Context, _parameter: click.Parameter, text: str) -> 
 @click.option("--name", required=True, help="The name by which members reach it: kairos forward NAME:PORT.")
 @joining_options
 @cluster_option
-@key_option
+@key_option()
 @click.option("--manifest", is_flag=True, help="Print a Secret and a Deployment that expose it from inside a cluster.")
 @click.option("--image", help="With --manifest: a container image that contains kairos.")
 @click.option("--log-level", default="warning", show_default=True)

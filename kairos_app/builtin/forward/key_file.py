@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any, TypeVar
 
 import click
 
 from kairos_sdk.text import decode_text
 
 KEY_VARIABLE = "KAIROS_MEMBER_KEY_FILE"
+
+_F = TypeVar("_F", bound=Callable[..., Any])
 
 
 def _key(_context: click.Context, _parameter: click.Parameter, file: Path | None) -> bytes | None:
@@ -22,10 +26,12 @@ def _key(_context: click.Context, _parameter: click.Parameter, file: Path | None
     return bytes.fromhex(text)
 
 
-key_option = click.option(
-    "--key",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    envvar=KEY_VARIABLE,
-    callback=_key,
-    help="File with a private key, to be the same member after a restart.  [default: a new key]",
-)
+def key_option(envvar: str | None = None) -> Callable[[_F], _F]:
+    """Return the option `--key`, which gives the command the key's 32 bytes, or None."""
+    return click.option(
+        "--key",
+        type=click.Path(path_type=Path, exists=True, dir_okay=False),
+        envvar=envvar,
+        callback=_key,
+        help="File with a private key, to be the same member after a restart.  [default: a new key]",
+    )
