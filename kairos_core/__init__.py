@@ -81,7 +81,7 @@ _EXPORTS = {
     "kairos_core.settings": "After Before SecretStr Settings Shown setting",
     "kairos_core.system.tls": "memfd_create",
     "kairos_core.version": "__version__",
-    "kairos_core.yaml.parsers": "load_yaml load_yaml_documents yaml_events",
+    "kairos_core.yaml.parsers": "load_yaml load_yaml_documents",
     "kairos_sdk.datastore.compatibility": "check_restorable version_numbers",
     "kairos_sdk.datastore.files": "SnapshotFiles check_restore_space",
     "kairos_sdk.datastore.operations": "datastore_errors finish_in_thread",

@@ -155,7 +155,6 @@ from kairos_core.system.tls import memfd_create as memfd_create
 from kairos_core.version import __version__ as __version__
 from kairos_core.yaml.parsers import load_yaml as load_yaml
 from kairos_core.yaml.parsers import load_yaml_documents as load_yaml_documents
-from kairos_core.yaml.parsers import yaml_events as yaml_events
 from kairos_sdk.datastore.compatibility import check_restorable as check_restorable
 from kairos_sdk.datastore.compatibility import version_numbers as version_numbers
 from kairos_sdk.datastore.files import SnapshotFiles as SnapshotFiles

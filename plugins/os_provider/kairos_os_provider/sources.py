@@ -11,7 +11,7 @@ from pathlib import Path
 
 import yaml
 
-from kairos_core import yaml_events
+from kairos_core.yaml.parsers import yaml_events
 from kairos_sdk.host.files import read_or_empty
 
 _SOURCE = re.compile(r"^# - (.+)$", re.MULTILINE)
