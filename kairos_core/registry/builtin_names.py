@@ -52,6 +52,7 @@ IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker", "kubelet")
 
 _DIGEST = "[0-9a-f]" * 64
 STATE_FILES = (
+    "provider/*.done",  # not the saved cloud-config beside them, without which the agent cannot start again
     "dht-nodes",
     "dht-nodes.new",
     "firewall",
@@ -72,10 +73,10 @@ STATE_FILES = (
 )
 """The files that the built-in plugins keep in a state directory. A purge deletes them even without the plugins."""
 
-FIXED_STATE_DIRECTORIES = ("engine_k0s", "engine_k3s", "engine_kubeadm", "provider")
+FIXED_STATE_DIRECTORIES = ("engine_k0s", "engine_k3s", "engine_kubeadm")
 """Directories that built-in plugins keep in the default state directory, whichever one the agent uses."""
 
-SHARED_STATE_DIRECTORIES = ("images", "notify", "volumes")
+SHARED_STATE_DIRECTORIES = ("images", "notify", "provider", "volumes")
 """Directories of built-in plugins in a state directory. The user may keep other data under these names."""
 
 OWN_PLUGINS = (

@@ -8,6 +8,8 @@ from kairos_os_provider import paths
 from kairos_os_provider.stages import MAX_LOG_SIZE, RoleStages, run_stage
 
 from kairos_core import Attachment, NodePlan, Role
+from kairos_core.agent import state_files
+from kairos_core.agent.state_directory import StateDirectory
 from kairos_testing.jobs import check_job
 
 
@@ -45,6 +47,21 @@ async def test_a_failing_cloud_config_stage_is_logged_and_runs_once_per_role(age
     ]
     assert paths.STAGE_LOG.stat().st_mode & 0o777 == 0o600
     assert "before.worker failed with exit code 3" in caplog.text
+
+
+@pytest.mark.parametrize("erase", [StateDirectory.forget, StateDirectory.renew])
+async def test_a_new_identity_keeps_the_cloud_config_and_runs_the_stages_again(agent, tmp_path, monkeypatch, erase):
+    monkeypatch.setattr(state_files, "DEFAULT_STATE", tmp_path)
+    saved = paths.STATE / "config-1/cloud-config.yaml"
+    saved.parent.mkdir(parents=True)
+    saved.touch()
+    await RoleStages().before_kubernetes(plan(Role.WORKER))
+    state = StateDirectory(tmp_path)
+    erase(state)
+    state.release()
+    assert saved.exists()
+    await RoleStages().before_kubernetes(plan(Role.WORKER))
+    assert paths.STAGE_LOG.read_text().count("before.worker") == 2
 
 
 async def test_an_interrupted_cloud_config_stage_runs_again_later(agent, tmp_path):
