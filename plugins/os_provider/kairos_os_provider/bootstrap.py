@@ -63,8 +63,8 @@ def _previous() -> Path | None:
 def _accept(config: str, previous: Path | None) -> Path | None:
     """Save a cloud-config, and return its directory; None if it has nothing to run. Raises ConfigError, OSError."""
     if previous and (before := read_or_empty(previous / _SAVED)) != config:
-        if name := sources.broken_file(config):
-            raise ConfigError(f"{name} is not valid YAML\n{_VALIDATE}")
+        if problem := sources.file_problem(config):
+            raise ConfigError(f"{problem}\n{_VALIDATE}")
         if sources.has_lost_url(config, before):
             raise ConfigError(rejection.LOST_URL)
     blocks = _blocks(config)

@@ -18,13 +18,41 @@ _SOURCE = re.compile(r"^# - (.+)$", re.MULTILINE)
 _CONFIG_URL = re.compile(r"""^config_url: +["']?([^\s"'#]+)""", re.MULTILINE)
 
 
-def broken_file(config: str) -> str | None:
-    """Return the name of a source that is not valid YAML."""
+def file_problem(config: str) -> str:
+    """Return why kairos-agent could not parse one of the files, or ""."""
     for name, text in _files(config).items():
         try:
-            list(yaml_events(text))
+            if line := _line_of_repeated_key(text):
+                return f"{name}, line {line}: kairos-agent cannot read a mapping that has a key twice"
         except yaml.YAMLError:
-            return name
+            return f"{name} is not valid YAML"
+    return ""
+
+
+def _line_of_repeated_key(text: str) -> int | None:
+    """Go's parser drops the whole mapping with such a key, while PyYAML accepts it. Raises yaml.YAMLError."""
+    open_collections: list[list[yaml.Event]] = [[]]
+    for event in yaml_events(text):
+        if isinstance(event, yaml.NodeEvent):
+            open_collections[-1].append(event)
+        if isinstance(event, yaml.CollectionStartEvent):
+            open_collections.append([])
+        elif isinstance(event, yaml.SequenceEndEvent):
+            open_collections.pop()
+        elif isinstance(event, yaml.MappingEndEvent):
+            keys = open_collections.pop()[::2]
+            if line := _line_of_repetition(keys):
+                return line
+    return None
+
+
+def _line_of_repetition(keys: list[yaml.Event]) -> int | None:
+    seen = set()
+    for key in keys:
+        if isinstance(key, yaml.ScalarEvent) and key.start_mark:
+            if key.value in seen:
+                return key.start_mark.line + 1
+            seen.add(key.value)
     return None
 
 

@@ -65,6 +65,18 @@ def test_a_syntax_error_does_not_drop_the_settings_of_its_file(tmp_path):
     assert f"{file} is not valid YAML" in RoleStages().examine()[0].message
 
 
+@pytest.mark.parametrize("addition", ["k3s: {env: {}}", "  args: [hush]", "users: [{name: a, 'name': b}]"])
+def test_a_repeated_key_does_not_drop_the_settings_beside_it(tmp_path, addition):
+    file = tmp_path / "k3s.yaml"
+    valid = "k3s-agent: {args: [a, b, a], env: {A: A, B: A}}\nk3s:\n  args: [hush]\n"
+    file.write_text(valid)
+    assert is_used()
+    assert is_used(file, body=f"p2p: {{network_token: x}}\n{valid}")
+    file.write_text(valid + addition)
+    assert not is_used(file)
+    assert f"{file}, line 4" in RoleStages().examine()[0].message
+
+
 def test_a_cloud_config_that_has_lost_its_network_is_reported():
     assert is_used()
     assert not is_used(body="users: []")
