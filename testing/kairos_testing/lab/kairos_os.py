@@ -116,7 +116,9 @@ class OsMachine:
                     await asyncio.sleep(1)
         except TimeoutError:
             raise LabError(f"{self.machine.name}: kairos-agent did not finish within {BOOT_TIMEOUT:g} s") from None
-        return (await self.machine.run("journalctl", "--boot", "--output=cat", "--unit=kairos-agent")).stdout
+        await self.machine.run("journalctl", "--sync", timeout=BOOT_TIMEOUT)  # journald may lag behind
+        log = await self.machine.run("journalctl", "--boot", "--output=cat", "-u", "kairos-agent", timeout=BOOT_TIMEOUT)
+        return log.stdout
 
     def upgrade(self, image: OsImage) -> None:
         """Replace the image at the next boot, as `kairos-agent upgrade` does."""

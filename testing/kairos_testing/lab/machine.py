@@ -246,7 +246,7 @@ class Machine:
 
     def _enter(self) -> list[str]:
         join = JOIN_CGROUP if self.has_cgroups else ()
-        return [*self._on.enter("net", "mount", "uts", "ipc", "pid"), "--wd=/", "--", *join]
+        return [*self._on.enter("net", "mount", "uts", "ipc", "pid"), "--", *join]
 
 
 def _enter_network(pid: int) -> None:
