@@ -13,7 +13,7 @@ from kairos_app.cli.config_schema import config_schema
 from kairos_app.cli.options import PLACES, cluster_option, json_option
 from kairos_app.cli.output import print_json
 from kairos_app.doctor.plugin_settings import plugin_problems
-from kairos_app.install.machine_config import edited_documents
+from kairos_app.install.machine_config import edited_documents, header_warnings
 from kairos_app.install.network_files import with_applied
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
@@ -65,7 +65,7 @@ def _check(documents: Sequence[tuple[str, str]], *, allow_missing_plugins: bool)
     installed = load_plugins()
     config = parse_with_plugins(documents, installed, allow_missing=allow_missing_plugins)
     problems = plugin_problems(documents, config, installed)
-    warnings = [*config.warnings, *problems.warnings]
+    warnings = [*config.warnings, *problems.warnings, *header_warnings(documents)]
     if allow_missing_plugins:
         return problems.errors, [*warnings, *problems.missing]
     if problems.missing:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -28,6 +28,22 @@ def edited_documents() -> list[tuple[str, str]]:
     if any(_CONFIG_URL.search(text) for _, text in documents):  # only the copy has the settings from that URL
         return [*_service_documents(), *documents]
     return documents or agent_documents()
+
+
+def header_warnings(documents: Iterable[tuple[str, str]]) -> list[str]:
+    """On the Kairos OS, return a warning for each file that the OS skips."""
+    if not is_kairos_os():
+        return []
+    advice = "the Kairos OS ignores this file. Add the first line #cloud-config"
+    return [f"{name}: {advice}" for name, text in documents if _is_in_default_place(name) and not _has_header(text)]
+
+
+def _is_in_default_place(name: str) -> bool:
+    return any(map(Path(name).absolute().is_relative_to, DEFAULT_DIRECTORIES))
+
+
+def _has_header(text: str) -> bool:
+    return any(line.rstrip() in _HEADERS for line in text.splitlines()[:_HEADER_LINES])
 
 
 def _service_documents() -> list[tuple[str, str]]:
@@ -57,5 +73,5 @@ def _nested_documents(directory: Path) -> Iterator[tuple[str, str]]:
     for file in directory.glob("*/**/*"):
         if file.suffix in (".yaml", ".yml") and file.is_file():
             text = read_text_file(file)
-            if any(line.rstrip() in _HEADERS for line in text.splitlines()[:_HEADER_LINES]):
+            if _has_header(text):
                 yield str(file), text
