@@ -59,7 +59,9 @@ def world(monkeypatch, tmp_path):
         return result.output + str(result.exception or "")
 
     file = BackupFile(blob=Blob("1" * 64, 1), key="key", time=1, snapshot=SNAPSHOT)
-    monkeypatch.setattr(commands, "ApiClient", lambda _: SimpleNamespace(get=get, post=post))
+    monkeypatch.setattr(
+        commands, "ApiClient", lambda _: SimpleNamespace(status=lambda: get("status"), get=get, post=post)
+    )
     monkeypatch.setattr(sources, "download_backup", lambda place, found, path: path.touch())
     monkeypatch.setattr(sources, "recover", world.after_loss.append)
     monkeypatch.setattr(sources, "read_copies", lambda place: outside.Copies(place, world.indexes))

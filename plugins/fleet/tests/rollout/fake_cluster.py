@@ -77,6 +77,9 @@ class Cluster:
             raise EngineError("failed calling webhook")
         self.cordoned.remove(name)
 
+    def status(self):
+        return self.get("status")
+
     def get(self, route):
         if route == "orders":
             orders = [{"signed": b64encode(each.raw)} for each in self.book.of("value").values()]
@@ -130,7 +133,7 @@ class Cluster:
     def findings(self):
         return self.nodes[0].fleet.rollouts.examine()
 
-    def status(self):
+    def rollout_status(self):
         return self.nodes[0].fleet.rollouts.summaries()[-1].status
 
 

@@ -57,7 +57,7 @@ async def test_a_paused_rollout_finishes_its_step_and_an_aborted_one_needs_an_ex
     assert "Undo: Set 2" in preview
     await cluster.rollout("pause")
     gate.set()
-    await cluster.until(lambda: cluster.status() == "paused")
+    await cluster.until(lambda: cluster.rollout_status() == "paused")
     assert "is paused, so nothing was changed" in await cluster.start(3)
     await cluster.rollout("abort")
     for arguments in (["resume"], ["pause", "settings"]):
@@ -91,7 +91,7 @@ async def test_a_complete_rollout_still_counts_as_applied_after_an_abort(cluster
     await cluster.start()
     await cluster.rollout("abort", "settings")
     await cluster.nodes[3].start()
-    assert (cluster.status(), await cluster.current_target()) == ("aborted", target_of(2))
+    assert (cluster.rollout_status(), await cluster.current_target()) == ("aborted", target_of(2))
     assert await asyncio.to_thread(lambda: _behind(RolloutClient(cluster), is_complete=True)) == {"w2"}
 
 
@@ -102,7 +102,7 @@ async def test_a_rollout_aborted_during_its_last_step_still_counts_as_applied(cl
     await cluster.rollout("abort")
     gate.set()
     await cluster.until(lambda: cluster.nodes[0].fleet.rollouts.summaries()[0].message.endswith("will change"))
-    assert cluster.status() == "aborted"
+    assert cluster.rollout_status() == "aborted"
     assert await cluster.current_target() == target_of(2)
 
 
@@ -132,7 +132,7 @@ async def test_an_abort_wins_over_a_simultaneous_resume_by_another_operator(clus
     outdated = deepcopy(cluster.book)
     await cluster.rollout("abort", "settings")
     cluster.book.take((await signed_by_an_isolated_bridge(cluster, outdated, "resume", "--no-wait")).raw)
-    assert cluster.status() == "aborted"
+    assert cluster.rollout_status() == "aborted"
 
 
 async def test_a_command_fails_if_another_operator_has_started_a_rollout_meanwhile(cluster):

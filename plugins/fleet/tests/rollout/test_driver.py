@@ -114,7 +114,7 @@ async def test_a_machine_that_cannot_save_its_state_halts_the_rollout_before_any
     assert not node.task.done()
     obstacle.rmdir()
     await cluster.until(lambda: not cannot_save(node))
-    assert (cluster.status(), cluster.log) == ("halted", [])
+    assert (cluster.rollout_status(), cluster.log) == ("halted", [])
     assert "The rollout is complete" in await cluster.rollout("resume")
 
 
@@ -124,7 +124,7 @@ async def test_a_worker_whose_disk_fills_up_before_its_turn_halts_the_rollout(cl
     await cluster.until(lambda: cluster.log)
     block_saving(cluster.nodes[2])
     gate.set()
-    await cluster.until(lambda: cluster.status() == "halted")
+    await cluster.until(lambda: cluster.rollout_status() == "halted")
     assert "w1: cannot write" in cluster.findings()[0].message
     assert (cluster.log, cluster.cordoned) == (["m1", "m2"], set())
 
@@ -138,7 +138,7 @@ async def test_a_change_is_not_repeated_if_its_result_cannot_be_saved_immediatel
     worker.action.gate.set()
     await cluster.until(lambda: cannot_save(worker))
     obstacle.rmdir()
-    await cluster.until(lambda: cluster.status() == "complete")
+    await cluster.until(lambda: cluster.rollout_status() == "complete")
     assert cluster.log == ["m1", "m2", "w1", "w2"]
 
 
@@ -317,7 +317,7 @@ async def test_an_abort_ends_and_uncordons_the_turn_of_a_master_that_is_lost(clu
     await cluster.until(lambda: "m2" in cluster.log)
     await cluster.nodes[1].stop()
     await cluster.rollout("abort")
-    assert cluster.status() == "aborted"
+    assert cluster.rollout_status() == "aborted"
     await cluster.until(lambda: not cluster.cordoned)
 
 
