@@ -11,9 +11,10 @@ from pathlib import Path
 
 from kairos_app.install.installer import Installation
 from kairos_core.agent.state_directory import StateDirectory
-from kairos_core.agent.state_files import agent_files, remove_shared_directories
+from kairos_core.agent.state_files import DEFAULT_STATE, agent_files, remove_shared_directories
 from kairos_core.errors import KairosError, ServiceError
 from kairos_core.interfaces import Engine, Network
+from kairos_core.registry.builtin_names import SAVED_CONFIG_DIRECTORY
 from kairos_core.system.trees import delete_trees, explain_failure
 from kairos_sdk.firewall.port_filter import remove_port_filter
 
@@ -72,7 +73,7 @@ def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
 
     Others may use the state directory too, so it is removed only if it is then empty.
     """
-    files = [path for path in (*agent_files(state), *(run / name for name in _RUN), *logs) if os.path.lexists(path)]
+    files = [path for path in (*_state_files(state), *(run / name for name in _RUN), *logs) if os.path.lexists(path)]
     try:
         delete_trees(files, own_disks=files)
     except OSError as error:
@@ -89,3 +90,10 @@ def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
     if state.is_dir() and any(state.iterdir()):
         done.append(f"kept {state}: it contains files that Kairos did not create")
     return done
+
+
+def _state_files(state: Path) -> list[Path]:
+    if state != DEFAULT_STATE:
+        return agent_files(state)
+    saved_config = state / SAVED_CONFIG_DIRECTORY
+    return [saved_config, *(path for path in agent_files(state) if path.parent != saved_config)]

@@ -76,6 +76,9 @@ STATE_FILES = (
 FIXED_STATE_DIRECTORIES = ("engine_k0s", "engine_k3s", "engine_kubeadm")
 """Directories that built-in plugins keep in the default state directory, whichever one the agent uses."""
 
+SAVED_CONFIG_DIRECTORY = "provider"
+"""In the default state directory, the copy of the Kairos OS' cloud-config. It has the token, so a purge deletes it."""
+
 SHARED_STATE_DIRECTORIES = ("images", "notify", "provider", "volumes")
 """Directories of built-in plugins in a state directory. The user may keep other data under these names."""
 

@@ -145,12 +145,14 @@ async def test_the_static_pods_of_the_user_outlive_kubeadm_reset(machine):
 
 @pytest.mark.parametrize("call", ["purge(DEFAULT_STATE, root)", "StateDirectory(DEFAULT_STATE).forget()"])
 async def test_only_the_agents_own_state_is_deleted(machine, call):
-    ours = "./identity fleet/key volumes/holder/backup engine_k3s/tokens.json provider/config"
+    ours = "./identity fleet/key volumes/holder/backup engine_k3s/tokens.json provider/stage.done"
     state = "mkdir -p /var/lib/kairos; cd /var/lib/kairos"
-    await sh(machine, f"{state}; disk volumes/holder; add {ours} extensions/wifi.raw; nas fleet/nas")
+    await sh(machine, f"{state}; disk volumes/holder; add {ours} provider/config extensions/wifi.raw; nas fleet/nas")
     imports = "from kairos_app.install.purge import purge; from kairos_core.agent.state_directory import *"
     assert "/var/lib/kairos/fleet/nas is a mount point" in await error_of(machine, f"{imports}; {call}")
     await sh(machine, f"{state}; test -e extensions/wifi.raw; for file in {ours}; do test ! -e $file; done")
+    is_purge = call.startswith("purge")  # otherwise, the agent starts again with the Kairos OS' saved cloud-config
+    await sh(machine, f"{state}; test ! -e provider" if is_purge else f"{state}; test -e provider/config")
 
 
 async def test_the_script_of_a_deployment_enters_no_mount(machine):
