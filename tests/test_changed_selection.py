@@ -203,11 +203,11 @@ def test_the_tests_and_files_that_the_rules_name_exist(repository: Graph) -> Non
 @pytest.mark.parametrize(
     ("plugin", "used_by", "not_used_by"),
     [
-        ("fleet", "tests/system/test_whole_life.py", "tests/system/test_partition.py"),
-        ("volumes", "tests/system/test_volumes.py", "tests/system/test_rollouts.py"),
-        ("deploy", "tests/system/deploy/test_deploy.py", "tests/system/test_volumes.py"),
-        ("engine_kubeadm", "tests/system/deploy/test_deploy.py", "tests/system/test_partition.py"),
-        ("engine_k3s", "tests/system/test_partition.py", "tests/simulation/test_scenarios.py"),
+        ("fleet", "tests/system/cluster/test_whole_life.py", "tests/system/cluster/test_partition.py"),
+        ("volumes", "tests/system/volumes/test_volumes.py", "tests/system/rollouts/test_rollouts.py"),
+        ("deploy", "tests/system/deploy/test_deploy.py", "tests/system/volumes/test_volumes.py"),
+        ("engine_kubeadm", "tests/system/deploy/test_deploy.py", "tests/system/cluster/test_partition.py"),
+        ("engine_k3s", "tests/system/cluster/test_partition.py", "tests/simulation/test_scenarios.py"),
     ],
 )
 def test_the_selection_in_this_repository(repository: Graph, plugin: str, used_by: str, not_used_by: str) -> None:

@@ -50,8 +50,8 @@ DOCS_CHECKS = (
 """The tests that read pages without naming each."""
 
 CLUSTER_CHECKS = (
-    "tests/system/test_cluster.py::test_a_killed_agent_restarts_with_the_same_identity_role_and_address",
-    "tests/system/test_health_summary.py::test_the_health_summary_reports_powered_off_and_unplugged_machines",
+    "tests/system/cluster/test_cluster.py::test_a_killed_agent_restarts_with_the_same_identity_role_and_address",
+    "tests/system/monitoring/test_health_summary.py::test_the_health_summary_reports_powered_off_and_unplugged_machines",
 )
 """Every agent loads every plugin. In these tests, clusters form, restart, and report that they are healthy."""
 

@@ -1,6 +1,6 @@
 """`kairos get-kubeconfig --user` and `kairos access`, against the fake API server.
 
-tests/system/test_kubernetes.py checks the permissions of the kubeconfigs on a real cluster.
+tests/system/kubernetes/test_kubernetes.py checks the permissions of the kubeconfigs on a real cluster.
 """
 
 from __future__ import annotations

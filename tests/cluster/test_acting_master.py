@@ -1,7 +1,7 @@
 """The other masters take over every duty of one whose agent runs, but whose Kubernetes does not.
 
 Give each new duty of a master a function in `DUTIES`. Virtual time has no VPN, so the duties that need it are in
-tests/system/test_acting_master.py. Rollouts wait for all masters on purpose.
+tests/system/cluster/test_acting_master.py. Rollouts wait for all masters on purpose.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The list of reserved ports. The rules themselves run in tests/system/test_outside_access.py."""
+"""The list of reserved ports. The rules themselves run in tests/system/security/test_outside_access.py."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""The doctor's findings about Kubernetes' ports. The rules themselves run in tests/system/test_firewall.py."""
+"""The doctor's findings about Kubernetes' ports. The rules themselves run in tests/system/security/test_firewall.py."""
 
 from __future__ import annotations
 

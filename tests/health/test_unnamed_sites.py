@@ -1,4 +1,4 @@
-"""The doctor's note about sites without names. tests/system/test_unnamed_sites.py runs its commands."""
+"""The doctor's note about sites without names. tests/system/sites/test_unnamed_sites.py runs its commands."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""The scripts that delete chains. tests/system/test_iptables_chains.py runs them."""
+"""The scripts that delete chains. tests/system/removal/test_iptables_chains.py runs them."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""The decisions about zones. tests/system/test_kubernetes_reach.py runs them for real."""
+"""The decisions about zones. tests/system/applications/test_kubernetes_reach.py runs them for real."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""LoadBalancer addresses, with the fake API server. tests/system/test_kubernetes_reach.py sends traffic to them."""
+"""LoadBalancer addresses, with the fake API server.
+
+tests/system/applications/test_kubernetes_reach.py sends traffic to them.
+"""
 
 from __future__ import annotations
 

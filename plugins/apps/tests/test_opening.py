@@ -1,4 +1,7 @@
-"""`kairos open`: the names that it accepts, and its errors. tests/system/test_open.py opens a real application."""
+"""`kairos open`: the names that it accepts, and its errors.
+
+tests/system/applications/test_open.py opens a real application.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""UPnP with routers that behave unlike miniupnpd, which tests/system/test_upnp.py uses."""
+"""UPnP with routers that behave unlike miniupnpd, which tests/system/sites/test_upnp.py uses."""
 
 import asyncio
 import re

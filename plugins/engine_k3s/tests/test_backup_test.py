@@ -1,4 +1,7 @@
-"""What `kairos backup test` starts for a backup of k3s. tests/system/test_backup_test.py has the real sandbox."""
+"""What `kairos backup test` starts for a backup of k3s.
+
+tests/system/backups/test_backup_test.py has the real sandbox.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tests of the kubeadm engine without Kubernetes. tests/system/test_kubernetes.py tests it with real Kubernetes."""
+"""Tests of the kubeadm engine without Kubernetes.
+
+tests/system/kubernetes/test_kubernetes.py tests it with real Kubernetes.
+"""
 
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network

@@ -1,4 +1,7 @@
-"""Changes of `kubeadm.kubelet` on a node that has joined. tests/system/test_kubernetes_settings.py has a real one."""
+"""Changes of `kubeadm.kubelet` on a node that has joined.
+
+tests/system/rollouts/test_kubernetes_settings.py has a real one.
+"""
 
 import pytest
 import yaml

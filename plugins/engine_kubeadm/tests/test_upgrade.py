@@ -1,4 +1,7 @@
-"""The end of an upgrade on a master. tests/system/test_kubernetes_upgrade.py runs the real `kubeadm upgrade`."""
+"""The end of an upgrade on a master.
+
+tests/system/rollouts/test_kubernetes_upgrade.py runs the real `kubeadm upgrade`.
+"""
 
 from unittest.mock import AsyncMock
 

@@ -1,4 +1,4 @@
-"""Each site's own CoreDNS, with the fake API server. tests/system/test_site_dns.py cuts a real cluster's line."""
+"""Each site's own CoreDNS, with the fake API server. tests/system/sites/test_site_dns.py cuts a real cluster's line."""
 
 from dataclasses import replace
 

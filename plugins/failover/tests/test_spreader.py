@@ -1,4 +1,4 @@
-"""Spreading, with the fake API server. tests/system/test_failover_spreading.py has the real managed fields."""
+"""Spreading, with the fake API server. tests/system/failover/test_failover_spreading.py has the real managed fields."""
 
 from __future__ import annotations
 

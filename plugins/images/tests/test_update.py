@@ -1,4 +1,7 @@
-"""The decisions of `kairos image update`. tests/system/test_images_in_use.py runs it on real Kubernetes."""
+"""The decisions of `kairos image update`.
+
+tests/system/applications/test_images_in_use.py runs it on real Kubernetes.
+"""
 
 from dataclasses import replace
 

@@ -11,9 +11,9 @@ import pytest
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Machine
 from tests.system.deploy.test_first_hour import problems, sh
+from tests.system.doctor.test_doctor_firewalls import BEHIND
 from tests.system.host_firewalls import FIREWALLD, UFW, install_firewalls
-from tests.system.test_doctor_firewalls import BEHIND
-from tests.system.test_wireguard_guests import join
+from tests.system.vpn.test_wireguard_guests import join
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1500)]
 

@@ -23,7 +23,7 @@ from tests.system.deploy.total_loss import (
     type_in,
     until_said,
 )
-from tests.system.test_volume_applications import audit, ready_pod, start_postgresql
+from tests.system.volumes.test_volume_applications import audit, ready_pod, start_postgresql
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(3600)]
 

@@ -35,7 +35,7 @@ from tests.system.deploy.total_loss import (
     until_said,
 )
 from tests.system.engines import distribution_with_addons, provide_ingress
-from tests.system.test_wireguard_guests import join
+from tests.system.vpn.test_wireguard_guests import join
 
 pytestmark = [
     pytest.mark.system,
