@@ -1,4 +1,4 @@
-"""The provider's responses to events. tests/system/test_provider.py covers a successful bootstrap."""
+"""The provider's responses to events. tests/release/test_provider.py covers a successful bootstrap."""
 
 import json
 import random

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
@@ -52,9 +50,6 @@ async def _change(world: World, host: Host, role: str) -> None:
         return await _role_of(host) == role
 
     await world.until(f"{host.name} is ready with the role {role}", has_role)
-    contents = world.model.contents
-    cordons = {name: disk for name, disk in contents.cordons.items() if name != host.name}
-    world.model.contents = replace(contents, cordons=cordons)
 
 
 async def _role_of(host: Host) -> str | None:
