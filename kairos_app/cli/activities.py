@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,14 +12,13 @@ from kairos_core.errors import KairosError
 
 if TYPE_CHECKING:  # `kairos status` must start fast
     from kairos_app.api.client import ApiClient
+    from kairos_app.api.status import ActivityDocument, MachineDocument, StatusDocument
     from kairos_core.model import PeerId
 
 __all__ = ["warn_of_activities"]
 
 MAX_NAMES = 5
 """Machines that are named for one activity. A rollout may have a thousand."""
-
-_Document = Mapping[str, Any]
 
 
 def warn_of_activities(
@@ -42,7 +41,7 @@ def warn_of_activities(
         click.echo("\n".join(format_activities(found, status)), err=True)
 
 
-def format_activities(activities: Sequence[_Document], status: _Document) -> Iterator[str]:
+def format_activities(activities: Sequence[ActivityDocument], status: StatusDocument) -> Iterator[str]:
     """Yield indented lines for some activities of a status. All text is escaped."""
     machines = {each["peer"]: each for each in status["machines"]}
     for each in activities:
@@ -56,13 +55,13 @@ def format_activities(activities: Sequence[_Document], status: _Document) -> Ite
         yield from (printable(f"    {label}: {text}") for label, text in rows if text)
 
 
-def _names(peers: Sequence[str], machines: Mapping[str, _Document]) -> str:
+def _names(peers: Sequence[str], machines: Mapping[str, MachineDocument]) -> str:
     names = ", ".join(_name(peer, machines.get(peer)) for peer in peers[:MAX_NAMES])
     return f"{names} and {len(peers) - MAX_NAMES} more" if len(peers) > MAX_NAMES else names
 
 
-def _name(peer: str, machine: _Document | None) -> str:
+def _name(peer: str, machine: MachineDocument | None) -> str:
     if machine is None:  # the status no longer lists a removed machine
         return peer[-8:]
-    name = str(machine["name"] or peer[-8:])
+    name = machine["name"] or peer[-8:]
     return name if machine["alive"] else f"{name} (offline)"

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import remember_cluster
 from kairos_app.api.on_demand import ClusterBridge
+from kairos_app.api.status import StatusDocument
 from kairos_core import ControlError, load_yaml
 from kairos_core.system import is_root
 from kairos_deploy.config_file import ConfigFile
@@ -85,6 +86,18 @@ class Bridge:
         """Fetch a JSON document from the API of `kairos bridge`. The result is empty if it is unavailable."""
         return await asyncio.to_thread(self._get, name)
 
+    async def status(self) -> StatusDocument | None:
+        """Fetch the status of `kairos bridge`, or return None if it is unavailable."""
+        try:
+            return await asyncio.to_thread(lambda: ApiClient(self.api).status())
+        except ControlError:
+            return None
+
+    async def cluster_id(self) -> str | None:
+        """Return the ID of the cluster that `kairos bridge` has found, if any."""
+        status = await self.status()
+        return status["cluster_id"] if status else None
+
     async def carries_kubectl(self) -> bool:
         """Return True if kubectl needs `kairos bridge` to reach the API server.
 
@@ -120,7 +133,7 @@ class Bridge:
         await self.stop()
         if self.is_service:
             await self._systemctl("stop", self.unit)
-        if await self.get("status"):
+        if await self.status():
             raise DeployError(
                 "the `kairos bridge` that you have started remembers the erased cluster, and would bring it back. Stop "
                 "it, and run the command again."
@@ -134,7 +147,7 @@ class Bridge:
     async def install_service(self) -> None:
         """Run `kairos bridge` as a service instead of on demand. It starts at login (for root: at boot)."""
         await self.stop()
-        if await self.get("status"):
+        if await self.status():
             raise DeployError("`kairos bridge` is already running on this machine. Stop it, and run the command again.")
         is_taken = self._unit_file(_DEFAULT_UNIT).exists() or self._is_default_socket_taken()
         self.unit = self._own_unit if is_taken else _DEFAULT_UNIT

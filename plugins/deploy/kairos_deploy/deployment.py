@@ -206,9 +206,11 @@ class Deployment:
         blank |= {name.partition(".")[0] for name in blank}
         deadline = time.monotonic() + SEARCH_TIME
         while not bridge.is_new and not any(each.facts.all("election") for each in self._machines):
-            status = await bridge.get("status")
-            nodes = [each for each in status.get("machines", ()) if each["kind"] == "node"]
-            if not status.get("cluster_id") or any(each["name"].lower() not in blank for each in nodes):
+            status = await bridge.status()
+            if status is None or not status["cluster_id"]:
+                return
+            nodes = [each for each in status["machines"] if each["kind"] == "node"]
+            if any(each["name"].lower() not in blank for each in nodes):
                 return
             if not any(each["alive"] for each in nodes):
                 await bridge.restart()
@@ -224,7 +226,7 @@ class Deployment:
     async def _has_cluster(self, bridge: Bridge) -> bool:
         deadline = time.monotonic() + SEARCH_TIME
         while not any(each.status.cluster_id for each in self._machines):
-            if (await bridge.get("status")).get("cluster_id"):
+            if await bridge.cluster_id():
                 break
             if time.monotonic() > deadline:
                 return False

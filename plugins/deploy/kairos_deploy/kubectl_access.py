@@ -67,7 +67,7 @@ async def set_up_kubectl(bridge: Bridge, cluster_id: str, mode: str | None) -> N
 
 
 async def _check_connected(bridge: Bridge, cluster_id: str) -> None:
-    if (await bridge.get("status")).get("cluster_id") != cluster_id:
+    if await bridge.cluster_id() != cluster_id:
         raise DeployError(
             "the cluster is ready, but this machine cannot reach it. Allow TCP and UDP port 7373 from here to a node, "
             "or add a relay to p2p.relays. Then run the command again."
@@ -79,7 +79,8 @@ async def _merge(bridge: Bridge, cluster_id: str) -> str:
     try:
         return await _merge_with(bridge)
     except _NameTakenError:
-        network_id = (await bridge.get("status")).get("network_id", "")
+        status = await bridge.status()
+        network_id = status["network_id"] if status else ""
         # A master has chosen the id, which must not be the name of another context.
         is_usual = re.fullmatch(rf"{re.escape(network_id)}-[0-9a-f]{{12}}", cluster_id)
         name = cluster_id if is_usual else f"{network_id}-{sha256(cluster_id.encode()).hexdigest()[:12]}"
@@ -111,7 +112,7 @@ async def _describe(bridge: Bridge, mode: str | None) -> str:
     if bridge.is_service:
         stop = shlex.join([*bridge.systemctl, "disable", "--now", bridge.unit])
         text = f"runs as a service. To stop it: {stop}"
-    elif not bridge.is_on_demand and await bridge.get("status"):
+    elif not bridge.is_on_demand and await bridge.status():
         text = "you have started."
     elif mode == "background":
         text = "runs in the background until you log out, and then starts on demand."

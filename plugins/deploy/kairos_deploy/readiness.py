@@ -9,7 +9,6 @@ import shlex
 import sys
 import time
 from collections.abc import Sequence
-from typing import Any
 
 import click
 
@@ -169,14 +168,15 @@ async def _shared_name(machine: Machine, bridge: Bridge) -> str | None:
             await machine.refresh_status()
         if machine.status.peer and not machine.status.cluster_id and not is_admitted:
             is_admitted = await admit(machine, bridge)
-        listed: list[Any] = (await bridge.get("status")).get("machines", [])
+        status = await bridge.status()
+        listed = status["machines"] if status else []
         if own := next((row for row in listed if row["peer"] == machine.status.peer and row["alive"]), None):
             namesakes = [row for row in listed if row["name"] == own["name"] and not row["alive"]]
             if not any(row["state"] == "arriving" for row in namesakes):
                 # The status can omit a machine that has been offline for a day.
                 known = (await bridge.get("members")).get("members", [])
                 is_known = any(row["name"] == own["name"] and not row["is_alive"] for row in known)
-                return str(own["name"]) if namesakes or is_known else None
+                return own["name"] if namesakes or is_known else None
         await asyncio.sleep(POLL)
     return None
 

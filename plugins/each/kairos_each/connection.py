@@ -13,6 +13,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import Cluster
 from kairos_app.api.on_demand import ClusterBridge
+from kairos_app.api.status import StatusDocument
 from kairos_core import ControlError, KairosError
 from kairos_each.health import Health, from_answers, from_error
 from kairos_sdk.host.blocking import in_thread
@@ -70,7 +71,7 @@ class Connection:
     async def health(self) -> Health:
         """Ask for the cluster's health again."""
         try:
-            return from_answers(self._cluster.name, await self._get("status"), await self._get("doctor"))
+            return from_answers(self._cluster.name, await self._status(), await self._get("doctor"))
         except KairosError as error:
             return from_error(self._cluster.name, error)
 
@@ -94,12 +95,15 @@ class Connection:
     async def _get(self, route: str) -> Any:
         return await in_thread(lambda _: ApiClient(self._endpoint).get(route))
 
+    async def _status(self) -> StatusDocument:
+        return await in_thread(lambda _: ApiClient(self._endpoint).status())
+
     async def _wait_for_sync(self) -> None:
         """Wait until the bridge's ledger stops growing, and each machine has answered or counts as offline."""
         deadline = time.monotonic() + SYNC_TIMEOUT
         entries = None
         while time.monotonic() < deadline:
-            status = await self._get("status")
+            status = await self._status()
             is_arriving = any(each["kind"] == "node" and each["state"] == "arriving" for each in status["machines"])
             if status["entries"] == entries and not is_arriving:
                 return

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
 
-Document = Mapping[str, Any]
+from kairos_app.api.status import FindingDocument, MachineDocument, StatusDocument
 
 _READY = ("ready", "idle")
 _GONE = ("leaving", "removed")
@@ -60,7 +59,7 @@ def from_error(name: str, error: Exception) -> Health:
     return Health(name=name, state=State.ERROR, problems=(problem,))
 
 
-def from_answers(name: str, status: Document, findings: Sequence[Document]) -> Health:
+def from_answers(name: str, status: StatusDocument, findings: Sequence[FindingDocument]) -> Health:
     """Return a cluster's health. It is healthy if all machines are ready, and the doctor finds no problem."""
     nodes = [each for each in status["machines"] if each["kind"] == "node" and each["state"] not in _GONE]
     if not any(each["alive"] for each in nodes):
@@ -80,7 +79,7 @@ def from_answers(name: str, status: Document, findings: Sequence[Document]) -> H
     )
 
 
-def _doctors_problems(findings: Sequence[Document]) -> Iterable[Problem]:
+def _doctors_problems(findings: Sequence[FindingDocument]) -> Iterable[Problem]:
     """Return each problem once. The first finding is a summary, which may repeat a later one."""
     problems = {}
     for finding in findings:
@@ -91,7 +90,7 @@ def _doctors_problems(findings: Sequence[Document]) -> Iterable[Problem]:
     return problems.values()
 
 
-def _machine_problem(machine: Document) -> Problem:
+def _machine_problem(machine: MachineDocument) -> Problem:
     message = f"{machine['name']} is not ready ({machine['state']})"
     return Problem(code="machine-not-ready", subject=machine["name"], message=message)
 

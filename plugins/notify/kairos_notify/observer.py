@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from kairos_app.api.client import ApiClient
+from kairos_app.api.status import ActivityDocument, StatusDocument
 from kairos_core import ControlError, JobHost, PeerId, safe_name, unique_names
 from kairos_notify.naming import NAME
 from kairos_notify.problems import Problem, problem_of
@@ -17,11 +18,11 @@ from kairos_notify.senders import masters_of, nodes_of
 Document = Mapping[str, Any]
 
 
-def _is_disturbing(activity: Document, lost: Collection[str]) -> bool:
+def _is_disturbing(activity: ActivityDocument, lost: Collection[str]) -> bool:
     """Return True if an operation explains a problem. One that waits for a lost machine may never end."""
     if activity["state"] == "waiting":
         return not any(peer in lost for peer in activity["machines"])
-    return bool(activity["state"] == "running")
+    return activity["state"] == "running"
 
 
 class Observer:
@@ -44,7 +45,7 @@ class Observer:
         """Return what a sender knows about the machines. `told` are the open problems."""
         host = self._host
         # The status grows with the cluster, and adds nothing while there is no problem.
-        status = await self._get("status") if summary["verdict"] != "ok" or self._has_problems else None
+        status = await self._status() if summary["verdict"] != "ok" or self._has_problems else None
         machines = self._listed_in(status) if status else self._all_ready()
         for problem in told:
             peer = problem.peer
@@ -67,7 +68,7 @@ class Observer:
         """Return the machines if the summary is good. One that has failed since is missed by just this check."""
         return self._machines({each.peer: Machine(peer="", name=each.name) for each in nodes_of(self._host)})
 
-    def _listed_in(self, status: Document) -> dict[str, Machine]:
+    def _listed_in(self, status: StatusDocument) -> dict[str, Machine]:
         rows = (each for each in status["machines"] if each["kind"] == "node" and each["state"] != "removed")
         return self._machines(
             {
@@ -115,5 +116,10 @@ class Observer:
         return "silent" if removal["state"] == "present" and not is_deleted else None
 
     async def _get(self, *path: str) -> Any:
-        client = ApiClient(f"unix://{self._host.api_socket}", {})
-        return await asyncio.to_thread(client.get, *path)
+        return await asyncio.to_thread(self._client().get, *path)
+
+    async def _status(self) -> StatusDocument:
+        return await asyncio.to_thread(self._client().status)
+
+    def _client(self) -> ApiClient:
+        return ApiClient(f"unix://{self._host.api_socket}", {})
