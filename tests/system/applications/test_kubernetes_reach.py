@@ -8,10 +8,10 @@ import pytest
 import yaml
 
 from kairos_testing.agents import CONFIG, Agent, Network
-from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
 from kairos_testing.lab.site import add_site
+from tests.system.applications.kairos_pods import use_kairos_of_the_host
 from tests.system.real_cluster import TIMEOUT, cluster_of, kairos
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1200)]
@@ -134,7 +134,7 @@ async def check_exposing_pod(cluster, _addresses):
     await kubectl.run("label", "namespace", "default", "pod-security.kubernetes.io/warn=restricted")
     cluster.laptop.path("/run/manifest.yaml").write_text(manifest)
     await kubectl.run("apply", "--filename=/run/manifest.yaml", "--dry-run=server", "--warnings-as-errors")
-    use_kairos_of_the_host(deployment["spec"]["template"]["spec"])
+    use_kairos_of_the_host(deployment)
     await kubectl.apply(secret, deployment)
 
     await visitor.start(
@@ -150,18 +150,6 @@ async def check_exposing_pod(cluster, _addresses):
     finally:
         print(await kubectl.run("logs", "deploy/kairos-expose-shop"))
     await kubectl.run("delete", "secrets,deployments", "--selector=kairos.io/expose=shop")
-
-
-def use_kairos_of_the_host(pod):
-    """Mount this checkout and its Python read-only, since building an image would take minutes."""
-    [container] = pod["containers"]
-    environment = [{"name": name, "value": "off"} for name in ("KAIROS_PUBLIC_DHT", "KAIROS_PORTMAP")]
-    container.update(image=BUSYBOX, imagePullPolicy="Never", env=environment)
-    container["command"][0] = str(Path(sys.executable).with_name("kairos"))
-    paths = {sys.prefix, sys.base_prefix, str(Path(__file__).parents[3]), "/usr", "/lib"}
-    for number, path in enumerate(sorted(paths)):
-        pod["volumes"].append({"name": f"host-{number}", "hostPath": {"path": path}})
-        container["volumeMounts"].append({"name": f"host-{number}", "mountPath": path, "readOnly": True})
 
 
 async def check_pod_and_node_failures(cluster, addresses):

@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from kairos_testing.kubernetes.kubectl import Kubectl, eventually
+from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import LabError
 from kairos_testing.seaweedfs import BUCKET, SeaweedFS, credentials
 from kairos_testing.volumes import (
@@ -21,8 +22,10 @@ from kairos_testing.volumes import (
     volume_object,
 )
 from kairos_testing.webhook import Webhook
+from tests.released.sources import COMMITS
 from tests.system.conftest import build_released_archive
 from tests.system.deploy.conftest import TIMEOUT
+from tests.system.deploy.test_tutorial import master_of
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(3000)]
 
@@ -52,15 +55,15 @@ async def deploy_database(site):
     restic = {"p2p": {"volumes": {"restic": str(await asyncio.to_thread(fetch_restic))}}}
     for number in (1, 2):
         await site.add(f"node-{number}")
-    await site.install_kubernetes()
+    await site.install_kubernetes(await asyncio.to_thread(selected_distribution))
     for machine in site.machines:
         machine.path("/etc/kairos/restic.yaml").write_text(yaml.safe_dump(restic))
     await site.sh("kairos deploy pi@10.0.0.11 pi@10.0.0.12")
-    [master] = [each for each in site.machines if each.path("/etc/kubernetes/admin.conf").exists()]
+    master = await master_of(site)
     [worker] = [each for each in site.machines if each is not master]
     await asyncio.gather(*map(import_host_image, site.machines))
     worker.path(DATA).mkdir(parents=True)
-    kubectl = Kubectl(master, "/etc/kubernetes/admin.conf")
+    kubectl = Kubectl.with_kubeconfig(master, (await master.run("/usr/local/bin/kairos", "get-kubeconfig")).stdout)
     await kubectl.apply(
         volume_object("db", worker.name, DATA),
         claim_object("db", storageClassName=""),
@@ -125,14 +128,14 @@ async def upgrade(site, kubectl, old):
     await require_usable(site, kubectl, backups)
 
 
-async def go_back(site, kubectl, old, new_setting):
-    """Undo the upgrade, which halts until the setting that the old version does not know is removed."""
+async def go_back(site, kubectl, old, new_setting, complaint="is an unknown key"):
+    """Undo the upgrade, which halts until the setting that the old version refuses is removed."""
     backups = await back_up(site)
     container = await audit(kubectl)
     refused = await site.sh("kairos rollout undo agent --yes", check=False)
     print(refused.stdout, refused.stderr)
     assert refused.code == 1
-    assert f"{new_setting} is an unknown key" in refused.stderr
+    assert re.search(f"{new_setting}.* {complaint}", refused.stderr)
     assert "kairos apply --unset" in refused.stderr
     assert builds(site) == {site.archive.parent.name}
     await site.sh(f"kairos apply --unset {new_setting} --yes")
@@ -152,8 +155,17 @@ async def test_a_cluster_of_0_3_0_is_upgraded_and_goes_back(site, libraries, tmp
     await go_back(site, kubectl, old, "p2p.offsite")
 
 
-async def test_a_cluster_of_0_4_0_keeps_its_outside_copy_and_notifications_both_ways(site, libraries, tmp_path):
-    old = await asyncio.to_thread(build_released_archive, "52c48c7f", tmp_path / "release", libraries)
+REFUSED_SETTINGS = {
+    "0.4.0": ("p2p: {nat_probing: false}", "p2p.nat_probing", "is an unknown key"),
+    "0.5.0": ("p2p: {volumes: {offsite_speed_mb: 0.5}}", "p2p.volumes.offsite_speed_mb", "expected a whole number"),
+}
+"""For each release, a change that only later versions accept, its key, and what the release says about it."""
+
+
+@pytest.mark.parametrize("release", REFUSED_SETTINGS)
+async def test_a_cluster_keeps_its_outside_copy_and_notifications_both_ways(site, libraries, tmp_path, release):
+    change, setting, complaint = REFUSED_SETTINGS[release]
+    old = await asyncio.to_thread(build_released_archive, COMMITS[release], tmp_path / "release", libraries)
     await install_on_laptop(site, old)
     kubectl = await deploy_database(site)
     destination = await set_up_outside_copy(site)
@@ -171,6 +183,6 @@ async def test_a_cluster_of_0_4_0_keeps_its_outside_copy_and_notifications_both_
 
     await upgrade(site, kubectl, old)
     assert await require_copy_and_message("second") == {"first", "second"}
-    await site.sh("echo 'p2p: {nat_probing: false}' > change.yaml && kairos apply change.yaml --yes")
-    await go_back(site, kubectl, old, "p2p.nat_probing")
+    await site.sh(f"echo '{change}' > change.yaml && kairos apply change.yaml --yes")
+    await go_back(site, kubectl, old, setting, complaint)
     assert await require_copy_and_message("third") == {"first", "second", "third"}
