@@ -20,9 +20,12 @@ SECTIONS = {
 }
 """The headings of `kairos help --all`, by the key with which a command selects its section."""
 
+HIDDEN = "hidden"
+"""The section of commands that mostly programs run. The help and shell completion omit it, but the manuals do not."""
+
 
 class Builtin(NamedTuple):
-    """A built-in command: its import path (`module:attribute`), its one-line help, and its key in `SECTIONS`.
+    """A built-in command: its import path (`module:attribute`), its one-line help, and its section.
 
     `kairos --help` lists the section "everyday", and the commands of other sections that have `is_everyday`.
     """
@@ -44,8 +47,12 @@ COMMANDS: dict[str, Builtin] = {
     ),
     "bridge": Builtin("kairos_app.cli.bridge:bridge", "Join the network from an administrator's computer.", "everyday"),
     "demo": Builtin("kairos_app.cli.demo:demo", "Run a demo cluster in namespaces on this machine.", "setup"),
-    "create-config": Builtin("kairos_app.cli.token:create_config", "Print a cloud-config with a new token.", "setup"),
-    "generate-token": Builtin("kairos_app.cli.token:generate_token", "Generate a network token and print it.", "setup"),
+    "create-config": Builtin(
+        "kairos_app.cli.token:create_config", "Print a new cloud-config (upstream's form of init).", "setup"
+    ),
+    "generate-token": Builtin(
+        "kairos_app.cli.token:generate_token", "Print only a new token (upstream's form of init).", "setup"
+    ),
     "validate": Builtin(
         "kairos_app.cli.validate:validate", "Check cloud-config files (default: this machine's files).", "setup"
     ),
@@ -82,14 +89,12 @@ COMMANDS: dict[str, Builtin] = {
     "engine": Builtin("kairos_app.cli.engine:engine", "Manage the Kubernetes service on this machine.", "inspect"),
     "ledger": Builtin("kairos_app.cli.ledger:ledger", "Read, write and watch the ledger.", "inspect"),
     "uuid": Builtin("kairos_app.cli.status:uuid", "Print the peer id of this machine.", "inspect"),
-    "self": Builtin(
-        "kairos_app.cli.self_commands:self_group", "Test this installation, or switch versions.", "inspect"
-    ),
+    "self": Builtin("kairos_app.cli.self_commands:self_group", "Test this installation, or switch versions.", HIDDEN),
     "help": Builtin("kairos_app.cli.help:help_command", "Show the help of a command.", "other"),
     "completion": Builtin(
         "kairos_app.cli.help:completion", "Print the completion script for bash, zsh or fish.", "other"
     ),
-    "credential": Builtin("kairos_app.cli.credential:credential", "Start the bridge and authenticate kubectl."),
+    "credential": Builtin("kairos_app.cli.credential:credential", "Start the bridge and authenticate kubectl.", HIDDEN),
     "plugins": Builtin("kairos_app.cli.plugins:plugins", "List, install, remove or create plugins.", "other"),
     "schema": Builtin("kairos_app.cli.validate:schema", "Print the JSON schema of the configuration.", "other"),
     "version": Builtin(

@@ -39,7 +39,7 @@ _EXAMPLES = examples(
 @click.option(
     "--bundle",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Write a support bundle (tar.gz) with logs and diagnostics, without secrets.",
+    help="Write a support bundle (tar.gz) with logs and diagnostics, without secrets. It is never uploaded.",
 )
 @click.option("--machine-only", is_flag=True, help="Check only whether this machine can be a node; ask no agent.")
 @click.option("--no-loss-risks", is_flag=True, hidden=True)  # `kairos doctor NODE` gets them once, from a master
@@ -60,6 +60,9 @@ def doctor(  # noqa: PLR0913 - the options of the command
 
     Checks this machine (unless --api is given without --config) and fetches the agent's findings. With NODE or --all,
     other machines run the same checks; that needs the operator key.
+
+    Without a running agent, it asks Kubernetes directly. On a machine that runs only a bridge, it checks the
+    requirements of Kubernetes only with --machine-only.
     """
     if machine_only or paths:
         require_linux("`kairos doctor` with --machine-only or --config")

@@ -38,6 +38,8 @@ _engine_option = config_option(
 def engine() -> None:
     """Manage the Kubernetes service on this machine.
 
+    These commands need root, but no running agent.
+
     If etcd no longer accepts one of several k3s masters, for example after a change of its address, let it rejoin:
 
     \b
@@ -90,7 +92,10 @@ def start(paths: tuple[Path, ...]) -> None:
 @engine.command("stop")
 @_engine_option
 def stop(paths: tuple[Path, ...]) -> None:
-    """Stop Kubernetes on this machine. Its containers may keep running."""
+    """Stop Kubernetes on this machine. Its containers may keep running.
+
+    The agent starts it again after its own restart, or when it gets a new configuration for Kubernetes.
+    """
     with _local_service(paths, is_disruptive=True) as (run, _, service):
         run(service.stop())
     click.echo(f"stopped {service.name}. {UNTIL}")

@@ -11,7 +11,7 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
+from kairos_app.cli.command_table import ALIASES, COMMANDS, HIDDEN, SECTIONS
 from kairos_app.cli.output import printable_lines
 from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import KairosError
@@ -158,11 +158,14 @@ class LazyGroup(CommandGroup):
         return items + click.Command.shell_complete(self, ctx, incomplete)
 
     def _rows(self) -> Iterator[tuple[str, str]]:
-        """Yield the name and the one-line help of each command: first the built-in commands, then those of plugins."""
-        from kairos_app.cli.plugin_commands import find_plugin_command, plugin_command_names
+        """Yield the name and the one-line help of each command that is not hidden, the built-in ones first."""
+        from kairos_app.cli.plugin_commands import find_plugin_command, plugin_command_names, plugin_command_sections
 
-        yield from ((name, builtin.help) for name, builtin in COMMANDS.items())
+        yield from ((name, builtin.help) for name, builtin in COMMANDS.items() if builtin.section != HIDDEN)
+        sections = plugin_command_sections()
         for name, help_text in plugin_command_names().items():
+            if sections.get(name) == HIDDEN:
+                continue
             offer = None if help_text is not None else find_plugin_command(name)
             try:
                 yield name, help_text or (_summary(offer.create()) if offer else "")

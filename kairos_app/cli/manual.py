@@ -49,7 +49,7 @@ def _section(context: click.Context) -> Iterator[str]:
         for name in command.list_commands(context):
             if _is_third_party(context, name):
                 continue
-            if (child := command.get_command(context, name)) and not child.hidden:
+            if child := command.get_command(context, name):
                 yield from _section(click.Context(child, info_name=name, parent=context))
 
 

@@ -1,7 +1,7 @@
 """Finds the commands of plugins, and imports as few plugins as possible.
 
 A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - Help. [SECTION]" = "module"`.
-The optional SECTION is a key of `command_table.SECTIONS`; `[SECTION, linux]` marks a command that needs Linux, and
+The optional SECTION is `hidden` or a key of `SECTIONS`; `[SECTION, linux]` marks a command that needs Linux, and
 `[SECTION, everyday]` one that `kairos --help` lists. The module implements `register_commands`, and is imported only
 when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos
 doctor` check other machines. `init.from` returns the cluster's file for `kairos init --from`, and
@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from kairos_app.cli.command_table import ALIASES, COMMANDS, FOR_NODES, SECTIONS
+from kairos_app.cli.command_table import ALIASES, COMMANDS, FOR_NODES, HIDDEN, SECTIONS
 from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import PluginError
 
@@ -38,7 +38,7 @@ def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:
     """Return the name, the help and the help section of a declared command. An unknown section becomes "other"."""
     name, _, text = point.name.partition(" - ")
     if found := re.fullmatch(r"(.*) \[(\w+)(?:, everyday)?(?:, linux)?\]", text):
-        return name, found[1], found[2] if found[2] in SECTIONS else "other"
+        return name, found[1], found[2] if found[2] in (*SECTIONS, HIDDEN) else "other"
     return name, text, "other"
 
 

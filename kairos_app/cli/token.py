@@ -29,7 +29,7 @@ _nodes = click.option(
 )
 
 
-@click.command("generate-token", short_help="Generate a network token and print it.")
+@click.command("generate-token", short_help="Print only a new token (upstream's form of init).")
 @_interval
 @_nodes
 @json_option
@@ -45,7 +45,7 @@ def generate_token(interval: int, nodes: int | None, as_json: bool) -> None:
     print_result({"token": text, "interval": interval, "quorum": quorum}, text, as_json=as_json)
 
 
-@click.command("create-config", short_help="Print a cloud-config with a new token.")
+@click.command("create-config", short_help="Print a new cloud-config (upstream's form of init).")
 @_interval
 @_nodes
 @click.option("--no-operator-key", is_flag=True, help="Use no operator key: anyone with the token has full control.")

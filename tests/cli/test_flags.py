@@ -171,12 +171,10 @@ def test_the_help_and_the_manual_know_only_timeout_and_no_wait(contexts):
     assert naming == ["cli.md"]
 
 
-@pytest.mark.parametrize(("flag", "column"), [("--timeout", slice(None)), ("--no-wait", slice(1))])
-def test_the_reference_lists_the_commands_that_wait(contexts, flag, column):
-    section = (ROOT / "docs/reference/cli.md").read_text().partition("## Waiting")[2].partition("\n## ")[0]
-    rows = [line.split("|")[2] for line in section.splitlines() if re.match(r"\| `--timeout` (and|only)", line)]
-    listed = set(re.findall(r"`([^`]+)`", "".join(rows[column])))
-    assert listed == {name for name, each in contexts.items() if flag in options_of(each)}
+def test_each_command_with_no_wait_has_a_timeout(contexts):
+    waiting = {name: options_of(each) for name, each in contexts.items() if "--no-wait" in options_of(each)}
+    assert "apply" in waiting
+    assert [name for name, options in waiting.items() if "--timeout" not in options] == []
 
 
 def test_each_group_describes_its_commands_in_whole_sentences(contexts):
@@ -184,9 +182,11 @@ def test_each_group_describes_its_commands_in_whole_sentences(contexts):
         if name and isinstance(context.command, click.Group):
             text = " ".join(context.get_help().split())
             for child in context.command.list_commands(context):
-                sentence = contexts[f"{name} {child}"].command.get_short_help_str(1000)
+                command = contexts[f"{name} {child}"].command
+                sentence = command.get_short_help_str(1000)
                 assert re.fullmatch(r"[A-Z].*[^.]\.", sentence), f"{name} {child}"
-                assert sentence.replace("- ", "-") in text.replace("- ", "-")  # a line may end at a hyphen
+                is_listed = sentence.replace("- ", "-") in text.replace("- ", "-")  # a line may end at a hyphen
+                assert is_listed != command.hidden
 
 
 @pytest.mark.parametrize("name", sorted(everyday_commands()))

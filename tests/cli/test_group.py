@@ -19,13 +19,17 @@ from click.testing import CliRunner, Result
 
 from kairos_app.cli import kairos, plugin_commands
 from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
+from kairos_app.cli.manual import manuals
 from kairos_app.cli.plugin_commands import find_plugin_command, forget_commands, may_offer_commands, parse_declaration
+from kairos_app.install.versions import MAN_PAGE
 from kairos_core.errors import ConfigError
 
 EVERYDAY = (
     *("deploy", "status", "ping", "get-kubeconfig", "doctor", "bridge", "dashboard", "forward", "image", "logs"),
     *("open", "node", "apply", "backup", "restore", "upgrade", "volume"),
 )
+
+HIDDEN = {"credential", "self", "k3s", "volume fetch-restic"}
 
 COMMAND = """
     import click
@@ -65,7 +69,16 @@ def test_the_command_list_shows_the_same_help_text_as_each_command(name: str) ->
 def test_the_full_help_lists_every_command() -> None:
     result = run("help", "--all")
     assert result.exit_code == 0
-    assert set(COMMANDS) <= set(re.findall(r"^  (\S+)  ", result.output, re.MULTILINE))
+    assert set(COMMANDS) - HIDDEN <= set(re.findall(r"^  (\S+)  ", result.output, re.MULTILINE))
+
+
+@pytest.mark.parametrize("command", sorted(HIDDEN))
+def test_a_hidden_command_is_not_listed_but_has_its_help_and_its_manual(command: str) -> None:
+    *group, name = command.split()
+    assert f"\n  {name} " not in run("help", "--all", *group).stdout
+    assert ShellComplete(kairos, {}, "kairos", "_KAIROS_COMPLETE").get_completions(group, name) == []
+    assert run(*group, name, "--help").stdout.startswith(f"Usage: kairos {command} ")
+    assert rf'.SS "\&kairos {command} ' in manuals()[MAN_PAGE].replace("\\-", "-")
 
 
 def help_sections(words: str = "help --all") -> dict[str, list[str]]:
@@ -105,7 +118,7 @@ def test_the_full_help_starts_with_deploy_and_lists_each_command_once() -> None:
     sections = {heading: names for heading, names in help_sections().items() if heading in SECTIONS.values()}
     assert next(iter(sections.values()))[0] == "deploy"
     listed = [name for names in sections.values() for name in names]
-    assert sorted(listed) == sorted(kairos.list_commands(click.Context(kairos)))
+    assert sorted(listed) == sorted(set(kairos.list_commands(click.Context(kairos))) - HIDDEN)
 
 
 @pytest.mark.parametrize(("suffix", "heading"), [(" [network]", "Network"), (" [sky]", "Other commands")])

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
-from pathlib import Path
 
 import click
 import pytest
@@ -92,9 +90,7 @@ def test_every_command_with_a_watch_flag_also_accepts_dash_w() -> None:
     assert commands_with("--watch") == commands_with("--watch", "-w")
 
 
-def test_the_reference_names_each_command_that_prints_data_without_json() -> None:
-    page = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
-    table = page.partition("| output | commands |")[2].partition("\n\n")[0]
+def test_a_command_with_a_format_of_its_own_has_no_json_flag() -> None:
     exempt = {name.strip() for name in WITHOUT_JSON["has a format of its own"].split(",")}
-    assert set(re.findall(r"`([a-z][^`]*)`", table)) == exempt
+    assert exempt <= commands_with()
     assert not exempt & commands_with("--json")

@@ -69,7 +69,10 @@ def show_status(api: str | None, as_json: bool) -> None:
 @api_option
 @json_option
 def show_peers(api: str | None, as_json: bool) -> None:
-    """List this node's VPN peers with their state, endpoint, path, last handshake, traffic and pod routing."""
+    """List this node's VPN peers with their state, endpoint, path, last handshake, traffic and pod routing.
+
+    A peer is up, waiting for a handshake, or idle until there is a packet to send. The list may be five seconds old.
+    """
     state = _state(api)
     if as_json:
         print_json(state["members"])

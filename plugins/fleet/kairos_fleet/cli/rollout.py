@@ -109,7 +109,10 @@ def resume(  # noqa: PLR0913 - one parameter for each option
     *,
     ignore_budgets: bool = False,
 ) -> None:
-    """Continue a paused or halted rollout. Machines that have failed try again."""
+    """Continue a paused or halted rollout. Machines that have failed try again.
+
+    To continue an aborted rollout, give its KIND.
+    """
     client = RolloutClient(ApiClient(api))
     order, summary = _select(client, kind)
     if order.mode is Mode.ABORTED and kind is None:

@@ -13,7 +13,7 @@ from kairos_sdk.errors import OperationError
 from kairos_volumes.restic import release
 
 
-@click.command("fetch-restic")
+@click.command("fetch-restic", hidden=True)
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False), default=Path())
 @click.option(
     "--arch", type=click.Choice(list(release.SHA256)), default=release.this_arch, help="[default: this machine's CPU]"
