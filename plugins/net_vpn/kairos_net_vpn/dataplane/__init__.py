@@ -5,7 +5,8 @@ python -m kairos_net_vpn.dataplane CONTROL TUN UDP [HANDOVER]      (file descrip
     rejected alternative                                     speed      cost
     libsodium for small packets                              +9 % RT    only its private module is faster
     connected sockets for single packets                     +4 % RT    accept any datagram before `connect`, keep a
-                                                                        removed source address, need SO_REUSEADDR,
+                                                                        removed source address, expose the port to
+                                                                        other processes (SO_REUSEADDR),
                                                                         cannot bind below port 1024
     huge pages for the data                                  +2 %       `madvise` by ctypes, for the whole process
     busy polling always                                      +13 % RT   a whole core
