@@ -51,7 +51,8 @@ class Sample(NamedTuple):
 class Controller:
     """Counts the requests. `BROKEN` works only the first time."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, keeps_alive: bool) -> None:
+        self._connection = b"keep-alive" if keeps_alive else b"close"
         self.requests = 0
         self.broken_since: float | None = None
 
@@ -73,7 +74,9 @@ class Controller:
                     status = 502 if self.broken_since else 200
                     self.broken_since = self.broken_since or time.monotonic()
                 self.requests += 1
-                writer.write(b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n" % status)
+                writer.write(
+                    b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\nConnection: %s\r\n\r\n" % (status, self._connection)
+                )
         writer.close()
 
 
@@ -98,7 +101,7 @@ def processes_of(agent: int) -> list[Path]:
     return [own, data_plane]
 
 
-async def measure(scheme: str, count: int) -> tuple[str, ...]:
+async def measure(scheme: str, count: int, *, keeps_alive: bool) -> tuple[str, ...]:
     async with Lab(3) as lab:
         install_engine(lab)
         network = Network.new(3, operator=True)
@@ -114,7 +117,7 @@ async def measure(scheme: str, count: int) -> tuple[str, ...]:
         add = ("kairos", "notify", "add", f"{webhook.url}/bench", "--format=json")
         await master.machine.run(*add, env={"KAIROS_OPERATOR_KEY": KEY}, timeout=300)
         administrator = Administrator.read(master.machine.path("/etc/rancher/k3s/k3s.yaml"))
-        controller = Controller()
+        controller = Controller(keeps_alive=keeps_alive)
         samples: list[Sample] = []
         async with await controller.start(worker.machine, scheme), asyncio.timeout(TIMEOUT):
             await master.machine.call(lambda: create_hosts(administrator, count, status["me"]["address"]))
@@ -142,15 +145,16 @@ def cost_of(samples: list[Sample], count: int) -> tuple[str, ...]:
     return f"{interval:.0f} s", f"{rate * interval:.2f} s", f"{cost:.2f} s", f"{cost / (rate * interval):.3f}"
 
 
-async def measure_both(count: int) -> list[tuple[str, ...]]:
-    return list(await asyncio.gather(measure("http", count), measure("https", count)))
+async def measure_both(count: int, *, keeps_alive: bool) -> list[tuple[str, ...]]:
+    return await asyncio.gather(*(measure(scheme, count, keeps_alive=keeps_alive) for scheme in ("http", "https")))
 
 
 @click.command(help=__doc__)
 @click.option("--hosts", default=200, type=click.IntRange(1, 500), show_default=True, help="Hosts of each cluster.")
-def main(hosts: int) -> None:
+@click.option("--keep-alive/--no-keep-alive", default=True, help="Without it, each host needs its own connection.")
+def main(hosts: int, keep_alive: bool) -> None:
     headers = ("SCHEME", "INTERVAL", "IDLE CPU", "CPU FOR PROBES", "RATIO", "REPORTED AFTER")
-    click.echo(format_columns(headers, run_to_the_end(measure_both(hosts))))
+    click.echo(format_columns(headers, run_to_the_end(measure_both(hosts, keeps_alive=keep_alive))))
 
 
 if __name__ == "__main__":
