@@ -45,6 +45,10 @@ async def add_forwarding_pod(cluster, office):
     manifest = await kairos(office.machine, "forward", "office:8000", "--name=db", "--manifest", "--image=x", *joining)
     secret, deployment, service = yaml.safe_load_all(manifest)
     use_kairos_of_the_host(deployment)
+    [node] = (await cluster.kubectl.get("nodes"))["items"]
+    if node["status"]["nodeInfo"]["containerRuntimeVersion"].startswith("containerd://1.4."):
+        # Its profile forbids clone3, with which glibc starts threads. This is the manual's advice.
+        del deployment["spec"]["template"]["spec"]["securityContext"]["seccompProfile"]
     await cluster.kubectl.apply(secret, deployment, service)
 
 
