@@ -37,7 +37,7 @@ class SecondCopy:
         self._parts = parts
         self._history = history
         self._report = report
-        self._has_new_backup = asyncio.Event()
+        self._has_changed = asyncio.Event()
         self._is_idle = asyncio.Event()
         self._delivery: Delivery | None = None
         self._delivered: Record | None = None
@@ -46,16 +46,29 @@ class SecondCopy:
 
     async def run(self) -> None:
         """Work until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._watch_machines())
+            tasks.create_task(self._complete_copies())
+
+    async def _watch_machines(self) -> None:
+        """Search again when a machine joins or leaves, because the holders then copy backups by themselves."""
+        known = self._other_machines()
+        async for _ in self._parts.host.changes():
+            if (machines := self._other_machines()) != known:
+                known = machines
+                self._has_changed.set()
+
+    async def _complete_copies(self) -> None:
         history = self._history
         pause = FIRST_SEARCH
         while True:
-            self._has_new_backup.clear()
+            self._has_changed.clear()
             if history.last and history.follower:
                 await self._send(history.last, history.follower)
                 continue
             self._is_idle.set()
             try:
-                await asyncio.wait_for(self._has_new_backup.wait(), pause if self._lacks_copy() else None)
+                await asyncio.wait_for(self._has_changed.wait(), pause if self._lacks_copy() else None)
                 pause = FIRST_SEARCH
             except TimeoutError:
                 await self._search()
@@ -63,7 +76,7 @@ class SecondCopy:
 
     async def start(self) -> None:
         """Take up a new backup, and wait briefly for its second copy."""
-        self._has_new_backup.set()
+        self._has_changed.set()
         self._refused.clear()
         if self._history.follower:
             self._history.is_line_slow |= self._is_too_slow()
@@ -111,10 +124,14 @@ class SecondCopy:
         span = self._sending.time - self._delivered.time
         return is_too_slow(self._delivery.busy_seconds, span, self._parts.settings.interval)
 
-    def _lacks_copy(self) -> bool:
+    def _other_machines(self) -> set[PeerId]:
         host = self._parts.host
-        wanted = min(len(other_machines(host.me, host.cluster_members())), COPIES)
-        return self._history.last is not None and len(self._history.holders) < wanted
+        return {each.peer for each in other_machines(host.me, host.cluster_members())}
+
+    def _lacks_copy(self) -> bool:
+        others = self._other_machines()
+        copies = others.intersection(self._history.holders)
+        return self._history.last is not None and len(copies) < min(len(others), COPIES)
 
     async def _search(self) -> None:
         history = self._history
