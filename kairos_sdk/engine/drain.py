@@ -40,7 +40,11 @@ ANSWER_TIMEOUT = 20
 MAX_COMPLAINT = 120
 """Maximum length of kubectl's output in an error. The whole error must fit the 256 characters of a removal status."""
 
+ELECTION_RETRIES = 3
+"""How often a command is repeated while etcd elects a leader, as it may after each restart of a master."""
+
 _RETRIED = " (will retry after "
+_ELECTION_ERRORS = ("etcdserver: leader changed", "etcdserver: request timed out")  # etcd, etcdserver/errors.go
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +94,21 @@ class Kubectl:
             return _parse(json.loads(output)) if output.strip() else None
         except (ValueError, KeyError, TypeError, AttributeError):
             raise EngineError(f"cannot get the node {name}: the response is not a Node") from None
+
+    async def running_nodes(self) -> set[str]:
+        """Return the names of the nodes whose kubelet reports to the cluster. Raises EngineError."""
+        code, output, errors = await self._run("get", "nodes", "--output=json")
+        if code:
+            raise EngineError(f"cannot list the nodes: {complaint(errors)}")
+        try:
+            return {
+                node["metadata"]["name"]
+                for node in json.loads(output)["items"]
+                for each in node["status"].get("conditions", ())
+                if each["type"] == "Ready" and each["status"] != "Unknown"
+            }
+        except (ValueError, KeyError, TypeError, AttributeError):
+            raise EngineError("cannot list the nodes: the response is not a list of Nodes") from None
 
     async def pods_on(self, node_name: str) -> list[Object]:
         """Return the pods that a drain of this node stops. Raises EngineError."""
@@ -253,6 +272,11 @@ class Kubectl:
         return code == 0
 
     async def _run(self, *arguments: str, timeout: float = 2 * ANSWER_TIMEOUT) -> tuple[int, str, str]:
+        for _ in range(ELECTION_RETRIES):
+            code, output, errors = await complete_program(*self.command, *arguments, timeout=timeout)
+            if code == 0 or not any(text in errors for text in _ELECTION_ERRORS):
+                return code, output, errors
+            await asyncio.sleep(RETRY_PAUSE)
         return await complete_program(*self.command, *arguments, timeout=timeout)
 
 

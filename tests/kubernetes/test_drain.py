@@ -11,7 +11,7 @@ import pytest
 
 from kairos_core import EngineError
 from kairos_core.cluster.view import MAX_SENTENCE
-from kairos_sdk.engine.drain import MAX_COMPLAINT, ClusterNode, Kubectl, complaint
+from kairos_sdk.engine.drain import ELECTION_RETRIES, MAX_COMPLAINT, ClusterNode, Kubectl, complaint
 
 BUDGET = """Warning: ignoring DaemonSet-managed Pods: kube-system/svclb
 error when evicting pods/"web-1" -n "shop" (will retry after 5s): Cannot evict pod as it would violate the pod's \
@@ -77,6 +77,24 @@ async def test_a_node_is_unreachable_when_its_ready_condition_is_unknown(
 ) -> None:
     node = await program.answers(node_text(ready, **{"node-role.kubernetes.io/control-plane": "true"})).node("a")
     assert node == ClusterNode("a", ("10.1.0.7",), is_control_plane=True, is_silent=is_silent)
+
+
+@pytest.mark.parametrize("error", ["leader changed", "request timed out, possibly due to previous leader failure"])
+async def test_a_drain_continues_if_each_of_its_commands_meets_an_election_of_etcd(
+    error: str, program: FakeKubectl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kairos_sdk.engine.drain.RETRY_PAUSE", 0)
+    fails_every_other_time = f'rm "$0" && exec "$@"; touch "$0"; echo Error from server: etcdserver: {error} >&2; false'
+    command = ("sh", "-c", fails_every_other_time, str(tmp_path / "failed"), *program.answers(node_text()).command)
+    await Kubectl(command).drain_labelled("a", "label")
+    assert [each.split()[1] for each in program.runs] == ["get", "patch", "drain"]
+
+
+async def test_an_etcd_that_elects_no_leader_is_reported(program: FakeKubectl, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kairos_sdk.engine.drain.RETRY_PAUSE", 0)
+    with pytest.raises(EngineError, match="etcdserver: request timed out"):
+        await program.answers(errors="Error from server: etcdserver: request timed out", code=1).running_nodes()
+    assert len(program.runs) == 1 + ELECTION_RETRIES
 
 
 async def test_looking_up_a_missing_node_returns_none(program: FakeKubectl) -> None:

@@ -9,7 +9,6 @@ Source: kubernetes.io, reference/kubectl/generated/kubectl_drain.
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -19,7 +18,6 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Mode
 from kairos_fleet.rollout.view import View, changing
 from kairos_sdk.engine.drain import Kubectl
-from kairos_sdk.service.supervisor import run_program
 
 LABEL = "kairos.io/cordoned-by-rollout"
 
@@ -96,24 +94,10 @@ async def nodes_to_drain(host: JobHost, view: View, drainer: Drainer, machines: 
     if not machines:
         return []
     if isinstance(drainer, Kubectl):  # a member need not be a Node: it may have no role, or be a k0s controller
-        running = await _running_nodes(drainer)
+        running = await drainer.running_nodes()
     else:
         running = {names[peer] for peer in view.alive & names.keys()}
     return [name for name in dict.fromkeys(names[peer] for peer in machines) if running - {name}]
-
-
-async def _running_nodes(kubectl: Kubectl) -> set[str]:
-    """Return the names of the Nodes whose kubelet reports to the cluster."""
-    _, output = await run_program(*kubectl.command, "get", "nodes", "--output=json")
-    try:
-        return {
-            node["metadata"]["name"]
-            for node in json.loads(output)["items"]
-            for each in node["status"].get("conditions", ())
-            if each["type"] == "Ready" and each["status"] != "Unknown"
-        }
-    except (ValueError, KeyError, TypeError, AttributeError):
-        raise FleetError("cannot list the nodes: the answer is not a list of Nodes") from None
 
 
 async def _uncordon_except(drainer: Drainer, kept: Collection[str]) -> None:
