@@ -63,6 +63,6 @@ def recovery_phrase(deployed):
 
 
 async def keep_a_copy(site, server):
-    [mirror] = commands_below("Keep a complete copy outside the cluster", site, server)
-    await type_in(site, mirror, *ACCESS_KEY, "[y/N]", "y")
+    to_a_bucket, _to_a_nas = commands_below("Keep a complete copy outside the cluster", site, server)
+    await type_in(site, to_a_bucket, *ACCESS_KEY, "[y/N]", "y")
     await until_said(site, "kairos status --verbose", "outside copy updated")
