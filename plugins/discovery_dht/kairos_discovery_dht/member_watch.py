@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from kairos_core import Address, DiscoveryHost
+from kairos_discovery_dht.address_record import Record
 from kairos_discovery_dht.krpc import is_in_a_lan
 from kairos_discovery_dht.policy import PROBING_TOPIC, Policy
 from kairos_discovery_dht.record_ids import RecordOwners, author, is_of_bridge
@@ -29,6 +30,7 @@ class MemberWatch:
         self._inputs: object = None
         self._live = RecordOwners((), host.addresses_of)
         self._known = self._live
+        self._of_former_peers: set[Record] = set()
         self._knock_turn = 0
         self._tried_forwards: dict[Address, int] = {}  # with the turn of the last attempt
         self._reported: frozenset[Address] | None = frozenset()
@@ -42,7 +44,7 @@ class MemberWatch:
         if inputs != self._inputs:
             self._inputs = inputs
             self._live = RecordOwners(host.live_peers, host.addresses_of, own_hosts)
-            self._known = RecordOwners(host.peers, host.addresses_of, own_hosts)
+            self._set_known(RecordOwners(host.peers, host.addresses_of, own_hosts))
             rendezvous.set_live(self._live, now, unix_now)
         rendezvous.set_lost(host.lost_peers, now)
         if host.local_hosts != self._local_hosts:
@@ -51,6 +53,15 @@ class MemberWatch:
             self.moved.set()
         self._knock(unix_now)
         self._try_forwarded_ports()
+
+    def _set_known(self, known: RecordOwners) -> None:
+        """Remember the records of peers that the node has dropped: a removed machine stays listed for a while."""
+        self._of_former_peers = {
+            record
+            for record in self._rendezvous.listed()
+            if (record in self._of_former_peers or self._known.own(record)) and not known.own(record)
+        }
+        self._known = known
 
     def _knock(self, unix_now: float) -> None:
         """Hole-punch to the listed nodes that do not answer.
@@ -119,6 +130,8 @@ class MemberWatch:
         met = self._live if host.is_bridge and host.is_alone else self._known
         addresses: dict[bytes, Address] = {}
         for record in self._rendezvous.listed():
+            if record in self._of_former_peers and not host.is_alone:
+                continue
             if record.address is not None and not is_of_bridge(record) and not met.own(record):
                 addresses.setdefault(author(record), record.address)
         return frozenset(addresses.values())

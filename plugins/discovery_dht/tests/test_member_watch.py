@@ -80,6 +80,20 @@ def test_a_node_that_restarts_at_another_address_replaces_its_record(scene):
     assert [record.address for record in scene.host.rendezvous.listed()] == [moved.address]
 
 
+def test_a_removed_machine_is_not_reported_unless_it_lists_itself_again(scene):
+    scene.add(2, OTHER).is_dead = True
+    scene.node.is_alone = False
+    scene.node.peers = frozenset({OTHER})
+    assert scene.unanswered() == set()
+    scene.node.peers = frozenset()
+    for _ in range(3):
+        assert scene.unanswered() == set()
+        scene.net.run(60)
+    returned = scene.add(3, OTHER)
+    scene.net.run(60)
+    assert scene.unanswered() == {returned.address}
+
+
 def test_only_a_bridge_reports_known_peers_that_are_offline(scene):
     other = scene.add(2, OTHER)
     scene.node.peers = frozenset({OTHER})
