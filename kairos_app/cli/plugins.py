@@ -112,7 +112,8 @@ def install_plugins(sources: tuple[str, ...], official: bool = False) -> None:
     if official:
         sources = tuple(map(official_plugin, sources))
     names = plugin_location().install(sources)
-    click.echo(f"installed the plugins {', '.join(names)}. Restart the agent to use the change.")
+    click.echo(f"installed the plugins {', '.join(names)}. On a node, restart the agent to use the change.")
+    click.echo("To bring them from a laptop to the cluster's machines, run: kairos upgrade agent")
 
 
 @plugins.command("remove")

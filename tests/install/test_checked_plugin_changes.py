@@ -54,6 +54,7 @@ def test_a_bad_change_leaves_every_file_as_it_was(tmp_path: Path) -> None:
     wheel(tmp_path, "client", 2)
     done = plugins("install", wheel(tmp_path, "ups", 1, JOB, "client>=2"))
     assert done.returncode == 0, done.stderr
+    assert done.stdout.endswith("run: kairos upgrade agent\n")
     working = contents()
     refused = {
         "needs a newer Kairos": ("install", wheel(tmp_path, "ups", 2, JOB, "kairos-core>=99")),

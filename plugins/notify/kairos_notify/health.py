@@ -76,6 +76,9 @@ def _shortage(host: JobHost, destination: Destination, senders: list[Sender]) ->
         message = f"only {name_of(host, peers.pop())} can send to the destination {name}, so nobody reports its loss"
     else:
         message = f"no machine can send to the destination {name}"
-    advice = "upgrade any machine that runs Kairos 0.3.0 or earlier. Then choose the senders again, with the same URL: "
+    advice = (
+        "upgrade any machine that runs Kairos 0.3.0 or earlier. Then choose the senders again, with the same URL, "
+        "or with a new one if a sender was stolen: "
+    )
     remedy = Remedy(advice, _add_again(destination))
     yield Finding(CHECK, Severity.WRONG, message, remedy, code="notify-few-senders", subject=name)
