@@ -11,6 +11,9 @@ from kairos_sdk.host.files import commit, file_digest, make_directory, private, 
 
 __all__ = ["commit", "file_digest", "make_directory", "private", "sync", "write_file", "write_padded"]
 
+OUTDATED = ".outdated"
+"""The suffix of an empty file that marks its namesake as prepared for the machine's previous role."""
+
 
 def sync(path: Path) -> None:
     """Wait until a file, or the list of a directory's entries, is on the disk."""

@@ -12,7 +12,7 @@ from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError,
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.definition.restoring import Staged, put_files_back, read_staged
 from kairos_fleet.errors import FleetError, disk_errors
-from kairos_fleet.files import write_file
+from kairos_fleet.files import OUTDATED, write_file
 from kairos_fleet.rollout.state import Step
 
 if TYPE_CHECKING:
@@ -107,7 +107,10 @@ async def _install_settings(fleet: Fleet, definition: Definition) -> None:
         target = order.target  # this machine has had its turn in a rollout that has not ended
     state = fleet.host.state_directory
     is_in_use = order is not None and view.step(view.me, order) in (Step.PREPARING, Step.APPLYING)
-    if not (is_in_use or Trial(state).is_open):
+    if is_in_use:
+        with suppress(OSError):  # a read-only disk must not stop Kubernetes
+            (fleet.directory / "settings" / APPLIED_SETTINGS).with_suffix(OUTDATED).touch(0o600)
+    elif not Trial(state).is_open:
         _delete_prepared_settings(fleet)
     if target or (state / APPLIED_SETTINGS).exists() or Trial(state).is_open:  # a trial may have removed the file
         from kairos_fleet.apply.first_settings import FirstSettings  # noqa: PLC0415 - most clusters have none

@@ -4,12 +4,13 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from kairos_fleet import trial_action
+from kairos_fleet import first_start, trial_action
 from kairos_fleet.apply.action import ApplySettings
 from kairos_fleet.apply.first_settings import FirstSettings
 from kairos_fleet.definition.record import Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.files import write_file
+from kairos_fleet.rollout.state import Step
 
 from kairos_app.install.trial import Trial
 from kairos_core import APPLIED_SETTINGS, EngineState, EngineStatus, Member
@@ -96,6 +97,28 @@ async def test_settings_are_prepared_again_if_the_role_has_changed_before_the_tu
     with pytest.raises(FleetError, match="did not restart"):
         await action.apply(SimpleNamespace(id="a", attempt=1, target={}, source=""))
     assert (tmp_path / APPLIED_SETTINGS).read_bytes() == b"for the new role"
+
+
+async def test_settings_are_applied_again_if_the_role_changes_during_their_trial(tmp_path, monkeypatch):
+    action = settings_action(SimpleNamespace(state_directory=tmp_path))
+    order = SimpleNamespace(id="a", attempt=1, target={}, source="")
+    view = SimpleNamespace(me=None, orders={"settings": order}, step=lambda *_: Step.APPLYING)
+    action._fleet.rollouts = SimpleNamespace(view=lambda: view)
+    write_file(action._prepared, b"")
+
+    async def change_role(_):
+        await first_start._install_settings(action._fleet, Definition())
+
+    monkeypatch.setattr(action, "_wait_until_healthy", change_role)
+    monkeypatch.setattr(action, "content_for", lambda *_: asyncio.sleep(0, b"for the new role"))
+    monkeypatch.setattr(action, "_validate", lambda: asyncio.sleep(0))
+    monkeypatch.setattr(action, "_observe", lambda: asyncio.sleep(0, {}))
+    monkeypatch.setattr(trial_action, "restart_agent", lambda: None)
+    monkeypatch.setattr(trial_action, "LONGEST_WAIT", 0)
+    with pytest.raises(FleetError, match="did not restart"):
+        await action.apply(order)
+    assert (tmp_path / APPLIED_SETTINGS).read_bytes() == b"for the new role"
+    assert list(action._prepared.parent.iterdir()) == [action._prepared]
 
 
 async def test_a_first_start_gives_way_to_a_trial_that_a_rollout_has_begun_meanwhile(tmp_path, monkeypatch):

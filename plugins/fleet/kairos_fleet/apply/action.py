@@ -28,7 +28,7 @@ from kairos_fleet.apply.sealing import KIND, SealedLayer, blob_of, read_layers
 from kairos_fleet.definition.master_settings import public
 from kairos_fleet.definition.observer import served_uid
 from kairos_fleet.errors import FleetError
-from kairos_fleet.files import write_file
+from kairos_fleet.files import OUTDATED, write_file
 from kairos_fleet.fleet import Fleet
 from kairos_fleet.messages import Message, ask, number
 from kairos_fleet.rollout.order import Order
@@ -75,6 +75,18 @@ class ApplySettings(TrialAction):
             await on_disk(write_file, self._prepared, await self.content_for(order.target, order.source))
             await self._validate()
         await super().apply(order)
+        await self._follow_new_role(order)
+
+    async def _follow_new_role(self, order: Order) -> None:
+        """Apply the settings once more if the machine's role has changed during its turn."""
+        marker = self._prepared.with_suffix(OUTDATED)
+        if not await on_disk(marker.exists):
+            return
+        await on_disk(write_file, self._prepared, await self.content_for(order.target, order.source))
+        await on_disk(marker.unlink)
+        if not await on_disk(self.is_switched, order):
+            await self._validate()
+            await super().apply(order)
 
     async def content_for(self, target: Mapping[str, Any], source: str = "") -> bytes:
         """Return this machine's part of a file of settings, as a cloud-config. Raises KairosError."""
