@@ -95,5 +95,5 @@ def _machine_problem(machine: MachineDocument) -> Problem:
     return Problem(code="machine-not-ready", subject=machine["name"], message=message)
 
 
-def _distinct(versions: Iterable[str | None]) -> tuple[str, ...]:
-    return tuple(sorted({each for each in versions if each}))
+def _distinct(versions: Iterable[str | int | None]) -> tuple[str, ...]:
+    return tuple(sorted({str(each) for each in versions if each}))

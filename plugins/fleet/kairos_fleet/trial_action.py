@@ -208,7 +208,9 @@ class TrialAction(Action):
         if problem := why_not_ready(status, needs_pod_network=before.get("had_pod_network", True)):
             return f"Kubernetes is not ready: {problem}"
         # The old Kubernetes process is ready too, until the agent has applied the new settings.
-        return "" if self._host.engine_state is EngineState.READY else "the agent cannot start Kubernetes; see its log"
+        if self._host.engine_state is not EngineState.READY:
+            return "the agent has not started Kubernetes yet; see its log"
+        return ""
 
 
 def _name(order: Order) -> str:
