@@ -153,6 +153,8 @@ async def rebuild(script):
     hook = await Webhook.start(provider)
     s3 = await SmallS3.start(provider)
     s3.add_key(ACCESS_KEY, SECRET_KEY)
+    if script.program != "kairos":  # the release itself
+        s3.accept_unsigned_content_type()
     bucket = f"s3://{BUCKET}/home"
     script.environment |= {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
     script.examples |= {"s3://bucket/home": bucket, "https://s3.example.com": s3.endpoint}
