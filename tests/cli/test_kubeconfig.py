@@ -196,11 +196,11 @@ def test_a_merge_with_json_gives_programs_the_result_or_the_reason(agent: Served
 def test_deploy_merges_under_another_name_if_necessary_and_gives_up_on_an_invalid_file(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    async def status(_route: str) -> dict[str, str]:
+    async def status() -> dict[str, str]:
         return {"network_id": "kairos"}
 
     def merge() -> str:
-        bridge = SimpleNamespace(api=agent.unix, get=status)
+        bridge = SimpleNamespace(api=agent.unix, status=status)
         return asyncio.run(kubectl_access._retry(lambda: kubectl_access._merge(bridge, "kairos-0123456789ab")))
 
     file = tmp_path / "config"
