@@ -20,6 +20,8 @@ pytestmark = pytest.mark.system
 PLUGINS = "/run/plugins"
 NEBULA = "/run/nebula"
 ADDRESSES = ("100.90.0.1", "100.90.0.2")
+ROUTED_PODS = "10.244.0.0/16"
+"""The pods of kubeadm and k0s. Unlike those of k3s, they have no tunnel, so the overlay must carry their addresses."""
 
 
 async def add_machines(lab, *names):
@@ -120,19 +122,22 @@ async def require_overlay_addresses(kubectl):
 
 
 async def configure_nebula(machines):
-    """Give each machine a certificate of a new CA, and the addresses of the others."""
+    """Give each of two machines a certificate of a new CA, and the address of the other."""
     first = machines[0]
-    sign = "; ".join(f"nebula-cert sign -name {address} -ip {address}/24" for address in ADDRESSES)
+    sign = "; ".join(
+        f"nebula-cert sign -name {address} -ip {address}/24 -subnets {ROUTED_PODS}" for address in ADDRESSES
+    )
     await first.run("sh", "-ec", f"mkdir {NEBULA}; cd {NEBULA}; nebula-cert ca -name test; {sign}")
     hosts = dict(zip(ADDRESSES, machines, strict=True))
     anything = [{"port": "any", "proto": "any", "host": "any"}]
     for address, machine in hosts.items():
         files = {"ca": "ca.crt", "cert": f"{address}.crt", "key": f"{address}.key"}
+        [peer] = set(ADDRESSES) - {address}
         config = {
             "pki": {key: first.path(f"{NEBULA}/{name}").read_text() for key, name in files.items()},
-            "static_host_map": {each: [f"{other.ipv4}:4242"] for each, other in hosts.items() if each != address},
+            "static_host_map": {peer: [f"{hosts[peer].ipv4}:4242"]},
             "listen": {"host": machine.ipv4, "port": 4242},
-            "tun": {"dev": "over0"},
+            "tun": {"dev": "over0", "unsafe_routes": [{"route": ROUTED_PODS, "via": peer}]},
             "firewall": {"outbound": anything, "inbound": anything},
         }
         machine.path(f"{NEBULA}.yaml").write_text(yaml.safe_dump(config))
