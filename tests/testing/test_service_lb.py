@@ -1,4 +1,4 @@
-"""The decisions of the stand-in for k3s' ServiceLB. tests/system/lab/test_service_lb.py runs it on Kubernetes."""
+"""The decisions of the fake ServiceLB. tests/system/lab/test_service_lb.py runs it on Kubernetes."""
 
 from kairos_testing.kubernetes.service_lb import addresses_of, daemon_set
 

@@ -1,4 +1,4 @@
-"""What `kairos backup test` starts for a backup of k3s.
+"""The programs that `kairos backup test` starts for a backup of k3s.
 
 tests/system/backups/test_backup_test.py has the real sandbox.
 """
