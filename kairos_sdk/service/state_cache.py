@@ -45,6 +45,10 @@ class StateCache(Generic[_T]):
         """Remember the state of a service until `is_unchanged` returns False."""
         self._entries[service] = _Entry(state, is_unchanged, time.monotonic() + MAX_AGE)
 
+    def forget(self, service: str) -> None:
+        """Drop the state of a service, after a change that its files may not show."""
+        self._entries.pop(service, None)
+
 
 def file_version(path: Path) -> tuple[int, int] | None:
     """Return a value that changes with a file, a link or a directory's entries; None if there is no such file."""

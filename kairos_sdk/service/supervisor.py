@@ -45,7 +45,7 @@ class Supervisor(ABC):
 
     @abstractmethod
     async def is_running(self, service: str) -> bool:
-        """Return True if the service's process is running, and False while it is waiting for a restart."""
+        """Return True if the service is running or starting, and False while it waits for a restart after a crash."""
 
     async def is_stopped(self, service: str) -> bool:
         """Return True if the service was stopped deliberately, as opposed to having crashed."""

@@ -133,23 +133,27 @@ class Systemd(Supervisor):
     async def start(self, service: str) -> None:
         await self._enable(service)
         await Unit(service).command("start", "--no-block").run()
+        self._states.forget(service)
 
     async def restart(self, service: str) -> None:
         await self._enable(service)
         await Unit(service).reset_failed().run()
         await Unit(service).command("restart", "--no-block").run()
+        self._states.forget(service)
 
     async def stop(self, service: str) -> None:
         await Unit(service).stop().run()
         await Unit(service).command("disable", accept=(0, 1)).run()
 
     async def is_running(self, service: str) -> bool:
-        return (await self._properties(service)).get("SubState") in _RUNNING
+        found = await self._properties(service)
+        return found.get("SubState") in _RUNNING or _is_start_queued(found)
 
     async def is_stopped(self, service: str) -> bool:
         # A crashed unit is "activating" until Restart= starts it again, or "failed".
         found = await self._properties(service)
-        return found.get("ActiveState") == "inactive" or found.get("UnitFileState") == "disabled"
+        is_inactive = found.get("ActiveState") == "inactive" and not _is_start_queued(found)
+        return is_inactive or found.get("UnitFileState") == "disabled"
 
     async def log(self, service: str) -> str:
         _, output = await Command(self.log_command(service, 200, follow=False)).run()
@@ -173,7 +177,7 @@ class Systemd(Supervisor):
         # Before the question, so that a change during it is noticed.
         enabled = file_version(boot_link)
         started = file_version(invocations)
-        _, output = await unit.command("show", "-p", "ActiveState,SubState,UnitFileState,MainPID").run()
+        _, output = await unit.command("show", "-p", "ActiveState,SubState,UnitFileState,MainPID,Job").run()
         found = dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
         process = process_identity(found.get("MainPID", ""))
 
@@ -185,9 +189,14 @@ class Systemd(Supervisor):
 
         if process and found.get("SubState") in ("running", "start"):
             self._states.keep(service, found, has_same_process)
-        elif started and found.get("ActiveState") in ("inactive", "failed"):
+        elif started and found.get("ActiveState") in ("inactive", "failed") and not _is_start_queued(found):
             self._states.keep(service, found, is_nothing_started)
         return found
+
+
+def _is_start_queued(properties: Mapping[str, str]) -> bool:
+    """Return True if a unit's start waits for another unit. The wait for the network can take minutes."""
+    return properties.get("ActiveState") in ("inactive", "failed") and bool(properties.get("Job"))
 
 
 def examine_drop_ins(services: Iterable[str], root: Path = Path("/")) -> Finding | None:

@@ -81,6 +81,18 @@ async def test_systemd_is_asked_about_a_stopped_unit_when_it_starts_a_unit(tmp_p
     assert await state(systemd) == (True, False)
 
 
+async def test_a_queued_start_is_noticed_and_so_is_its_cancellation(tmp_path, answer):
+    systemd = Systemd(tmp_path)
+    create(tmp_path / "run/systemd/units/invocation:other.service")
+    answer(unit("inactive", "dead") + " Job=")
+    assert await state(systemd) == (False, True)
+    answer(unit("inactive", "dead") + " Job=217")
+    await systemd.start("example")
+    assert await state(systemd) == (True, False)
+    answer(unit("inactive", "dead") + " Job=")
+    assert await state(systemd) == (False, True)
+
+
 async def test_an_old_answer_is_not_used(tmp_path, answer, process, monkeypatch):
     monkeypatch.setattr(state_cache, "MAX_AGE", 0)
     answer(unit("active", "running", process.pid))

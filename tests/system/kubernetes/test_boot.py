@@ -1,4 +1,4 @@
-"""A boot in which the init system starts k3s before the agent has created the VPN interface."""
+"""Boots in which the init system starts k3s before the agent has created the VPN interface, or much later."""
 
 from __future__ import annotations
 
@@ -9,12 +9,16 @@ import uuid
 import pytest
 
 from kairos_testing.agents import Agent, Network, Status, install_engine, launch, until
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.k3s.flannel import POD, Node
 from kairos_testing.lab import Lab, Machine
 
 pytestmark = pytest.mark.system
 
 FORMED = 60.0
+
+WAIT_ONLINE = "[Unit]\nBefore=k3s.service\n[Service]\nType=oneshot\nExecStart=sleep infinity\n"
+"""Delays k3s, as systemd-networkd-wait-online does if a port has no cable."""
 
 
 def are_ready(seen: list[Status]) -> bool:
@@ -76,3 +80,18 @@ async def test_pods_recover_after_a_boot_in_which_k3s_started_before_the_vpn_int
         await agent.start()
         await until(agents, are_ready, FORMED, f"the cluster after {boot.__name__}")
         await until_pods_talk(agent, other)
+
+
+async def test_k3s_counts_as_starting_while_systemd_waits_for_the_network() -> None:
+    async with Lab(1, systemd=True) as lab:
+        install_fake_k3s(lab.programs)
+        [machine] = lab.machines
+        agent = Agent(machine)
+        agent.configure(Network.new(1).cloud_config())
+        machine.path("/etc/systemd/system/wait-online.service").write_text(WAIT_ONLINE)
+        await machine.run("systemctl", "start", "--no-block", "wait-online")
+        await machine.run("kairos", "install")
+        await machine.run("sh", "-c", "until systemctl list-jobs | grep -q k3s.service; do sleep 0.2; done")
+        await until([agent], lambda seen: "k3s is starting" in str(seen[0]), FORMED, "a starting k3s")
+        await machine.run("systemctl", "stop", "wait-online")
+        await until([agent], are_ready, FORMED, "a ready k3s")
