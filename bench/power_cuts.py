@@ -39,6 +39,9 @@ MAX_FAILED = 0.01
 OFF_TIME = 150.0
 """Seconds for which a machine of that cluster stays off. The clients send over 200 requests that count."""
 
+RELOAD_TIME = 150.0
+"""Seconds until CoreDNS has loaded the name of the last machine that joined. A reload needs the API server."""
+
 CLUSTERS = ("three-masters", "one-master", "no-closing", "no-failover")
 
 
@@ -135,6 +138,7 @@ async def with_one_master(distribution: Distribution | K3sRelease, *, count: int
     """Cut the only master and each worker in turn, and return the failures."""
     failures = []
     async with running_cluster(distribution, has_failover=True, masters=1) as cluster:
+        await asyncio.sleep(RELOAD_TIME)
         for agent in sorted(cluster.agents, key=lambda each: each.name != cluster.only_master)[:count]:
             is_master = agent.name == cluster.only_master
             title = f"{'master' if is_master else 'worker'} {agent.name}"
