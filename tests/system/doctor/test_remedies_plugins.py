@@ -66,8 +66,8 @@ async def test_doctor_advice_fixes_failed_backups_and_a_missing_backup_copy(lab:
     await ready(agents)
     await machine.run("kairos", "backup", "create", timeout=90)
     [blobs] = machine.path("/var/lib/kairos/fleet").glob("*/blobs")
-    obstacle = blobs.with_name("work")
-    obstacle.touch()
+    work = f"/var/lib/kairos/fleet/{blobs.parent.name}/work"
+    await machine.run("mount", "-t", "tmpfs", "-o", "ro,X-mount.mkdir", "none", work)
     await until(agents, lambda seen: "backups fail on" in seen[0]["verdict"]["message"], 300, "the warning")
 
     found = await advice(machine, "backup", "kairos backup download")
@@ -76,7 +76,7 @@ async def test_doctor_advice_fixes_failed_backups_and_a_missing_backup_copy(lab:
     assert saved.stat().st_size
 
     found = await advice(machine, "backup", "kairos backup create")
-    obstacle.unlink()
+    await machine.run("umount", work)
     await run_advice(machine, found, "kairos backup create")
     for problem in ("backups fail", "too old"):
         await cleared(machine, "backup", problem)
