@@ -14,7 +14,7 @@ import pytest
 
 from kairos_testing.agents import Agent, Network, install_engine
 from kairos_testing.kubernetes.kubectl import eventually
-from kairos_testing.lab import Lab, LabError
+from kairos_testing.lab import Lab, LabError, Process
 from kairos_testing.windows import WindowsLaptop
 from tests.system.backups.test_restore import create, names, until_roles
 from tests.system.deploy.test_dashboard_actions import CLIENT
@@ -47,6 +47,11 @@ async def until_laptop_sees(laptop: WindowsLaptop, roles: dict[str, str]) -> Non
             raise LabError(f"the laptop sees {seen}")
 
     await eventually(check, TIMEOUT)
+
+
+async def require_started(bridge: Process) -> None:
+    if "bridge is running with the peer id" not in bridge.last_lines(1000):
+        raise LabError(f"the bridge has not started: {bridge.last_lines()}")
 
 
 async def check_kubeconfig(laptop: WindowsLaptop, node: Agent) -> None:
@@ -113,6 +118,7 @@ async def test_windows_administers_and_restores_a_cluster_and_its_bridge_keeps_r
 
     await until_laptop_sees(laptop, {master.name: "master", worker.name: "worker"})  # starts a bridge on demand
     bridge = await laptop.start("bridge")  # and this one replaces it
+    await eventually(lambda: require_started(bridge), TIMEOUT)  # until then, the old one answers at the same port
     await eventually(lambda: laptop.kairos("status", "--api=127.0.0.1:8080"), TIMEOUT)
     started = time.monotonic()
     await check_kubeconfig(laptop, worker)
