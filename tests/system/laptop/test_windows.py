@@ -50,8 +50,8 @@ async def until_laptop_sees(laptop: WindowsLaptop, roles: dict[str, str]) -> Non
 
 
 async def require_started(bridge: Process) -> None:
-    if "bridge is running with the peer id" not in bridge.last_lines(1000):
-        raise LabError(f"the bridge has not started: {bridge.last_lines()}")
+    if "is running with the peer id" not in bridge.last_lines(1000):
+        raise LabError(f"the bridge has not started: {bridge.last_lines(100)}")
 
 
 async def check_kubeconfig(laptop: WindowsLaptop, node: Agent) -> None:
