@@ -24,7 +24,7 @@ from kairos_app.cli.rootless import make_run_directory, needs_root, unprivileged
 from kairos_app.cli.run_node import Listening, run_node
 from kairos_app.cli.start import DEFAULT_RUN, Documents, read_config
 from kairos_core.errors import ConfigError, ControlError
-from kairos_core.system import IS_LINUX
+from kairos_core.system import IS_LINUX, IS_WINDOWS
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -196,8 +196,9 @@ def _run(config: Config, plugins: PluginRegistry, listening: Listening, lease_di
         run_node(config, plugins, lease_dir / "bridge", "operator", listening)
         return
     # Each run gets a new identity, so that two laptops never share one. It is kept in memory (/run), so that not even a
-    # power cut leaves a key on the disk.
-    with tempfile.TemporaryDirectory(prefix="bridge-", dir=listening.run_dir) as state, files_directory() as files:
+    # power cut leaves a key on the disk. After a failed start the lock file is open, and Windows cannot delete it.
+    temporary = tempfile.TemporaryDirectory(prefix="bridge-", dir=listening.run_dir, ignore_cleanup_errors=IS_WINDOWS)
+    with temporary as state, files_directory() as files:
         listening.files_directory = files
         run_node(config, plugins, Path(state), "operator", listening)
 

@@ -132,3 +132,16 @@ async def test_windows_administers_and_restores_a_cluster_and_its_bridge_keeps_r
     await check_kubeconfig(laptop, worker)
     assert bridge.is_running
     assert "Traceback" not in bridge.last_lines(10_000)
+
+
+async def test_a_bridge_that_cannot_start_on_windows_names_the_cause(lab: Lab) -> None:
+    laptop = await WindowsLaptop.set_up(await lab.add("laptop"))
+    laptop.file(f"{KAIROS}/config").mkdir(parents=True)
+    laptop.file(f"{KAIROS}/config/kairos.yaml").write_text(Network.new(2).cloud_config(transport={"port": 7400}))
+    await laptop.machine.run("busybox", "httpd", "-p", "7400")
+    bridge = await laptop.start("bridge")
+    assert await bridge.wait(60) == 1
+    said = bridge.last_lines(200)
+    assert "Traceback" not in said, said
+    assert "7400" in said
+    assert {file.name for file in laptop.file(f"{KAIROS}/run").glob("bridge-*/*")} <= {"lock"}
