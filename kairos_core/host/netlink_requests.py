@@ -125,8 +125,9 @@ def send_request(kind: int, operation: tuple[int, int], *, is_strict: bool = Fal
     """
     if operation not in (GET, DUMP):
         forget_reads()  # the kernel does not report every change, such as an IPv6 address that is still tentative
-    data = _encode_dump(kind, **values) if operation == DUMP else _encode(kind, operation, values)
+    # The socket comes first: it raises OSError on Windows, where the import of pyroute2 would fail.
     with netlink_socket(socket.SOCK_RAW) as kernel:
+        data = _encode_dump(kind, **values) if operation == DUMP else _encode(kind, operation, values)
         if is_strict:
             with suppress(OSError):  # before Linux 4.20
                 kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)

@@ -1,8 +1,11 @@
 """Finding the router in a real kernel's tables, and what members conclude from it."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from kairos_core import Member, PeerId
+from kairos_core.host import netlink_requests
 from kairos_core.host.router import READ_AGAIN, Router
 from tests.host.test_netlink import ip, namespace  # noqa: F401 - a fixture
 
@@ -34,6 +37,15 @@ def test_the_router_of_ipv6_counts_only_without_one_for_ipv4():
     ip(f"neighbour add fe80::1 lladdr {OLD} dev eth0", f"neighbour add 192.0.2.9 lladdr {NEW} dev eth0")
     assert mac_after(router, "route add ::/0 via fe80::1 dev eth0") == OLD
     assert mac_after(router, "route add default via 192.0.2.9") == NEW
+
+
+def test_a_system_without_netlink_has_no_router_and_needs_no_pyroute2(monkeypatch):
+    monkeypatch.setattr(netlink_requests, "netlink_socket", Mock(side_effect=OSError("no netlink")))
+    monkeypatch.setattr(netlink_requests, "_encode_dump", Mock(side_effect=ModuleNotFoundError("fcntl")))
+    netlink_requests.forget_reads()
+    router = Router()
+    router.update(0.0)
+    assert router.mac == ""
 
 
 @pytest.mark.parametrize(

@@ -118,7 +118,7 @@ async def test_windows_administers_and_restores_a_cluster_and_its_bridge_keeps_r
 
     await until_laptop_sees(laptop, {master.name: "master", worker.name: "worker"})  # starts a bridge on demand
     bridge = await laptop.start("bridge")  # and this one replaces it
-    await eventually(lambda: require_started(bridge), TIMEOUT)  # until then, the old one answers at the same port
+    await eventually(lambda: require_started(bridge), TIMEOUT)
     await eventually(lambda: laptop.kairos("status", "--api=127.0.0.1:8080"), TIMEOUT)
     started = time.monotonic()
     await check_kubeconfig(laptop, worker)
