@@ -156,9 +156,7 @@ class NetworkTime:
 
 
 def _span(seconds: float) -> str:
-    minutes = round(seconds / 60)
-    days = minutes // 1440
-    hours = minutes // 60 % 24
-    minutes = minutes % 60
-    parts = [f"{days} days"] * bool(days) + [f"{hours} h"] * bool(hours) + [f"{minutes} min"]
-    return " ".join(parts)
+    hours, minutes = divmod(round(seconds / 60), 60)
+    days, hours = divmod(hours, 24)
+    parts = ((days, "day" if days == 1 else "days"), (hours, "h"), (minutes, "min"))
+    return " ".join(f"{count} {unit}" for count, unit in parts if count)

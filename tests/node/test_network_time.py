@@ -67,7 +67,7 @@ def test_network_time_advances_with_the_monotonic_clock() -> None:
     assert clocks.time.unix_now == pytest.approx(NOW + 50)
 
 
-@pytest.mark.parametrize(("off", "said"), [(-DAY, "1 days 0 min behind"), (3600 + 120, "1 h 2 min ahead of")])
+@pytest.mark.parametrize(("off", "said"), [(-DAY, "1 day behind"), (3600 + 120, "1 h 2 min ahead of")])
 def test_the_clock_warning_gives_the_offset_and_the_fix(off: float, said: str) -> None:
     clocks = Clocks(NOW + off)
     clocks.hear(NOW, NOW)

@@ -236,7 +236,7 @@ async def test_machines_whose_clocks_are_wrong_by_a_day_join_using_network_time(
         agents.append(agent)
     seen = await until(agents, is_whole, FORMED, "all clocks in one cluster")
     assert [status["me"]["role"] for status in seen[2:]] == ["worker", "worker"]
-    for status, side in zip(seen[2:], ("1 days 0 min behind", "1 days 0 min ahead of"), strict=True):
+    for status, side in zip(seen[2:], ("1 day behind", "1 day ahead of"), strict=True):
         assert any(side in warning and "Set the clock" in warning for warning in status["warnings"])
     assert not any("clock" in warning for status in seen[:2] for warning in status["warnings"])
     for source, target in product(agents[2:], seen[:2]):
