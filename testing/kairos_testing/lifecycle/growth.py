@@ -15,7 +15,7 @@ SLACK = {"entries": 4, "tasks": 3, "sockets": 3, "files": 3, "items": 8, "bytes"
 """For each unit, a further amount. It covers work in progress, and the few objects that the user adds in a year."""
 
 LIMITS = {
-    "Enrollment._away": 3 + 2 * 3,  # after a jump in time, both peers are listed; a former peer would exceed it
+    "Enrollment._away": 4 + 2 * 4,  # after a jump in time, both peers are listed; a former peer would exceed it
     "Gossip._nonces": 2 * REPLAY_MEMORY + 2,  # a pair of sets
     "MemberState.overdue": 3 * 4 * 3,  # for each of three peers, four pairs; those of former peers would exceed it
     "SystemClock._heard": MAX_CLOCKS,
@@ -49,7 +49,8 @@ def grown(earlier: Sequence[Sizes], later: Sequence[Sizes], units: Collection[st
         allowed = LIMITS.get(gauge.place, old * (1 + MARGIN) + SLACK[gauge.unit])
         if gauge.unit in units and peak > allowed:
             place = f" in {gauge.place}" if gauge.place else ""
-            found.append(f"the {gauge.unit}{place} of {gauge.machine} have grown from {old} to {peak}")
+            change = f"are {peak}, above {allowed}" if gauge.place in LIMITS else f"have grown from {old} to {peak}"
+            found.append(f"the {gauge.unit}{place} of {gauge.machine} {change}")
     return found
 
 

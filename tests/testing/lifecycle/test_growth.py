@@ -52,7 +52,9 @@ def test_a_container_with_a_limit_is_compared_only_with_that():
     nonces = Gauge("node-01", "items", "Gossip._nonces")
     limit = LIMITS[nonces.place]
     assert grown([{nonces: 1}], [{nonces: limit}]) == []
-    assert len(grown([{nonces: limit}], [{nonces: limit + 1}])) == 1
+    assert grown([{nonces: limit + 1}], [{nonces: limit + 1}]) == [
+        f"the items in Gossip._nonces of node-01 are {limit + 1}, above {limit}"
+    ]
 
 
 def test_pruned_backups_do_not_hide_a_leak_in_the_sum_and_unpruned_ones_are_found():
