@@ -7,7 +7,7 @@ import pytest
 
 from kairos_core.host.vxlan import VxlanDevice, vxlan_devices
 from kairos_sdk.firewall.rules import TABLE
-from kairos_testing.agents import Network, install_engine, launch
+from kairos_testing.agents import Network, install_engine, launch, until
 from tests.system.security.test_firewall import FORMED, ON, doctor, shell
 
 pytestmark = pytest.mark.system
@@ -56,6 +56,7 @@ async def test_a_port_is_open_only_while_its_tunnel_uses_the_lan(lab):
     assert findings["open tunnel"]["code"] == "tunnel-outside-vpn"
     assert "4789" not in findings["VPN firewall"]["message"]
 
+    await until([agent], lambda seen: "attached" in seen[0]["milestones"], FORMED, "the VPN interface")
     await shell(node, "ip link delete pods", "ip link add pods up type vxlan id 1 dev kairos0 dstport 4789")
     await until_closed(node, 4789, 6081, 8472)
 
