@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 
 from kairos_testing.lifecycle import Move
+from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.runner import play_in
 from kairos_testing.lifecycle.virtual import new_world, play_virtual
 
@@ -26,11 +27,25 @@ def test_neither_a_drill_nor_an_old_master_takes_anything_from_the_cluster(runne
     assert not result.failure, result.describe()
 
 
+async def a_life_with_the_output_of_its_restores(lab, life):
+    outputs = []
+
+    async def perform_and_record(*arguments, **options):
+        output = await perform(*arguments, **options)
+        outputs.append(output)
+        return output
+
+    world = await new_world(lab, 1, is_verbose=False)
+    with mock.patch("kairos_testing.lifecycle.steps.rebuilds.perform", perform_and_record):
+        return await play_in(world, 1, moves(life)), outputs
+
+
 @pytest.mark.thorough
 def test_the_token_of_a_rebuilt_cluster_restores_it_after_a_second_loss(runner):
-    result = play_virtual(runner, 1, moves("mirror-restore:0 mirror-restore:3 mirror-restore:4"))
+    life = "mirror-restore:0 mirror-restore:3 mirror-restore:4"  # only the second restore has a new token
+    result, outputs = runner.run(a_life_with_the_output_of_its_restores, life).result
     assert not result.failure, result.describe()
-    assert any("has the token of the lost one" in line for line in result.transcript)
+    assert ["has the token of the lost one" in output for output in outputs] == [True, False, True]
 
 
 async def a_life_with_a_mutation(lab, target, replacement, life):
