@@ -32,6 +32,7 @@ from kairos_core.runtime.peer_services import FORWARD_SERVICE
 from kairos_core.system.files import lock, make_private_directory
 from kairos_sdk.host.connections import close_connections, has_connections, kernel_lacks_closing
 from kairos_sdk.system.directories import runtime_directory
+from kairos_sdk.system.sockets import list_ports_command
 
 logger = logging.getLogger(__name__)
 
@@ -90,7 +91,7 @@ class LocalPort:
             error = (
                 f"the API load balancer cannot listen on {self.address} ({str(failure.strerror).partition(' (')[0]}), "
                 "so kubeconfigs from this machine name a single master. Stop the process that uses the port; to find "
-                f"it: ss -tlnp sport = :{self.address.port}"
+                f"it: {list_ports_command(self.address.port)}"
             )
         if self.listener is None:
             self.close()

@@ -1,4 +1,4 @@
-"""Sets the socket options whose names, units or meanings differ between systems. Raises OSError."""
+"""The socket options and tools whose names, units or meanings differ between systems. Raises OSError."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import struct
 import sys
 from contextlib import suppress
 
-__all__ = ["keep_alive", "limit_unacknowledged", "reuse_address"]
+__all__ = ["keep_alive", "limit_unacknowledged", "list_ports_command", "reuse_address"]
 
 _TCP_RXT_CONNDROPTIME = 0x80  # macOS' netinet/tcp.h
 _TCP_MAXRT = 5  # Windows' ws2ipdef.h
@@ -47,6 +47,17 @@ def reuse_address(listener: socket.socket) -> None:
     """
     if sys.platform != "win32":
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def list_ports_command(port: int | None = None) -> str:
+    """Return this system's command that shows which processes use a port, or all ports. It is for error messages."""
+    if sys.platform == "win32":
+        command = f"netstat -ano | findstr :{port}" if port else "netstat -ano"
+    elif sys.platform == "darwin":
+        command = f"lsof -nP -i :{port}" if port else "lsof -nP -i"
+    else:
+        command = f"ss -tulpn 'sport = :{port}'" if port else "ss -tulpn"
+    return command
 
 
 def unix_socket() -> socket.socket:

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from kairos_core import Address, TransportError
 from kairos_core.system import IS_WINDOWS
-from kairos_sdk.system.sockets import reuse_address
+from kairos_sdk.system.sockets import list_ports_command, reuse_address
 from kairos_transport_tls.settings import DEFAULT_PORT, TlsSettings
 
 _BACKLOG = 128
@@ -62,7 +62,7 @@ def _explain(error: OSError, settings: TlsSettings, port: int) -> TransportError
     elif error.errno == errno.EACCES:
         advice = "Run as root, or set p2p.transport.port to 1024 or more"
     else:
-        advice = f"Find the process that uses it: ss -tulpn 'sport = :{port}'. Or leave p2p.transport.port unset"
+        advice = f"Find the process that uses it: {list_ports_command(port)}. Or leave p2p.transport.port unset"
     return TransportError(f"cannot listen on {where}: {why}. {advice}")
 
 

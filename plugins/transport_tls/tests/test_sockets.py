@@ -1,5 +1,6 @@
 import socket
 from ipaddress import ip_address
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -45,8 +46,10 @@ def test_a_free_port_is_used_if_the_default_port_is_in_use(bound, taken, monkeyp
     assert bound(TlsSettings()).port not in (0, taken)
 
 
-def test_the_error_for_a_configured_port_in_use_suggests_a_fix(taken):
-    with pytest.raises(TransportError, match=rf"port {taken} .*in use.*ss -tulpn"):
+@pytest.mark.parametrize(("platform", "tool"), [("linux", "ss -tulpn"), ("darwin", "lsof"), ("win32", "netstat")])
+def test_the_error_for_a_configured_port_in_use_suggests_a_tool_of_the_system(taken, monkeypatch, platform, tool):
+    monkeypatch.setattr("kairos_sdk.system.sockets.sys", SimpleNamespace(platform=platform))
+    with pytest.raises(TransportError, match=rf"port {taken} .*in use.*{tool} .*:{taken}"):
         bind(TlsSettings(port=taken))
 
 

@@ -24,6 +24,7 @@ from kairos_discovery_relay.client.link import RelayLink
 from kairos_discovery_relay.client.streams import StreamForwarder
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CALL, Frame, Kind
+from kairos_sdk.system.sockets import list_ports_command
 
 log = logging.getLogger("kairos.discovery.relay")
 
@@ -198,7 +199,8 @@ def _bind_pair() -> tuple[socket.socket, socket.socket]:
             failure = error
             if error.errno != errno.EADDRINUSE:
                 break
-    raise NetworkError(f"cannot open a local port for the relay: {failure.strerror}. List the ports in use: ss -tuln")
+    advice = f"List the ports in use: {list_ports_command()}"
+    raise NetworkError(f"cannot open a local port for the relay: {failure.strerror}. {advice}")
 
 
 def _finding(link: RelayLink) -> Finding:
