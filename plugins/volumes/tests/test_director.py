@@ -258,3 +258,12 @@ async def test_a_new_order_finishes_the_volumes_that_a_lost_order_has_withdrawn(
     }
     await world.direct()
     assert {outcome[:2] for outcome in await world.outcomes()} == {(NEW.node, "done")}
+
+
+async def test_the_progress_of_a_move_stops_the_pods_once_and_before_the_last_changes(world):
+    shown = []
+    group = list(world.orders.values())
+    move = director.Director(world.parts, group, lambda: world, world.volume_of, lambda: shown.append(move.progress))
+    await move.run()
+    assert shown.count("stopping the pods") == 1
+    assert shown.index("stopping the pods") < shown.index("copying the last changes")

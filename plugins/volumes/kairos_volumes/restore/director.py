@@ -211,6 +211,7 @@ class Director:
                 raise OperationError(f"the PersistentVolume of {each.order.claim} has changed since the order")
             self._require_same_source(each)
         if any(map(self._is_behind, switches)):  # until the target answers, pods would start on a stale directory
+            self.progress = "stopping the pods"
             await self._withdraw(api, switches)
         node = await self._find_node(api)
         if self._must_finish:
@@ -281,6 +282,7 @@ class Director:
     ) -> None:
         """Run the steps 3 and 4. They are repeated if pods may have run meanwhile."""
         for _ in range(ROUNDS):
+            self.progress = "stopping the pods"
             await self._withdraw(api, switches)
             try:
                 await self._copy_last_changes([each.order for each in staged if each.order.is_move])
@@ -441,7 +443,6 @@ class Director:
 
     async def _withdraw(self, api: KubernetesClient, switches: Sequence[Switch]) -> None:
         """Take the PersistentVolumes away, delete the pods, and wait until those have stopped."""
-        self.progress = "stopping the pods"
         self._has_stopped_pods = True
         began = time.monotonic()
         doomed: set[str] = set()
