@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -12,8 +11,8 @@ from typing import Any, ClassVar
 from kairos_testing.kubernetes.cache import Progress, cached
 from kairos_testing.kubernetes.conda import install_packages
 from kairos_testing.kubernetes.containerd import configure_containerd, enable_containerd
-from kairos_testing.kubernetes.images import BASE_IMAGES, REPOSITORY, busybox_files, image_archive, with_libraries
-from kairos_testing.kubernetes.system_packages import CONTAINERD, fetch_busybox, fetch_containerd
+from kairos_testing.kubernetes.images import BASE_IMAGES, REPOSITORY, base_files, image_archive
+from kairos_testing.kubernetes.system_packages import CONTAINERD, fetch_containerd
 from kairos_testing.lab import LabError, Machine
 from kairos_testing.lab.namespaces import check_requirements
 
@@ -201,8 +200,7 @@ def _images(version: str = "") -> bytes:
 
     With a version, the images link to the programs of that version.
     """
-    files = busybox_files(fetch_busybox()) | with_libraries("/bin/nft", Path(shutil.which("nft") or "nft"))
-    files |= {"/start-coredns": _COREDNS, "/etc/protocols": b"tcp 6 TCP\nudp 17 UDP\nsctp 132 SCTP\n"}
+    files = base_files() | {"/start-coredns": _COREDNS}
     if version:
         files["/usr/local/bin"] = f"/programs/{version}"
     if version == OLDER:

@@ -15,8 +15,7 @@ from typing import Any, ClassVar
 
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_testing.kubernetes.cache import cache_directory
-from kairos_testing.kubernetes.images import BASE_IMAGES, PAUSE, busybox_files, image_archive, image_names
-from kairos_testing.kubernetes.system_packages import fetch_busybox
+from kairos_testing.kubernetes.images import BASE_IMAGES, PAUSE, base_files, image_archive, image_names
 from kairos_testing.lab import LabError, Machine
 
 ADDONS = {
@@ -57,7 +56,7 @@ class K3sRelease:
     @classmethod
     def without_images(cls, program: Path) -> K3sRelease:
         """Return a k3s that has only the test kit's images, and so no cluster DNS. Blocks. Raises LabError."""
-        images = image_archive(busybox_files(fetch_busybox()), BASE_IMAGES)
+        images = image_archive(base_files(), BASE_IMAGES)
         return cls(program=program, version=_version_of(program), images=images)
 
     @property
