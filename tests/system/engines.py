@@ -25,6 +25,14 @@ async def distribution_with_addons():
     return replace(distribution, addons=distribution.available_addons)
 
 
+async def distribution_with_storage():
+    """Return the selected distribution. Of k3s' add-ons it runs the provisioner of volumes, if it has its images."""
+    distribution = await asyncio.to_thread(selected_distribution)
+    if not isinstance(distribution, K3sRelease):
+        return distribution
+    return replace(distribution, addons={"local-storage"}.intersection(distribution.available_addons))
+
+
 async def provide_ingress(distribution, kubectl):
     """Wait for Traefik. Only k3s includes an ingress controller, so the others get that of the test kit."""
     if not isinstance(distribution, K3sRelease):
