@@ -128,6 +128,10 @@ class SimulatedMachine(Machine):
         """Set the wall clock ahead of the true time, or behind it. The error survives a power cut."""
         self._computer.clock_error = seconds
 
+    def set_fsync_time(self, seconds: float) -> None:
+        """Let each fsync take that long, as on a slow SD card. This survives a power cut and a new disk."""
+        self._computer.fsync_time = seconds
+
     def file_system(self, directory: str) -> FileSystem:
         return _SimulatedFileSystem(self._computer, directory)
 

@@ -310,7 +310,7 @@ def install() -> None:
         setattr(os, name, _changing_directory(getattr(real, name)))
     for name in ("rename", "replace", "link"):
         setattr(os, name, _with_two_paths(getattr(real, name)))
-    for name in ("fsync", "fdatasync", "sync", "chown", "fchown", "lchown"):
+    for name in ("chown", "fchown", "lchown"):
         setattr(os, name, _nothing)
     stat, lstat, listdir, readlink = map(_reading, (real.stat, real.lstat, real.listdir, real.readlink))
     replace(

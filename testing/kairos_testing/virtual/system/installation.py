@@ -8,6 +8,7 @@ from kairos_testing.virtual.system import (
     event_loop,
     file_locks,
     files,
+    fsync,
     internals,
     libraries,
     processes,
@@ -20,6 +21,7 @@ from kairos_testing.virtual.system.kernel import kernel
 
 def install() -> None:
     """Call this before importing the code under test, whose modules may copy names from the standard library."""
-    for part in (clocks, threads, descriptors, files, file_locks, sockets, tls, event_loop, libraries, processes):
+    parts = (clocks, threads, descriptors, files, fsync, file_locks, sockets, tls, event_loop, libraries, processes)
+    for part in parts:
         part.install()
     internals.replace_copies(clocks.monotonic, kernel.entropy, threads.Lock, event_loop.Selector)

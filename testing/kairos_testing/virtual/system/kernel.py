@@ -63,6 +63,7 @@ class Computer:
     stopped: list[Thread] | None = None  # while it is frozen: the threads that are due
     blocked: frozenset[str] = frozenset()  # addresses
     full: tuple[str, ...] = ()  # directories without free space
+    fsync_time: float = 0.0
     ports: dict[tuple[int, int], Any] = field(default_factory=dict)  # sockets, by their type and port
 
 
