@@ -12,8 +12,15 @@ import os
 import shlex
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from kairos_testing.k3s.guest import settings
+
+if TYPE_CHECKING:
+    from kairos_testing.lab import Machine
+
+START_TIME_FILE = "var/log/k3s-start-time"
+"""The file of `set_start_time`. Lab machines keep /var/log on their disks, and no removal of k3s touches it."""
 
 _DEFAULT_VERSION = "stand-in v1.0 (kairos_testing)"
 _COMMIT = "8dac81b2"
@@ -63,6 +70,15 @@ def install_fake_k3s(directory: Path, root: Path = Path("/"), *, flannel: bool =
     if version and directory.match("usr/local/bin"):
         _allow_cgroup_v1(directory.parents[2])
     return program
+
+
+def set_start_time(machine: Machine, seconds: float) -> None:
+    """Make every later start of the fake k3s on a lab machine take `seconds` longer, as on slow hardware.
+
+    Meanwhile its process runs, but neither the API nor the kubelet answers. Invalid flags still fail immediately. The
+    setting outlasts power cuts, and upgrades and removals of k3s.
+    """
+    machine.path(f"/{START_TIME_FILE}").write_text(f"{seconds}\n")
 
 
 def _allow_cgroup_v1(machine: Path) -> None:

@@ -15,7 +15,14 @@ from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
 from kairos_testing.k3s.identity import KubeletIdentity
 from kairos_testing.k3s.log import Fatal, log
-from kairos_testing.k3s.node import Places, check_interface, heartbeat_of, serve_kubelet_health, serve_registry
+from kairos_testing.k3s.node import (
+    Places,
+    check_interface,
+    heartbeat_of,
+    serve_kubelet_health,
+    serve_registry,
+    wait_for_start_time,
+)
 from kairos_testing.k3s.pair import Pair
 from kairos_testing.k3s.requirements import check_cgroups
 from kairos_testing.k3s.store import Heartbeat
@@ -42,6 +49,7 @@ def run_agent(options: Options, environment: Mapping[str, str], stop: threading.
     log("info", f"Starting k3s agent {running_version()}")
     places = Places.of(options, environment)
     heartbeat = heartbeat_of(options, places, ())
+    wait_for_start_time(places, stop)
     access = join(server, token, heartbeat, stop, lambda: check_interface(options))
     if access is None or access.client is None:
         return

@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from kairos_testing.k3s import START_TIME_FILE
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import Fatal, log
 from kairos_testing.k3s.pair import write_private
@@ -37,6 +38,12 @@ class Places:
     @property
     def kubeconfig(self) -> Path:
         return self.root / "etc/rancher/k3s/k3s.yaml"
+
+
+def wait_for_start_time(places: Places, stop: threading.Event) -> None:
+    """Wait for the time that `set_start_time` has given this machine, or until `stop` is set."""
+    with suppress(FileNotFoundError):
+        stop.wait(float((places.root / START_TIME_FILE).read_text()))
 
 
 def check_interface(options: Options) -> None:

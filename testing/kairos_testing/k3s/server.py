@@ -27,7 +27,14 @@ from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
 from kairos_testing.k3s.kubeconfig import format_kubeconfig
 from kairos_testing.k3s.listener import listen
 from kairos_testing.k3s.log import Fatal, Shutdown, log
-from kairos_testing.k3s.node import Places, check_interface, heartbeat_of, notify_systemd, serve_kubelet_health
+from kairos_testing.k3s.node import (
+    Places,
+    check_interface,
+    heartbeat_of,
+    notify_systemd,
+    serve_kubelet_health,
+    wait_for_start_time,
+)
 from kairos_testing.k3s.pair import Pair, authority_hash, write_private
 from kairos_testing.k3s.requirements import check_cgroups, check_etcd_step, format_passwords, reconcile_passwords
 from kairos_testing.k3s.server_options import agent_password, check, grace_of, kind_of, open_store
@@ -80,6 +87,9 @@ class Server:
 
     def run(self, stop: threading.Event) -> None:
         """Run the server until `stop` is set. Raises Fatal."""
+        wait_for_start_time(self._places, stop)
+        if stop.is_set():
+            return
         if self._options.is_set("cluster-reset"):
             self._reset()
             return
