@@ -55,6 +55,14 @@ fi
 # The process id as the lab sees it: /proc is still the one of the outside.
 read -r pid _ </proc/self/stat
 
+# A slow disk is a loop device (see limits.py), which the kernel releases with the machine's last mount.
+if [ -e "$directory/disk.img" ]; then
+    mount -o loop,noinit_itable "$directory/disk.img" "$directory/card"
+    # Otherwise the image's own page cache would count as the machine's memory. A tmpfs may refuse this.
+    losetup --direct-io=on "$(findmnt --noheadings --output SOURCE "$directory/card")" 2>/dev/null || true
+    for part in disk overlays; do mount --bind "$directory/card/$part" "$directory/$part"; done
+fi
+
 # Overlays let the machine write to these trees without changing the host's.
 mount -t tmpfs -o mode=0755 tmpfs "$scratch"
 changes=$scratch trees="/etc /var/lib"
