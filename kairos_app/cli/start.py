@@ -40,9 +40,11 @@ run_dir_option = click.option(
 @click.option("--api", help="Serve the API over TCP too, for example 127.0.0.1:8080.")
 def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) -> None:
     """Run the agent: find peers, take a role, start Kubernetes."""
+    from kairos_app.install.agent_protection import protect_agent
     from kairos_app.install.trial import watched
 
     _use_one_arena()
+    protect_agent()
     with watched(state):
         with permanent_objects():
             from kairos_app.install.network_files import with_applied

@@ -9,6 +9,7 @@ import json
 import shlex
 from dataclasses import asdict, dataclass
 
+from kairos_sdk.host.oom_score import LAST_VICTIM
 from kairos_sdk.service.definition import MARK, File, log_file
 from kairos_sdk.service.openrc import Script
 from kairos_sdk.service.systemd import Unit, format_command, quote_word
@@ -25,6 +26,9 @@ ENVIRONMENT_TEXT = """\
 # Environment of the Kairos agent, one NAME="value" a line. Yours: written once, readable by root alone.
 # A proxy for downloads, for example: HTTPS_PROXY="http://user:password@proxy.example:3128"
 """
+
+PROTECTED_MEMORY = "128M"
+"""The memory of the agent and the VPN that the kernel never reclaims. More would also keep files that backups read."""
 
 DEFAULT_PLACES = ("/etc/kairos", "/usr/local/cloud-config", "/oem")
 
@@ -51,6 +55,11 @@ KillMode=process
 TimeoutStopSec=30s
 # When the kernel kills a part of it for its memory, the agent starts that part again.
 OOMPolicy=continue
+# All traffic of the cluster passes through it, so pods run out of memory first. Its programs do not inherit the score.
+OOMScoreAdjust={oom_score}
+MemoryMin={memory}
+# As much as all of Kubernetes' service, however many threads that has. More would also go to backups, which run here.
+CPUWeight=100
 LimitNOFILE=65536
 {state}RuntimeDirectory=kairos
 RuntimeDirectoryMode=0700
@@ -83,7 +92,7 @@ rc_ulimit="-n 65536"
 depend() {{
     need localmount
     use net
-    after network-online firewall
+    after network-online firewall cgroups
 }}
 
 start_pre() {{
@@ -255,6 +264,8 @@ def format_unit(service: AgentService) -> str:
         places=" ".join(map(quote_word, (*(service.configs or DEFAULT_PLACES), service.state))),
         environment=ENVIRONMENT,
         command=format_command(service.command()),
+        oom_score=LAST_VICTIM,
+        memory=PROTECTED_MEMORY,
         state=_STATE if service.state == STATE else "",
     )
 

@@ -15,6 +15,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 
 from kairos_core.deprecation import keep_old_names
+from kairos_sdk.host.oom_score import default_oom_score
 
 __all__ = ["TCP_NOTSENT_LOWAT", "pidfd_open", "pidfd_send_signal", "spawn_in_session"]
 
@@ -54,6 +55,7 @@ def enter_network(descriptor: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
+@default_oom_score()
 def spawn_in_session(command: Sequence[str], environment: Mapping[str, str], output: int) -> int:
     """Start an executable, given by its path, in a new session. Return its pid, which the caller must reap.
 

@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
+from kairos_sdk.host.oom_score import default_oom_score
+
 __all__ = ["child_process", "uninterrupted"]
 
 KILL_TIMEOUT = 30.0
@@ -37,7 +39,7 @@ async def child_process(
     """
     options.setdefault("start_new_session", group)
     # If the start itself is cancelled, asyncio kills only the direct child, and does not tell us its pid.
-    starting = asyncio.create_task(asyncio.create_subprocess_exec(*command, **options))
+    starting = asyncio.create_task(_start(*command, **options))
     _repeat_cancellation(starting)
     try:
         yield await asyncio.shield(starting)
@@ -63,6 +65,11 @@ async def uninterrupted(work: Awaitable[T]) -> T:
     if cancellation is not None:
         raise cancellation
     return task.result()
+
+
+async def _start(*command: str | os.PathLike[str], **options: Any) -> Process:
+    with default_oom_score():
+        return await asyncio.create_subprocess_exec(*command, **options)
 
 
 def _repeat_cancellation(starting: asyncio.Task[Process]) -> None:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import pidfd_open, pidfd_send_signal
+from kairos_sdk.host.oom_score import protect_from_oom
 
 POLL_INTERVAL = 0.05
 """Seconds between checks whether the process has exited, on kernels without pidfd_open (before Linux 5.3)."""
@@ -45,6 +46,7 @@ class ChildProcess(Process):
             words, pass_fds=descriptors, stdin=subprocess.DEVNULL, start_new_session=True, close_fds=True
         )
         self.pid = self._child.pid
+        protect_from_oom(self.pid)  # it inherits no protection if the agent is just starting another program
         self.returncode = None
 
     async def wait(self) -> int | None:
@@ -67,6 +69,8 @@ class AdoptedProcess(Process):
 
     def __init__(self, descriptor: int) -> None:
         self.pid = _pid_of(descriptor)
+        if self.pid is not None:
+            protect_from_oom(self.pid)  # an older agent may have started it
         self.returncode = None
         self._descriptor = descriptor
 
