@@ -38,6 +38,7 @@ __all__ = [
     "DiscoveryHost",
     "Engine",
     "EngineService",
+    "Exits",
     "LedgerStore",
     "Network",
     "NetworkHost",
@@ -302,6 +303,17 @@ class Network(ABC):
         raise NetworkError("this bridge has no tunnel. Run the command on a node, or through a bridge with root")
 
 
+@dataclass(frozen=True, slots=True)
+class Exits:
+    """How often a service has exited unasked, and was started again. A deliberate restart may set `count` back to 0.
+
+    `status` is that of the last exit, as in `subprocess`: the exit code, or minus the signal. None means unknown.
+    """
+
+    count: int = 0
+    status: int | None = None
+
+
 class EngineService(ABC):
     """Controls the Kubernetes service on this machine, with or without a running agent.
 
@@ -328,6 +340,10 @@ class EngineService(ABC):
 
         Raises EngineError.
         """
+
+    async def exits(self) -> Exits:
+        """Return the service's unplanned exits. Must be cheap. Raises EngineError."""
+        return Exits()
 
     def secrets(self) -> Sequence[str]:
         """Return the values that logs and support bundles must hide, such as join tokens. Blocks; reads the disk."""

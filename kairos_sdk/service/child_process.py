@@ -22,6 +22,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core.errors import EngineError
+from kairos_core.interfaces import Exits
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.host.linux import pidfd_open, spawn_in_session
 from kairos_sdk.service.definition import LOG_LIMIT, File, Home, Service, log_file
@@ -60,6 +61,7 @@ class ChildProcess(Supervisor):
         self._back_off = tuple(back_off)
         self._watchers: dict[str, asyncio.Task[None]] = {}
         self._children: dict[str, int] = {}  # our children, known before the pid file is written
+        self._exits: dict[str, Exits] = {}
 
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         argv = [program, *service.arguments]
@@ -92,6 +94,7 @@ class ChildProcess(Supervisor):
         if pid is not None:
             await _terminate(pid)
         self._children.pop(service, None)
+        self._exits.pop(service, None)
         self._pid_file(service).unlink(missing_ok=True)
 
     async def is_running(self, service: str) -> bool:
@@ -106,6 +109,9 @@ class ChildProcess(Supervisor):
     def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
         return tail_command(self._log_file(service), lines, follow=follow)
 
+    async def exits(self, service: str) -> Exits:
+        return self._exits.get(service, Exits())
+
     async def _watch(self, service: str, pid: int) -> None:
         """Restart the service whenever it crashes. The delay grows with each crash, and resets after a stable run."""
         clock = asyncio.get_running_loop().time
@@ -113,6 +119,7 @@ class ChildProcess(Supervisor):
         while True:
             started = clock()
             await self._wait_and_rotate_log(service, pid)
+            status = _reap(pid)
             self._children.pop(service, None)
             failures = 0 if clock() - started >= STEADY else failures
             await asyncio.sleep(self._back_off[min(failures, len(self._back_off) - 1)])
@@ -120,8 +127,12 @@ class ChildProcess(Supervisor):
             await self._wait_for_other_supervisor(service)
             if not self._pid_file(service).exists():
                 return  # stopped deliberately by another supervisor on this machine
+            if restarted := self._pid(service):  # deliberately, by another supervisor
+                pid = restarted
+                continue
             try:
-                pid = self._pid(service) or self._spawn(service)
+                pid = self._spawn(service)
+                self._exits[service] = Exits((await self.exits(service)).count + 1, status)
             except EngineError as error:
                 _log.error("%s", error)
 
@@ -199,13 +210,16 @@ async def _wait_for_exit(pid: int, timeout: float) -> bool:
     finally:
         loop.remove_reader(descriptor)
         os.close(descriptor)
-    _reap(pid)
     return True
 
 
-def _reap(pid: int) -> None:
-    with contextlib.suppress(ChildProcessError):  # an adopted process is init's child, which reaps it
-        os.waitpid(pid, os.WNOHANG)
+def _reap(pid: int) -> int | None:
+    """Return the exit code of a process that has exited, or minus its signal; None if that is unknown."""
+    try:
+        reaped, status = os.waitpid(pid, os.WNOHANG)
+    except ChildProcessError:  # an adopted process is init's child, which reaps it
+        return None
+    return os.waitstatus_to_exitcode(status) if reaped else None
 
 
 async def _terminate(pid: int) -> None:
@@ -214,6 +228,7 @@ async def _terminate(pid: int) -> None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
         if await _wait_for_exit(pid, timeout):
+            _reap(pid)
             return
     raise EngineError(f"process {pid} does not exit after SIGKILL: it is blocked in the kernel. Reboot.")
 

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 
 from kairos_core.errors import EngineError
-from kairos_core.interfaces import EngineService
+from kairos_core.interfaces import EngineService, Exits
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
@@ -49,6 +49,9 @@ class SupervisedService(EngineService):
 
     async def stop(self) -> None:
         await self._supervisor.stop(self.name)
+
+    async def exits(self) -> Exits:
+        return await self._supervisor.exits(self.name)
 
     async def log(self, lines: int, *, follow: bool = False) -> AsyncGenerator[str, None]:
         secrets = await asyncio.to_thread(self.secrets)

@@ -11,6 +11,7 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from kairos_core.interfaces import Exits
 from kairos_sdk.host.commands import START_STOP_TIMEOUT, Command
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.definition import LOG_LIMIT, MARK, File, Home, Service, log_file
@@ -123,6 +124,7 @@ class OpenRc(Supervisor):
         self._home = home
         self._root = root
         self._states: StateCache[int] = StateCache()
+        self._runs: dict[str, tuple[_Traces, int]] = {}  # the last run that was seen, and the exits before it
 
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         environment = f"{self._home.settings}/{service.name}.env"
@@ -155,6 +157,18 @@ class OpenRc(Supervisor):
 
     def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
         return tail_command(under_root(self._root, log_file(service)), lines, follow=follow)
+
+    async def exits(self, service: str) -> Exits:
+        # A deliberate restart replaces supervise-daemon too. It tells only the system log how its child has ended.
+        now = _read_traces(self._root, service)
+        before, count = self._runs.get(service, (now, 0))
+        if now.supervisor != before.supervisor:
+            count = 0
+        elif now.child and before.child and now.child != before.child:
+            count += 1
+        if now.child:
+            self._runs[service] = now, count
+        return Exits(count)
 
     async def _status(self, service: str) -> int:
         """Return the exit code of `rc-service NAME status`, which runs only if the code may have changed."""

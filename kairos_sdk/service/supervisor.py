@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import MappingProxyType
 
+from kairos_core.interfaces import Exits
 from kairos_sdk.host.commands import Command
 from kairos_sdk.service.definition import File, Service
 from kairos_sdk.service.environment import environment_with_proxy, format_environment
@@ -58,6 +59,10 @@ class Supervisor(ABC):
     @abstractmethod
     def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
         """Return the command that prints the end of the service's log. If `follow` is set, it prints new lines too."""
+
+    async def exits(self, service: str) -> Exits:
+        """Return the exits after which the service was started again automatically."""
+        return Exits()
 
 
 async def run_program(*argv: str, accept: tuple[int, ...] = (0,), timeout: float = 60.0) -> tuple[int, str]:

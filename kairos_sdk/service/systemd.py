@@ -5,12 +5,14 @@ An engine's unit follows those of the installers of k3s (install.sh of k3s-io/k3
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from kairos_core.interfaces import Exits
 from kairos_core.model import Finding, Severity
 from kairos_sdk.host.commands import START_STOP_TIMEOUT, Command
 from kairos_sdk.host.files import read_or_empty
@@ -67,6 +69,8 @@ _UNITS = ("etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/sys
 _RUNNING = ("running", "start", "start-pre", "start-post", "reload", "stop", "stop-sigterm")
 """Values of SubState. A unit that is being stopped has not crashed: this is also the first half of a restart."""
 
+_PROPERTIES = "ActiveState,SubState,UnitFileState,MainPID,Job,NRestarts,ExecMainCode,ExecMainStatus"
+
 _INVOCATIONS = "/run/systemd/units"
 """systemd adds a link here whenever it starts a unit. Source: unit_export_state_files in its src/core/unit.c."""
 
@@ -116,6 +120,7 @@ class Systemd(Supervisor):
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = root
         self._states: StateCache[Mapping[str, str]] = StateCache()
+        self._last_exits: dict[str, Exits] = {}
 
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         unit = Unit(service.name).file
@@ -163,6 +168,11 @@ class Systemd(Supervisor):
         flags = ("--follow",) if follow else ("--no-pager",)
         return ("journalctl", "-u", f"{service}.service", "-o", "cat", "-n", str(lines), *flags)
 
+    async def exits(self, service: str) -> Exits:
+        count = _restarts(await self._properties(service))
+        last = self._last_exits.get(service)
+        return last if last and last.count == count else Exits(count)
+
     async def _enable(self, service: str) -> None:
         await RELOAD.run()
         await Unit(service).command("enable").run()
@@ -177,9 +187,13 @@ class Systemd(Supervisor):
         # Before the question, so that a change during it is noticed.
         enabled = file_version(boot_link)
         started = file_version(invocations)
-        _, output = await unit.command("show", "-p", "ActiveState,SubState,UnitFileState,MainPID,Job").run()
+        _, output = await unit.command("show", "-p", _PROPERTIES).run()
         found = dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
         process = process_identity(found.get("MainPID", ""))
+        if found.get("SubState") == "auto-restart":  # the next start counts this exit, and erases its status
+            self._last_exits[service] = Exits(_restarts(found) + 1, _exit_status(found))
+        elif not _restarts(found):
+            self._last_exits.pop(service, None)
 
         def has_same_process() -> bool:
             return file_version(boot_link) == enabled and process_identity(found["MainPID"]) == process
@@ -192,6 +206,20 @@ class Systemd(Supervisor):
         elif started and found.get("ActiveState") in ("inactive", "failed") and not _is_start_queued(found):
             self._states.keep(service, found, is_nothing_started)
         return found
+
+
+def _restarts(properties: Mapping[str, str]) -> int:
+    """Return how often Restart= has started a unit. `systemctl restart` sets that to 0."""
+    return int(properties.get("NRestarts") or 0)
+
+
+def _exit_status(properties: Mapping[str, str]) -> int | None:
+    """Return the exit code of a unit's main process, or minus its signal. ExecMainCode is `si_code` of waitid(2)."""
+    code = int(properties.get("ExecMainCode") or 0)
+    status = int(properties.get("ExecMainStatus") or 0)
+    if code == os.CLD_EXITED:
+        return status
+    return -status if code in (os.CLD_KILLED, os.CLD_DUMPED) else None
 
 
 def _is_start_queued(properties: Mapping[str, str]) -> bool:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from kairos_core import SecretStr
+from kairos_core.interfaces import Exits
 from kairos_sdk.service import child_process as child_module
 from kairos_sdk.service.child_process import ChildProcess
 from kairos_sdk.service.definition import Home, Service
@@ -221,3 +222,14 @@ async def test_a_service_with_a_damaged_pid_file_counts_as_not_running(
 
 def _exists(pid: int) -> bool:
     return Path(f"/proc/{pid}").exists()
+
+
+async def test_a_kill_counts_as_an_exit_and_a_restart_does_not(tmp_path: Path, child: ChildProcess) -> None:
+    _install(tmp_path, child, "echo running; exec sleep 60")
+    await child.start("example")
+    await _until(tmp_path, "running")
+    os.kill(_pid(tmp_path), signal.SIGKILL)
+    await _until(tmp_path, "running", 2)
+    assert await child.exits("example") == Exits(1, -signal.SIGKILL)
+    await child.restart("example")
+    assert await child.exits("example") == Exits()

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from kairos_core.interfaces import Exits
 from kairos_sdk.service import state_cache
 from kairos_sdk.service.definition import Home
 from kairos_sdk.service.openrc import OpenRc
@@ -116,3 +117,21 @@ async def test_openrc_is_asked_again_after_a_start_and_after_an_exit(tmp_path, a
     process.kill()
     process.wait()
     assert await state(openrc) == (False, False)
+
+
+async def test_systemd_keeps_the_status_of_an_exit_only_for_the_restart_that_follows_it(tmp_path, answer):
+    systemd = Systemd(tmp_path)
+    answer(unit("activating", "auto-restart") + " NRestarts=0 ExecMainCode=2 ExecMainStatus=9")
+    assert await systemd.exits("example") == Exits(0)
+    for count, status in ((1, -9), (2, None), (0, None), (1, None)):
+        answer(unit("active", "running") + f" NRestarts={count} ExecMainCode=0 ExecMainStatus=0")
+        assert await systemd.exits("example") == Exits(count, status)
+
+
+async def test_under_openrc_a_new_child_of_the_same_supervisor_is_an_exit(tmp_path, process):
+    openrc = OpenRc(Home("/var/lib/kairos/engine_example", "/etc/example"), tmp_path)
+    one, other = os.getpid(), process.pid
+    for supervisor, child, count in ((one, one, 0), (one, "", 0), (one, other, 1), (one, other, 1), (other, one, 0)):
+        create(tmp_path / "run/example.pid", f"{supervisor}\n")
+        create(tmp_path / "run/openrc/options/example/child_pid", f"{child}\n")
+        assert await openrc.exits("example") == Exits(count)

@@ -176,6 +176,7 @@ class Process:
         self.threads: dict[Thread, None] = {}  # the first is the main thread
         self.resources: dict[Resource, None] = {}
         self.loops: list[Any] = []  # the event loops that are open
+        self.children: dict[int, Process] = {}  # those of `posix_spawn` that it has not reaped
         self.started: Counter[str] = Counter()  # its children so far, by their command lines
         self.connections: Counter[int] = Counter()  # those that it has begun with TCP so far, by the server's port
 

@@ -214,7 +214,19 @@ def _posix_spawn(path: str, command: Sequence[str], environment: Mapping[str, st
     output = _Redirection(copies.get(1))
     process = _spawn_child(command, environment, output, output)
     process.on_exit.append(output.close)
+    kernel.process.children[process.pid] = process
     return process.pid
+
+
+def _waitpid(pid: int, flags: int) -> tuple[int, int]:
+    """Reap a child of `posix_spawn`. It never blocks, as with WNOHANG."""
+    child = kernel.process.children.get(pid)
+    if child is None:
+        raise os_error(errno.ECHILD)
+    if child.code is None:
+        return 0, 0
+    del kernel.process.children[pid]
+    return pid, -child.code if child.code < 0 else child.code << 8
 
 
 def _process(pid: int) -> Process:
@@ -302,7 +314,7 @@ def install() -> None:
         kill=_kill,
         killpg=_kill,
         pidfd_open=lambda pid: _PidDescriptor(pid).number,
-        waitpid=lambda pid, flags: (pid, 0),
+        waitpid=_waitpid,
         getpid=lambda: kernel.process.pid,
         getppid=lambda: kernel.process.parent,
         getuid=lambda: 0,
