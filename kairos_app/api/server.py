@@ -27,6 +27,7 @@ from kairos_app.control.interface import Control
 from kairos_core.errors import ControlError
 from kairos_core.host.files import write_whole
 from kairos_core.system import IS_WINDOWS
+from kairos_sdk.host.blocking import finish_in_thread
 
 __all__ = ["serve_http"]
 
@@ -71,7 +72,7 @@ async def serving(control: Control, listen: Listen, table: Sequence[Route] | Non
         guard = make_guard(listen.token_file, tcp.getsockname()[0] if tcp else None, listen.names)
         if tcp:
             guard.sessions.listener = tcp.getsockname()[:2]
-            _write_token(listen.token_file, guard.token)
+            await finish_in_thread(_write_token, listen.token_file, guard.token)
             stack.callback(listen.token_file.unlink, missing_ok=True)
         stopping = asyncio.Event()
         async with _running(build_app(control, guard, stopping, table), sockets, stopping) as server:

@@ -161,7 +161,7 @@ async def _give(call: Call) -> Response:
                 raws = [b64decode(text, validate=True) for text in texts]
             except (ValueError, TypeError):
                 raise refusal from None
-            call.control.give_orders(raws)
+            await call.control.submit_orders(raws)
             return json_response({"taken": len(raws)})
     raise refusal
 

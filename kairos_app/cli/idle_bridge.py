@@ -25,6 +25,7 @@ from kairos_core.ledger.buckets import ORDERS, Policy, policy_of
 from kairos_core.model import PeerId
 from kairos_core.runtime.clock import wait_until_set
 from kairos_core.runtime.relay_search import confirm_alive
+from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -154,7 +155,7 @@ class IdleBridge:
             if (reason := self._node.reconciler.search_reason) != written:
                 written = reason
                 with suppress(OSError):
-                    write_whole(self._directory / "searching", reason.encode())
+                    await finish_in_thread(write_whole, self._directory / "searching", reason.encode())
             with suppress(TimeoutError):
                 async with asyncio.timeout(TICK):
                     await self._node.job_host.wait_until(self._has_contact)

@@ -46,6 +46,7 @@ from kairos_core.trust.signed_orders import ROLE, decode_order
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.action import DashboardAction
+    from kairos_core.runtime.signed_orders_driver import SignedOrdersDriver
     from kairos_core.trust.signed_orders import OrderBook
 
 
@@ -251,14 +252,21 @@ class AgentControl(Control):
     def members(self) -> Mapping[str, Any]:
         return self._node.enrollment.describe() if self._node.enrollment else super().members()
 
+    async def submit_orders(self, raws: Sequence[bytes]) -> None:
+        await self._trust_for(raws).submit(raws)
+
     def give_orders(self, raws: Sequence[bytes]) -> None:
+        self._trust_for(raws).give(raws)
+
+    def _trust_for(self, raws: Sequence[bytes]) -> SignedOrdersDriver:
+        """Return the driver that takes these orders. Raises ControlError if one asks for an impossible role."""
         if self._node.trust is None:
             raise ControlError(NO_KEY)
         for raw in raws:
-            with suppress(ProtocolError):  # `give` reports an invalid order
+            with suppress(ProtocolError):  # the driver reports an invalid order
                 if decode_order(raw).kind == ROLE and (order := self._node.trust.book.check(raw)):
                     self._check_role_request(order.subject, order.body)
-        self._node.trust.give(raws)
+        return self._node.trust
 
     async def new_generation(self, *, force: bool = False) -> int:
         return await request_generation(self._driver, self._reconciler, force=force)

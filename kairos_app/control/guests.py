@@ -17,6 +17,7 @@ from kairos_core.ledger.buckets import LEASES, VPN_PEERS
 from kairos_core.model import PeerId
 from kairos_core.net.guest_access import read_guests, write_guests
 from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.overlay import guests
 
 logger = logging.getLogger(__name__)
@@ -63,6 +64,6 @@ async def inherit_guests(driver: GossipDriver, dead: PeerId, state: Path) -> Non
         if listed:
             driver.publish(VPN_PEERS, str(driver.me), entry | write_guests(listed))
         await driver.saved()
-        await asyncio.to_thread(write_whole, done, str(dead).encode())
+        await finish_in_thread(write_whole, done, str(dead).encode())
     except (OSError, ValueError, StoreError) as error:
         logger.error("cannot take over the guests of the replaced machine: %s. Restart the agent to try again", error)

@@ -266,8 +266,12 @@ class Control(ABC):
         """Return the members, waiting machines and network secret versions, as JSON. Raises ControlError."""
         raise ControlError(NO_KEY)
 
-    def give_orders(self, raws: Sequence[bytes]) -> None:
+    async def submit_orders(self, raws: Sequence[bytes]) -> None:
         """Accept signed orders (all or none), and wait until they are saved. Raises ControlError, StoreError."""
+        self.give_orders(raws)
+
+    def give_orders(self, raws: Sequence[bytes]) -> None:
+        """Like `submit_orders`, but the whole node stands still until the disk has finished."""
         raise ControlError(NO_KEY)
 
     def traffic(self) -> Traffic | None:

@@ -37,6 +37,7 @@ from kairos_core.gossip.state_machine import Gossip
 from kairos_core.host.fingerprint import FingerprintFile
 from kairos_core.host.memory import keep_small
 from kairos_core.host.netlink_events import cached_reads
+from kairos_core.host.threads import finish_in_thread
 from kairos_core.interfaces import Discovery, NetworkHost, Stream
 from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.kubernetes.connections import keep_connections
@@ -284,9 +285,10 @@ class Node:
             await sessions.close()
             await self.parts.transport.close()
             if self.has_left:
-                self._state.forget(is_revoked=self.trust is not None and self.driver.me in self.trust.book.revoked)
+                is_revoked = self.trust is not None and self.driver.me in self.trust.book.revoked
+                await finish_in_thread(self._state.forget, is_revoked=is_revoked)
             elif self.is_copy:
-                self._state.renew()
+                await finish_in_thread(self._state.renew)
                 self._state.release()
 
     async def _run_tasks(self, sessions: Sessions, serve: Callable[[Node], Work]) -> None:
@@ -376,9 +378,7 @@ class Node:
     def _receive(self, data: bytes, source: Address) -> None:
         self.driver.tick()
         self._pure.receive_datagram(data, source)
-        if self.trust is not None and self.driver.replica.output.orders is not None:  # only this flush saves them
-            self.trust.flush()
-        elif self._flush is None:  # one flush for all datagrams of this event loop iteration
+        if self._flush is None:  # one flush for all datagrams of this event loop iteration
             self._flush = asyncio.get_running_loop().call_soon(self._flush_received)
 
     def _flush_received(self) -> None:

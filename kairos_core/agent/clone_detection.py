@@ -19,6 +19,7 @@ from typing import Any
 from kairos_core.gossip.join import addresses_of
 from kairos_core.host.fingerprint import FingerprintFile
 from kairos_core.host.lan_addresses import lan_addresses
+from kairos_core.host.threads import finish_in_thread
 from kairos_core.ledger.buckets import PEERS
 from kairos_core.ledger.entry import Entry
 from kairos_core.runtime.clock import wait_until_set
@@ -85,7 +86,7 @@ class CloneDetection:
                 await self._search()
             if not self.is_copy.is_set():
                 self._is_searching = False
-                self._record.settle()
+                await finish_in_thread(self._record.settle)
                 self.is_certain.set()
 
     async def _search(self) -> None:

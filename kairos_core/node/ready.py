@@ -40,7 +40,7 @@ class Ready:
     durable: DurableState | None = None
     """Promises and votes to save with fsync; then call `Reconciler.saved` or `Reconciler.save_failed`."""
     orders: list[bytes] | None = None
-    """All signed orders, to save; call `SignedOrders.saved` before the next input."""
+    """All signed orders, to save; save those that arrive meanwhile too, and then call `SignedOrders.saved`."""
     roll: Mapping[str, Any] | None = None
     """The known members, to save; call `Enrollment.roll_saved` if the save succeeds."""
     entries: dict[Place, bytes | None] = field(default_factory=dict)

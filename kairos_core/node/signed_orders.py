@@ -33,6 +33,11 @@ class SignedOrders:
         replica.ledger.follow(self._note)
         self._ban()
 
+    @property
+    def is_saved(self) -> bool:
+        """Whether all orders in the book are on disk."""
+        return self._saved == self.book.version
+
     def take(self, raws: Iterable[bytes]) -> None:
         """Verify and store signed orders from an untrusted source.
 
@@ -85,7 +90,7 @@ class SignedOrders:
         self._save()
 
     def _save(self) -> None:
-        if self._saved != self.book.version:
+        if not self.is_saved:
             self._replica.output.orders = [order.raw for order in self.book]
 
     def _schedule_check(self) -> None:

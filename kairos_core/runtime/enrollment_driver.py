@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import time
 from collections.abc import Mapping
@@ -13,6 +12,7 @@ from typing import Any
 from kairos_core.errors import ProtocolError
 from kairos_core.health.rotation_checks import examine_eras
 from kairos_core.host.files import write_whole
+from kairos_core.host.threads import finish_in_thread
 from kairos_core.ledger.entry import pack, unpack
 from kairos_core.model import Finding
 from kairos_core.node.enrollment import Enrollment, TrustState
@@ -72,7 +72,7 @@ class EnrollmentDriver:
 
     async def _save(self, members: Mapping[str, Any]) -> None:
         try:
-            await asyncio.to_thread(write_whole, self._file, pack(members))
+            await finish_in_thread(write_whole, self._file, pack(members))
         except (OSError, ValueError) as error:
             logger.error("cannot save the list of known members: %s", error)
         else:

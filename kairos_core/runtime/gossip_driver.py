@@ -16,6 +16,7 @@ from typing import Any, Protocol
 
 from kairos_core.errors import StoreError
 from kairos_core.gossip.state_machine import Gossip
+from kairos_core.host.threads import uninterrupted
 from kairos_core.interfaces import LedgerStore, StoreBatch, Transport
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import Address, PeerId
@@ -289,8 +290,8 @@ class GossipDriver:
                 tasks.create_task(self._run_housekeeping())
         finally:
             if self._store is not None:
-                self._save_quietly()
-                self._store.close()
+                loop = asyncio.get_running_loop()
+                await uninterrupted(loop.run_in_executor(self._thread, self._close_store, _as_batch(self._unsaved)))
             self._thread.shutdown()
 
     async def _run_timers(self) -> None:
@@ -351,11 +352,13 @@ class GossipDriver:
                 f"the ledger cannot be saved: the store failed with {error!r}. Report this as a bug"
             ) from error
 
-    def _save_quietly(self) -> None:
+    def _close_store(self, last: StoreBatch) -> None:
+        assert self._store is not None
         try:
-            self._thread.submit(self._save, _as_batch(self._unsaved)).result()
+            self._save(last)
         except StoreError as error:
             logger.error("%s", error)
+        self._store.close()
 
     async def _run_housekeeping(self) -> None:
         while True:

@@ -19,6 +19,7 @@ from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import AddressTakenError, NetworkError
 from kairos_core.gossip.wire import Life
 from kairos_core.host.files import write_whole
+from kairos_core.host.threads import finish_in_thread
 from kairos_core.ledger.buckets import HOLDERS, LEASES, PEERS
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import Finding, PeerId
@@ -361,7 +362,7 @@ class Leases:
             return
         self._saved = machines
         try:
-            await asyncio.to_thread(write_whole, self._file, leases.encode_holdings(machines))
+            await finish_in_thread(write_whole, self._file, leases.encode_holdings(machines))
         except OSError as error:
             logger.warning("cannot save the VPN addresses of other machines in %s: %s", self._file, error.strerror)
 

@@ -70,6 +70,10 @@ class NetworkRunner:
         return NodeNetworkHost(self._driver, self._keyring, self._state, self._callbacks)
 
     async def run(self) -> None:
+        async with self.node_address.writer:
+            await self._keep_attached()
+
+    async def _keep_attached(self) -> None:
         while True:
             host = self._host = self.new_host()
             try:

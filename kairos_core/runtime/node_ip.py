@@ -11,12 +11,14 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
 from kairos_core.config import Config
 from kairos_core.host.files import write_whole
 from kairos_core.host.lan_addresses import attachment_of, lan_addresses, lan_attachment, lan_attachment_of
+from kairos_core.host.threads import BackgroundWriter
 from kairos_core.interfaces.service_settings import ServiceSettings
 from kairos_core.ledger.buckets import REPORTS
 from kairos_core.model import Address, Attachment, PeerId
@@ -41,6 +43,7 @@ class NodeAddress:
         """Set up the choice of node IP. `is_in_use` returns True if Kubernetes is running here, or is about to."""
         self.wanted = wanted
         """The `--node-ip` addresses from the configured Kubernetes arguments."""
+        self.writer = BackgroundWriter()
         self._driver = driver
         self._file = state / _FILE
         self._is_in_use = is_in_use
@@ -83,10 +86,15 @@ class NodeAddress:
         """Save the node IP to disk once Kubernetes uses it."""
         if attachment.node_ip and attachment.node_ip != self._kept and self._is_in_use():
             self._kept = attachment.node_ip
-            try:
-                write_whole(self._file, attachment.node_ip.encode())
-            except OSError as error:
-                logger.warning("cannot write %s: %s. The node IP may change at the next restart", self._file, error)
+            self.writer.submit(partial(self._save, attachment.node_ip))
+
+    def _save(self, node_ip: str) -> None:
+        if node_ip == saved_node_ip(self._file.parent):
+            return
+        try:
+            write_whole(self._file, node_ip.encode())
+        except OSError as error:
+            logger.warning("cannot write %s: %s. The node IP may change at the next restart", self._file, error)
 
     def _remembered(self) -> str:
         """Return the node IP that the agent gave to Kubernetes in its previous run, or ""."""

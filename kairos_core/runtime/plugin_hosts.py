@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from kairos_core.cluster import leases as addresses
 from kairos_core.crypto.keyring import Keyring, NetworkKey
 from kairos_core.errors import NetworkError, ProtocolError
+from kairos_core.host.threads import finish_in_thread
 from kairos_core.interfaces import (
     Discovery,
     DiscoveryHost,
@@ -383,10 +384,10 @@ class NodeNetworkHost(NetworkHost):
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, LONGEST_LEASE_PAUSE)
             if self.leases(pool).get(address) == self._driver.me:
+                self._release_others(pool, address, guest)
                 if not guest:
                     self._leased.append((pool, address))
-                    self._last_lease.save(address)
-                self._release_others(pool, address, guest)
+                    await finish_in_thread(self._last_lease.save, address)
                 return address
 
     def pool_of(self, address: IPv4Address) -> IPv4Network | None:

@@ -20,6 +20,7 @@ from kairos_core.deprecation import attribute_alias
 from kairos_core.errors import StoreError
 from kairos_core.health.events import History
 from kairos_core.health.situation import Situation
+from kairos_core.host.threads import finish_in_thread
 from kairos_core.interfaces import Engine
 from kairos_core.node.ready import Ready
 from kairos_core.node.reconciler import SAVE_AGAIN, Observation, Reconciler, pause_after
@@ -170,7 +171,7 @@ class ReconcilerDriver:
             ready = self._driver.flush()
             if ready.durable is None:
                 return ready
-            await asyncio.get_running_loop().run_in_executor(None, self._save, ready.durable)
+            await finish_in_thread(self._save, ready.durable)
         except BaseException:  # including cancellation: the reconciler must not wait forever
             self.reconciler.save_failed()
             raise

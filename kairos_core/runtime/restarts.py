@@ -17,6 +17,7 @@ from pathlib import Path
 from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import EngineError
 from kairos_core.host.fingerprint import boot_id
+from kairos_core.host.threads import finish_in_thread
 from kairos_core.interfaces import Engine
 from kairos_core.interfaces.job import Job
 from kairos_core.interfaces.restart_gate import RESTART_GATE, RestartGate
@@ -126,8 +127,8 @@ class SafeRestarts:
 
     async def forget(self) -> None:
         """Delete the saved arguments, after Kubernetes was removed from this machine."""
-        await asyncio.to_thread(self._record.save_working, None)
-        await asyncio.to_thread(self._record.save_rejected, None)
+        await finish_in_thread(self._record.save_working, None)
+        await finish_in_thread(self._record.save_rejected, None)
 
     @property
     def _previous(self) -> SecretStr | None:
@@ -146,7 +147,7 @@ class SafeRestarts:
         self._is_master = plan.role.is_master
         if not before:
             self._configured = self._in_use = self._engine.arguments() or _NO_ARGUMENTS
-            await asyncio.to_thread(self._record.load)
+            await finish_in_thread(self._record.load)
             has_worked = self._record.working is not None and self._record.working.setup == setup
             self._gate.is_closed = self._is_master and has_worked and not self._is_in_rollout()
         elif setup != before:
@@ -188,21 +189,21 @@ class SafeRestarts:
     async def _save_working(self) -> None:
         working = Working(self._in_use, self._is_master, self._setup)
         if working != self._record.working:
-            await asyncio.to_thread(self._record.save_working, working)
+            await finish_in_thread(self._record.save_working, working)
         if self._record.rejected and not self.error and not self._is_in_rollout():  # it may go back to the rejected
-            await asyncio.to_thread(self._record.save_rejected, None)
+            await finish_in_thread(self._record.save_rejected, None)
 
     async def _handle_failure(self, error: str) -> None:
         self._startup = Startup()
         if self._is_falling_back:
             logger.warning("Kubernetes does not start with the previous arguments either; using the new ones again")
             self._is_falling_back = self._may_fall_back = False
-            await asyncio.to_thread(self._record.save_rejected, None)
+            await finish_in_thread(self._record.save_rejected, None)
             self._apply_again()
         elif self._may_fall_back and self._previous not in (None, self._in_use) and not self._is_in_rollout():
             logger.error("Kubernetes did not start with the new arguments, so it uses the previous ones: %s", error)
             self._is_falling_back = True
-            await asyncio.to_thread(self._record.save_rejected, Rejected(digest_of(self._configured), error))
+            await finish_in_thread(self._record.save_rejected, Rejected(digest_of(self._configured), error))
             self._apply_again()
             return
         await self.end_turn()

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import threading
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from kairos_core.errors import ProtocolError, StoreError
 from kairos_core.host.files import write_whole
+from kairos_core.host.threads import uninterrupted
 from kairos_core.model import PeerId
 from kairos_core.node.signed_orders import SignedOrders
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -88,6 +91,9 @@ class SignedOrdersDriver:
         self._orders = governance
         self._file = file
         self._driver = driver
+        self._latest: list[bytes] = []
+        self._saving = asyncio.Lock()
+        self._writing = threading.Lock()
 
     @property
     def save_error(self) -> str | None:
@@ -98,26 +104,59 @@ class SignedOrdersDriver:
         """Return the object (`OrderPreview`) that gives CLI commands the data for an order before they sign it."""
         return OrderPreview(self._driver, reconciler)
 
-    def give(self, raws: Sequence[bytes]) -> None:
+    async def submit(self, raws: Sequence[bytes]) -> None:
         """Accept, publish and save the administrator's signed orders, all or none. Raises ControlError, StoreError."""
         self._driver.tick()
         self._orders.give(raws)
+        await self.save()
+        self._require_saved()
+
+    async def save(self) -> None:
+        """Run the node's pending ledger work. Save any new signed orders to disk, and then apply them."""
+        self._driver.flush()
+        async with self._saving:
+            if not self._orders.is_saved:
+                await uninterrupted(self._save_and_apply())
+
+    def give(self, raws: Sequence[bytes]) -> None:
+        """Like `submit`, but the event loop stands still until the disk has finished."""
+        self._driver.tick()
+        self._orders.give(raws)
         self.flush()
-        if self.save_error:
-            raise StoreError(f"the signed order was accepted, but {self.save_error}")
+        self._require_saved()
 
     def flush(self) -> None:
-        """Run the node's pending ledger work, and save any newly received signed orders to disk."""
+        """Like `save`, but the event loop stands still until the disk has finished."""
         if (raws := self._driver.flush().orders) is not None:
-            is_on_disk = self._file.save(raws)
-            self._driver.tick()
-            self._orders.saved(is_on_disk=is_on_disk)
-            self._driver.flush()
+            self._latest = raws
+            self._apply(is_on_disk=self._write_latest())
 
     async def run(self) -> None:
         """Run the timer of `SignedOrders` until cancelled."""
         while True:
             self._driver.tick()
             self._orders.handle_timer()
-            self.flush()
+            await self.save()
             await self._driver.until(self._orders.next_timer)
+
+    async def _save_and_apply(self) -> None:
+        while True:
+            version = self.book.version
+            self._latest = [order.raw for order in self.book]
+            is_on_disk = await asyncio.to_thread(self._write_latest)
+            if version == self.book.version:  # otherwise an order has arrived meanwhile, and would apply unsaved
+                self._apply(is_on_disk=is_on_disk)
+                return
+
+    def _write_latest(self) -> bool:
+        with self._writing:  # `flush` may be called while a thread writes
+            return self._file.save(self._latest)
+
+    def _apply(self, *, is_on_disk: bool) -> None:
+        self._driver.tick()
+        self._orders.saved(is_on_disk=is_on_disk)
+        self._driver.flush()
+
+    def _require_saved(self) -> None:
+        if self.save_error:
+            raise StoreError(f"the signed order was accepted, but {self.save_error}")

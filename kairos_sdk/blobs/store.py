@@ -17,6 +17,7 @@ from typing import BinaryIO
 from kairos_core import Drop, Engine, ProtocolError
 from kairos_sdk.blobs.eviction import kubelet_reserve
 from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import commit, file_digest, list_directory, make_directory, private
 from kairos_sdk.text import format_size
 
@@ -55,8 +56,7 @@ class Blob:
 
 def spare_space(directory: Path, engine: Engine | None = None) -> int:
     """Return the free bytes on a directory's disk, minus a reserve for Kubernetes. The result may be negative."""
-    make_directory(directory)
-    usage = shutil.disk_usage(directory)
+    usage = shutil.disk_usage(_nearest_existing(directory))
     return usage.free - _reserve(engine, usage.total)
 
 
@@ -189,6 +189,7 @@ class BlobStore:
         digest = self._hashes.pop(blob.digest, None)  # after a failed write, `finish` must read the file
 
         def write() -> None:
+            make_directory(self.directory)
             with open(self._partial(blob), "ab", opener=private) as file:
                 file.write(data)
             if digest:
@@ -198,7 +199,7 @@ class BlobStore:
             # Other stores, and pods, may have used the space since it was reserved.
             self._require_disk(blob, len(data) - self._spare())
             self._account(len(data))
-            await asyncio.to_thread(write)
+            await finish_in_thread(write)
         if digest:
             self._hashes[blob.digest] = digest
 
@@ -217,9 +218,13 @@ class BlobStore:
     async def add(self, blob: Blob, file: Path) -> None:
         """Move a verified file from the same file system into the store, whatever the quota. Raises OperationError."""
         growth = (0 if file.parent == self.directory else blob.size) - _size(self.path(blob))
-        with disk_errors(f"write to {self.directory}"):
+
+        def move() -> None:
             make_directory(self.directory)
-            await asyncio.to_thread(commit if self.is_durable else os.replace, file, self.path(blob))
+            (commit if self.is_durable else os.replace)(file, self.path(blob))
+
+        with disk_errors(f"write to {self.directory}"):
+            await finish_in_thread(move)
         self._account(growth)
 
     def remove(self, blob: Blob) -> None:
@@ -277,8 +282,7 @@ class BlobStore:
 
     def _spare(self) -> int:
         """Like `spare_space`, but reads the kubelet's configuration only once a minute."""
-        make_directory(self.directory)
-        usage = shutil.disk_usage(self.directory)
+        usage = shutil.disk_usage(_nearest_existing(self.directory))
         if self._is_bridge:
             return usage.free - min(int(usage.total * FREE_SHARE), BRIDGE_FREE)
         key = usage.total, time.monotonic() // 60
@@ -310,6 +314,11 @@ class BlobStore:
             age = partial_age if path.suffix else complete_age
             if path.stem not in self.arriving and path.exists() and abs(time.time() - path.stat().st_mtime) >= age:
                 yield path
+
+
+def _nearest_existing(directory: Path) -> Path:
+    """Return a directory or its nearest parent that exists. Creating it would wait for the disk."""
+    return next(each for each in (directory, *directory.parents) if each.exists())
 
 
 def _reserve(engine: Engine | None, total: int) -> int:

@@ -2,27 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import ParamSpec, TypeVar
 
 from kairos_core.errors import EngineError
-from kairos_sdk.host.processes import uninterrupted
+from kairos_sdk.host.blocking import finish_in_thread
 
 __all__ = ["datastore_errors", "finish_in_thread"]
-
-P = ParamSpec("P")
-T = TypeVar("T")
-
-
-async def finish_in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Run a blocking function in a thread, and wait for it to finish even if the caller is cancelled.
-
-    So the function cannot change a file after the caller has ended.
-    """
-    return await uninterrupted(asyncio.to_thread(work, *args, **kwargs))
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Runs blocking work in a daemon thread, so that it can be cancelled and never delays the agent's shutdown."""
+"""Runs blocking work in a thread: `finish_in_thread` for writes, and `in_thread` for work that may be abandoned."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-__all__ = ["in_thread"]
+from kairos_core.host.threads import BackgroundWriter, finish_in_thread
+
+__all__ = ["BackgroundWriter", "finish_in_thread", "in_thread"]
 
 T = TypeVar("T")
 

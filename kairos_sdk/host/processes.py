@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
+from kairos_core.host.threads import uninterrupted
 from kairos_sdk.host.oom_score import default_oom_score
 
 __all__ = ["child_process", "uninterrupted"]
@@ -50,21 +51,6 @@ async def child_process(
         finally:
             if ending.cancelled():  # the shutdown of the event loop cancels every task, but only once
                 await uninterrupted(_end(starting, group, grace, stop))
-
-
-async def uninterrupted(work: Awaitable[T]) -> T:
-    """Await `work` to its end, however often the caller is cancelled. A cancellation is raised afterwards."""
-    task = asyncio.ensure_future(work)
-    cancellation = None
-    outcome = asyncio.gather(task, return_exceptions=True)
-    while not outcome.done():
-        try:
-            await asyncio.shield(outcome)
-        except asyncio.CancelledError as error:
-            cancellation = error
-    if cancellation is not None:
-        raise cancellation
-    return task.result()
 
 
 async def _start(*command: str | os.PathLike[str], **options: Any) -> Process:

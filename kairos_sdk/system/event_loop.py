@@ -6,6 +6,7 @@ import asyncio
 import signal
 import sys
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 if sys.platform == "win32":
@@ -15,12 +16,17 @@ else:
 
 __all__ = ["on_signals", "run"]
 
+MAX_THREADS = 64
+"""The most threads of `asyncio.to_thread`; each starts only when all others are busy. Python's limit is 5 on one core,
+so a few writes to a slow disk would hold up every read and name lookup."""
+
 _T = TypeVar("_T")
 
 
 def run(main: Coroutine[Any, Any, _T]) -> _T:
     """Run a coroutine, as `asyncio.run` does."""
     with asyncio.Runner(loop_factory=_new_loop) as runner:
+        runner.get_loop().set_default_executor(ThreadPoolExecutor(MAX_THREADS, "asyncio"))
         return runner.run(main)
 
 

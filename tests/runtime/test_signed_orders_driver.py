@@ -1,3 +1,7 @@
+import asyncio
+import os
+import threading
+
 import pytest
 
 from kairos_core.crypto.identity import Identity
@@ -69,3 +73,47 @@ def test_saved_signed_orders_survive_two_changes_of_the_operator_key(tmp_path):
     unknown = sign_order(Order(ROLE, "d", 1), Identity(b"4" * 32), NETWORK).raw
     file.save([*raws(file), later, unknown])
     assert raws(start(third)) == [*RAWS, later]
+
+
+class SlowDisk:
+    """Holds each save of signed orders until `may_finish` is set."""
+
+    def __init__(self, monkeypatch):
+        self.has_begun, self.may_finish = threading.Event(), threading.Event()
+        monkeypatch.setattr(os, "fsync", self._fsync)
+
+    def _fsync(self, _):
+        self.has_begun.set()
+        assert self.may_finish.wait(30)
+
+
+async def test_an_order_that_arrives_during_a_save_is_saved_before_either_applies(world, tmp_path, monkeypatch):
+    saved = []
+    trust, _ = await driver_for(world, tmp_path, lambda: saved.append(raws(opened(tmp_path))))
+    disk = SlowDisk(monkeypatch)
+    first = asyncio.create_task(trust.submit(RAWS[:1]))
+    await asyncio.to_thread(disk.has_begun.wait)
+    second = asyncio.create_task(trust.submit(RAWS[1:]))
+    await asyncio.sleep(0)
+    assert (saved, first.done(), second.done()) == ([], False, False)
+    disk.may_finish.set()
+    await asyncio.gather(first, second)
+    assert saved == [RAWS]
+
+
+async def test_a_cancelled_request_still_saves_and_applies_its_order(world, tmp_path, monkeypatch):
+    saved = []
+    trust, _ = await driver_for(world, tmp_path, lambda: saved.append(raws(opened(tmp_path))))
+    disk = SlowDisk(monkeypatch)
+    request = asyncio.create_task(trust.submit(RAWS))
+    await asyncio.to_thread(disk.has_begun.wait)
+    request.cancel()
+    disk.may_finish.set()
+    await asyncio.wait([request])
+    assert (request.cancelled(), saved) == (True, [RAWS])
+
+
+async def test_an_order_that_cannot_be_saved_is_not_acknowledged(world, tmp_path):
+    trust, _ = await driver_for(world, tmp_path / "missing")
+    with pytest.raises(StoreError, match=r"accepted, but .* cannot be saved"):
+        await trust.submit(RAWS)

@@ -14,6 +14,7 @@ from kairos_core.host.lan_addresses import default_interface, lan_addresses
 from kairos_sdk.firewall.open_tunnels import OpenTunnels
 from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, MARKER, check_interval, remove_port_filter, with_interfaces
 from kairos_sdk.firewall.rules import INSTALL_NFT, TABLE, PortFilter, examine_bindings
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import run_nft
 from kairos_sdk.kernel.reconciler import KernelReconciler
@@ -84,7 +85,7 @@ class PortFilterJob(Job):
         wanted = with_interfaces(wanted)
         if wanted.inbound.has_custom_cni:
             self._tunnels = self._tunnels or OpenTunnels(state, wanted.interface)
-            wanted = replace(wanted, open_tunnels=self._tunnels.find())
+            wanted = replace(wanted, open_tunnels=await finish_in_thread(self._tunnels.find))
         if await self._load(wanted.script(lan_addresses(), default_interface()), state):
             logger.info("firewall: %s", wanted)
         self._loaded = wanted

@@ -18,6 +18,7 @@ from kairos_core import Inbound, JobHost, NetworkError
 from kairos_core.host.lan_addresses import LanAddress, default_interface, lan_addresses
 from kairos_sdk.firewall.port_filter import check_interval, with_interfaces
 from kairos_sdk.firewall.rules import POD_INTERFACES, PortFilter, format_chains
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import read_or_empty, write_file
 from kairos_sdk.kernel.nft import remove_table
 from kairos_sdk.kernel.reconciler import KernelReconciler
@@ -105,7 +106,7 @@ async def keep_ports_closed(host: JobHost) -> None:
                 table = format_table(
                     cluster.interface,
                     web_ports or (),
-                    open_ports=_last_listed(node_ports, record),
+                    open_ports=await finish_in_thread(_last_listed, node_ports, record),
                     cluster=with_interfaces(cluster),
                     lan=lan_addresses(),
                     default=default_interface(),

@@ -96,7 +96,7 @@ class K0sDatastore(Datastore):
                     await self._create_data(files, launch, work)
                     await finish_in_thread(self._move_into_place, files, launch.data_directory, work / "data")
                     if own := kubeconfig_for(self._disk, launch.data_directory, plan.attachment.node_ip or "localhost"):
-                        self._disk.write(own)
+                        await finish_in_thread(self._disk.write, own)
             finally:
                 await finish_in_thread(delete_tree, work, ignore_errors=True)
         if "worker" not in tokens:

@@ -15,6 +15,7 @@ from kairos_engine_k3s.server_directory import ETCD, SQLITE
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_engine_k3s.snapshots import OPTIONAL, REQUIRED
 from kairos_sdk.datastore.files import SnapshotFiles
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.installed_files import Disk
 
 _SNAPSHOT = "/var/snapshot.db"
@@ -46,7 +47,7 @@ class K3sBackupTest(BackupTest):
         files.require(REQUIRED)
         data = self._disk.state().data_directory or DATA_DIRECTORY
         server = sandbox.path(data) / "server"
-        keys = list(files.export_keys(server, (*REQUIRED, *OPTIONAL)))
+        keys = await finish_in_thread(files.export_keys, server, (*REQUIRED, *OPTIONAL))
         _backdate(keys)
         command = ("k3s", "server", f"--data-dir={data}", *_flags(sandbox, settings))
         tokens = {"K3S_TOKEN": files.read("token"), AGENT_TOKEN: files.read("agent-token")}

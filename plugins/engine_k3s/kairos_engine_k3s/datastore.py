@@ -176,7 +176,7 @@ class K3sDatastore(Datastore):
         if service := self._disk.state().service:
             await self._parts.supervisor.stop(service)
         await self._recover()
-        self._disk.remember(data_directory=launch.data_directory)
+        await finish_in_thread(self._disk.remember, data_directory=launch.data_directory)
         server = ServerDirectory(self._disk, launch.data_directory)
         async with server.replacement(files_of(parse_arguments(map(shlex.quote, launch.effective)))):
             await fill_server(files, server.path, self._isolated(launch))

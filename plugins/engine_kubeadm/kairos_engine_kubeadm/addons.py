@@ -13,6 +13,7 @@ from kairos_engine_kubeadm.kubelet import JOURNAL
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.programs import kubectl_command
 from kairos_engine_kubeadm.tokens import JoinSecrets
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -51,7 +52,7 @@ async def apply_addons(disk: Disk, plan: NodePlan, secrets: JoinSecrets, revocat
         await _kubectl(disk, "delete", "--ignore-not-found", "--wait=false", f"--filename={path}")
         path.unlink()
     for file in wanted.values():
-        disk.write(file)
+        await finish_in_thread(disk.write, file)
     # No node could join without these objects, so Kairos insists on them.
     await _kubectl(disk, *_APPLY, "--force-conflicts", f"--filename={disk.path(own.path)}")
     for file in network_manifests(plan):
@@ -80,7 +81,7 @@ async def reset_kubelet_keys(disk: Disk, config: KubeletConfig) -> None:
         text = await _kubectl(disk, "get", *target, "--output=jsonpath={.data.kubelet}")
         if changed := config.without_removed(text):
             patch = File(f"{DIRECTORY}/.kubelet-config.json", json.dumps({"data": {"kubelet": changed}}))
-            disk.write(patch)
+            await finish_in_thread(disk.write, patch)
             await _kubectl(disk, "patch", *target, f"--patch-file={disk.path(patch.path)}")
 
 

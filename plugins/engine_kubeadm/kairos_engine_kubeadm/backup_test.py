@@ -55,7 +55,7 @@ class KubeadmBackupTest(BackupTest):
         for name in (self._disk.state().data_directory or theirs.etcd_directory, theirs.etcd_directory):
             sandbox.path(name).mkdir(parents=True, exist_ok=True)
         await finish_in_thread(_mount_volumes, sandbox, theirs)
-        files.export_keys(sandbox.path(paths.PKI), KEYS)
+        await finish_in_thread(files.export_keys, sandbox.path(paths.PKI), KEYS)
         await files.export_data(sandbox.path(_SNAPSHOT))
         kubeadm = Path(require("kubeadm", self._disk.root))
         for phase in _PHASES:

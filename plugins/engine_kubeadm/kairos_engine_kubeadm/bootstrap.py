@@ -19,6 +19,7 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets, ca_hash_of
 from kairos_sdk.datastore.operations import datastore_errors
 from kairos_sdk.engine.teardown import delete_data
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -89,25 +90,25 @@ class Bootstrap:
         known = before.ca_hash if before is not None and before.is_same_cluster(secrets) else ""
         if before is not None:
             if plan.role.is_master:
-                self._copy_users_files(paths.PKI, _USERS_FILES)
+                await finish_in_thread(self._copy_users_files, paths.PKI, _USERS_FILES)
             if before.is_master and before.is_complete:
-                for kept in filter(None, map(self._disk.retire, (self._etcd_data, paths.PKI))):
-                    _log.warning("the files of this machine's previous control plane are kept in %s", kept)
+                for name in (self._etcd_data, paths.PKI):
+                    if kept := await finish_in_thread(self._disk.retire, name):
+                        _log.warning("the files of this machine's previous control plane are kept in %s", kept)
             await self._reset()
         if plan.role.is_master:
-            self._copy_users_files(_USERS_FILES, paths.PKI)
+            await finish_in_thread(self._copy_users_files, _USERS_FILES, paths.PKI)
         delete_tree(self._disk.path(_USERS_FILES), ignore_errors=True)
         self._disk.remove(paths.KUBELET_KEYS)
         address = plan.attachment.node_ip or ""
-        self.save(
-            Membership(
-                is_master=plan.role.is_master,
-                address=address,
-                ca_hash=secrets.ca_hash or known,
-                secret=secrets.secret if plan.role.is_master else "",
-                revocations=plan.revocations,
-            )
+        membership = Membership(
+            is_master=plan.role.is_master,
+            address=address,
+            ca_hash=secrets.ca_hash or known,
+            secret=secrets.secret if plan.role.is_master else "",
+            revocations=plan.revocations,
         )
+        await finish_in_thread(self.save, membership)
 
     def _copy_users_files(self, source: str, target: str) -> None:
         """Copy the files that a user has put beside kubeadm's keys, such as encryption keys. A reset deletes them."""
@@ -123,7 +124,7 @@ class Bootstrap:
     async def init(self, plan: NodePlan, secrets: JoinSecrets) -> None:
         await self._write_init_config(plan, secrets)
         await run_kubeadm(self._disk, "init", _CONFIG, "--skip-token-print", "--skip-certificate-key-print")
-        self._finish()
+        await finish_in_thread(self._finish)
 
     async def init_with_data(
         self, plan: NodePlan, secrets: JoinSecrets, create_data: Callable[[], Awaitable[None]]
@@ -140,17 +141,17 @@ class Bootstrap:
         await create_data()
         skipped = "--skip-phases=preflight,certs,kubeconfig,kubelet-start,addon"
         await run_kubeadm(self._disk, "init", _CONFIG, skipped, "--skip-token-print", "--skip-certificate-key-print")
-        self._finish()
+        await finish_in_thread(self._finish)
 
     async def join(self, plan: NodePlan, secrets: JoinSecrets) -> None:
         record = self.record()
         secrets = replace(secrets, ca_hash=record.ca_hash) if record else secrets
-        self._disk.write(File(paths.KUBEADM_CONFIG, join_config(plan, self._settings, secrets)))
+        await finish_in_thread(self._disk.write, File(paths.KUBEADM_CONFIG, join_config(plan, self._settings, secrets)))
         if plan.role.is_master:
             await self._remove_own_etcd_member(plan)
             await self._report_stopped_kubelet(plan.node_name)
         await run_kubeadm(self._disk, "join", _CONFIG)
-        self._finish()
+        await finish_in_thread(self._finish)
 
     async def upload_certificates(self, plan: NodePlan, secrets: JoinSecrets) -> None:
         """Upload the cluster's keys, encrypted, to a Secret for joining masters. The Secret expires after two hours."""
@@ -207,7 +208,9 @@ class Bootstrap:
 
     async def _write_init_config(self, plan: NodePlan, secrets: JoinSecrets) -> None:
         version = await kubeadm_version(require("kubeadm", self._disk.root))
-        self._disk.write(File(paths.KUBEADM_CONFIG, init_config(plan, self._settings, secrets, version)))
+        await finish_in_thread(
+            self._disk.write, File(paths.KUBEADM_CONFIG, init_config(plan, self._settings, secrets, version))
+        )
 
     def _finish(self) -> None:
         record = self.record()

@@ -20,6 +20,7 @@ from kairos_engine_kubeadm.control_plane import restart_control_plane
 from kairos_engine_kubeadm.kubelet import SERVICE
 from kairos_engine_kubeadm.programs import run_kubeadm
 from kairos_sdk.engine.manifests import format_manifest
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.certificates import read_certificates
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -76,7 +77,7 @@ class KubeletCredentials:
         wanted = self._bootstrap_kubeconfig(token)
         if self._disk.read(wanted.path) != wanted.content:
             _log.warning("the kubelet's certificate has expired; requesting a new one with the join token")
-            self._disk.write(wanted)
+            await finish_in_thread(self._disk.write, wanted)
             await self._supervisor.restart(SERVICE)
 
     def _bootstrap_kubeconfig(self, token: str) -> File:

@@ -21,6 +21,7 @@ from kairos_engine_kubeadm.upgrade import api_server_version
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
 
@@ -92,7 +93,7 @@ class KubeadmDatastore(Datastore):
                 await self.stop_api()
                 await self._stop_work()
                 await Reconciler(current, secrets, self._settings, self._disk, self._supervisor).reset_for_restore()
-                files.export_keys(self._disk.path(paths.PKI), KEYS)
+                await finish_in_thread(files.export_keys, self._disk.path(paths.PKI), KEYS)
                 await self._bootstrap.init_with_data(current, secrets, etcd.run)
         finally:
             await etcd.clean()

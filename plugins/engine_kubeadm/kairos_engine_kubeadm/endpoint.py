@@ -17,6 +17,7 @@ from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import API_ADDRESS
 from kairos_engine_kubeadm.programs import require
 from kairos_sdk.engine.health import ask_server
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.connections import close_connections
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
@@ -75,7 +76,7 @@ class ApiEndpoint:
             raise EngineError(f"cannot redirect the control plane endpoint to an API server: {reason}")
         if server != self.current:
             _log.info("this node uses the API server at %s", server or "localhost")
-            self._disk.write(File(_CURRENT, str(server or "")))
+            await finish_in_thread(self._disk.write, File(_CURRENT, str(server or "")))
             reconnect(API_ADDRESS)  # not every kernel can close connections
             await asyncio.to_thread(close_connections, API_ADDRESS)
 

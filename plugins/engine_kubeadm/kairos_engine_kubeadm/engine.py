@@ -45,6 +45,7 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_engine_kubeadm.upgrade import KubeadmUpgrader
 from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import remove_if_empty
 from kairos_sdk.service.arguments import encode_arguments, with_arguments
 from kairos_sdk.service.detection import detect_supervisor
@@ -138,7 +139,7 @@ class KubeadmEngine(Engine):
             await PodNetwork(self._disk, self._settings.pod_range).remove()
         await run_program(require("nft"), _DELETE_KUBE_PROXY)
         forget_addons(self._disk)
-        self._disk.remove_installed()
+        await finish_in_thread(self._disk.remove_installed)
         remove_if_empty(self._disk.path(KUBELET_DROP_INS))
         self.upgrader().remove()
         self._disk.forget()

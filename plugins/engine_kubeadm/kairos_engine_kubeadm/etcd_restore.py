@@ -66,7 +66,7 @@ class EtcdRestore:
         self._disk.remove(_ETCD_MANIFEST)
         image = etcd["spec"]["containers"][0]["image"]
         tool = restore_tool(image, self._snapshot_version)
-        self._disk.write(File(MANIFEST, format_manifest([self._pod(image, tool)])))
+        await finish_in_thread(self._disk.write, File(MANIFEST, format_manifest([self._pod(image, tool)])))
         await run_kubeadm(self._disk, "init", "phase", "kubelet-start", config)
         deadline = time.monotonic() + TIMEOUT
         while not self._logs("done"):

@@ -17,6 +17,7 @@ from kairos_core import EngineError, NodePlan, PodNetworks, netlink
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import API_ADDRESS
 from kairos_engine_kubeadm.programs import require
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
@@ -157,7 +158,7 @@ class PodNetwork:
         mtu = self._disk.read(f"/sys/class/net/{interface}/mtu") if interface else None
         config = cni_config(subnet, int(mtu or 1500))
         if self._disk.read(CNI_CONFIG) != config:
-            self._disk.write(File(CNI_CONFIG, config, 0o644))
+            await finish_in_thread(self._disk.write, File(CNI_CONFIG, config, 0o644))
 
     async def _delete_bridge(self) -> None:
         await run_program(require("ip"), "link", "del", BRIDGE, accept=(0, 1, 2))

@@ -13,6 +13,7 @@ from typing import IO
 from kairos_core import EngineError
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.kubelet import JOURNAL
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.commands import locate_program
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.service.definition import File
@@ -78,7 +79,7 @@ async def run_kubeadm(disk: Disk, *arguments: str, program: str = "") -> None:
         raise EngineError(f"cannot run kubeadm: {error}") from None
     if code:
         output = JOURNAL.blotted(output, ())
-        disk.write(File(paths.KUBEADM_LOG, output))
+        await finish_in_thread(disk.write, File(paths.KUBEADM_LOG, output))
         raise EngineError(f"kubeadm {arguments[0]} failed: {failure_reason(output)} (see {paths.KUBEADM_LOG})")
 
 

@@ -25,6 +25,7 @@ from kairos_engine_kubeadm.programs import require
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_sdk.engine.health import server_health
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 from kairos_sdk.service.apply import converge_service
@@ -101,7 +102,7 @@ class Reconciler:
         kubelet = require("kubelet", self._disk.root)
         config = KubeletConfig(self._disk, self.settings)
         wanted = wanted_service(self.plan, self.settings, self._supervisor, kubelet, config.drop_in())
-        config.converge()
+        await finish_in_thread(config.converge)
         await converge_service(self._supervisor, self._disk, wanted)
         # kubeadm creates this directory only on masters. Without it, the kubelet logs an error every second.
         with suppress(OSError):
@@ -177,7 +178,7 @@ class Reconciler:
             masters = sorted(self._masters(), key=lambda each: each.host != host)
             await self._endpoint.point_at(next(iter(masters), self._endpoint.current))
             await self._supervisor.restart(SERVICE)
-        self._disk.write(File(paths.JOINED_SERVER, server))
+        await finish_in_thread(self._disk.write, File(paths.JOINED_SERVER, server))
 
     async def _reset(self) -> None:
         if self._bootstrap.record() is not None:
@@ -264,7 +265,7 @@ class Reconciler:
         revocations = max(plan.revocations, record.revocations)
         await apply_addons(self._disk, plan, self.secrets, revocations)
         if revocations != record.revocations:
-            self._bootstrap.save(replace(record, revocations=revocations))
+            await finish_in_thread(self._bootstrap.save, replace(record, revocations=revocations))
         if plan.role is not Role.MASTER:
             await self._bootstrap.upload_certificates(plan, self.secrets)
         await reset_kubelet_keys(self._disk, KubeletConfig(self._disk, settings))

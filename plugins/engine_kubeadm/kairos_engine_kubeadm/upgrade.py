@@ -21,6 +21,7 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.engine.manifests import format_manifest
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree, remove_if_empty
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -106,7 +107,9 @@ class KubeadmUpgrader(BinaryUpgrader):
         if not is_master and _minor(version) < _minor(current):
             return  # a worker is going back, and its old kubeadm does not support this cluster
         verb = "apply" if is_master and current != version else "node"
-        self.disk.write(File(paths.UPGRADE_CONFIG, _upgrade_config(self._settings, verb, version)))
+        await finish_in_thread(
+            self.disk.write, File(paths.UPGRADE_CONFIG, _upgrade_config(self._settings, verb, version))
+        )
         arguments = ("upgrade", verb, f"--config={paths.UPGRADE_CONFIG}", *(("--yes",) if verb == "apply" else ()))
         try:
             await run_kubeadm(self.disk, *arguments, program=str(self.staged(version, "kubeadm")))
@@ -117,7 +120,7 @@ class KubeadmUpgrader(BinaryUpgrader):
         kubelet = self.find("kubelet")
         with suppress(EngineError):  # a kubelet that does not run has left no files
             if kubelet and _minor(version) < _minor(await self.version_of("kubelet", kubelet)):
-                self._prepare_older_kubelet()
+                await finish_in_thread(self._prepare_older_kubelet)
         await super().switch(version)
 
     def _prepare_older_kubelet(self) -> None:

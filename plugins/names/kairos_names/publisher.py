@@ -97,11 +97,11 @@ class Publisher:
             if self._host.is_needed:
                 self._hosts.release()
             else:
-                self._hosts.clear()
+                await finish_in_thread(self._hosts.clear)
 
     async def withdraw(self) -> None:
         """Remove the DNS names of an earlier agent run. On a master, wait for Kubernetes first. Raises KairosError."""
-        self._hosts.clear()
+        await finish_in_thread(self._hosts.clear)
         await remove_tables()
         self._host.publish(TOPIC, None)
         async for _ in self._host.changes():

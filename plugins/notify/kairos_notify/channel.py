@@ -125,9 +125,14 @@ class Channel:
 
     async def run(self) -> None:
         """Deliver until cancelled."""
+        async with self._saved.writer:
+            await self._deliver()
+
+    async def _deliver(self) -> None:
         while True:
             self._changed.clear()
             self._follow()
+            self._saved.update(self._record)
             self._publish()
             message_at, deliver = self._next_message()
             message_at = max(message_at, self.turn.yields_until)
@@ -187,7 +192,6 @@ class Channel:
         self._periods.follow(record, (each.entry for each in self._senders))
 
     def _publish(self) -> None:
-        self._saved.update(self._record)
         topic = topic_of(self.destination.id)
         published = self._host.cluster_entries(topic).get(self._me, {})
         entry = self._record.to_entry()

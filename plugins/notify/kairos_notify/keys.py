@@ -12,6 +12,7 @@ from kairos_core.host.files import write_whole
 from kairos_notify.destinations import Destination
 from kairos_notify.naming import NAME
 from kairos_notify.senders import ask, may_send, senders_of
+from kairos_sdk.host.blocking import finish_in_thread
 
 ASK_AGAIN = 120.0
 """Seconds between two attempts to get a key."""
@@ -69,6 +70,6 @@ class Keys:
             if key := destination.open_key(host.identity, sealed):
                 with suppress(OSError):  # a full disk must not keep this machine from reporting it
                     self._directory.mkdir(mode=0o700, exist_ok=True)
-                    write_whole(self._path(destination), sealed)
+                    await finish_in_thread(write_whole, self._path(destination), sealed)
                 return key
         return None

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from kairos_core.host.files import write_whole
 from kairos_notify.records import Record, read_record
+from kairos_sdk.host.blocking import BackgroundWriter
 
 
 class SavedRecord:
@@ -19,6 +21,7 @@ class SavedRecord:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self.writer = BackgroundWriter()
         self.record = Record()
         with suppress(OSError, ValueError):
             if isinstance(entry := json.loads(path.read_bytes()), dict):
@@ -26,7 +29,11 @@ class SavedRecord:
 
     def update(self, record: Record) -> None:
         """Save a record if it has changed."""
-        if record == self.record:
+        if record != self.record:
+            self.writer.submit(partial(self._save, record))
+
+    def _save(self, record: Record) -> None:
+        if record == self.record:  # an earlier write has saved it meanwhile
             return
         with suppress(OSError):
             self._path.parent.mkdir(mode=0o700, exist_ok=True)

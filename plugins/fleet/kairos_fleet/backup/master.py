@@ -18,6 +18,7 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.settings import BackupSettings
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.text import format_size
 
@@ -186,8 +187,8 @@ class MasterDuties:
         packed = work / "backup.age"
         recipient = holdings.recipient
         with disk_errors(f"use {work}"):
-            delete_tree(work, ignore_errors=True)
-            make_directory(files)
+            await finish_in_thread(delete_tree, work, ignore_errors=True)
+            await finish_in_thread(make_directory, files)
             if missing := holdings.catalogue.make_work_room(self._work_size()):
                 raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
         snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))

@@ -28,6 +28,7 @@ from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
 from kairos_sdk.blobs.downloads import Downloads
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.blobs.transfer import Blobs, LocalError
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, delete_old_indexes, read_index, write_index
 from kairos_sdk.offsite.store import Store, StoredFile
@@ -166,7 +167,7 @@ class SetupFiles:
         try:
             with disk_errors(f"use {self._work}"):
                 await asyncio.to_thread(delete_tree, self._work, ignore_errors=True)
-                make_directory(plain.directory)
+                await finish_in_thread(make_directory, plain.directory)
                 if not await self._fetch(file, plain):
                     return None
             BlobStore(self._work / "room", file.blob.size, self._host.engine).require_room(file.blob)

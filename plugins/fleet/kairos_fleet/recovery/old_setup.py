@@ -21,6 +21,7 @@ from kairos_fleet.offsite.setup_files import PluginFile, files_of
 from kairos_fleet.recovery.outside import operator_keys
 from kairos_fleet.restore import accounts
 from kairos_sdk.errors import OutageError
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, IndexKey
@@ -128,7 +129,7 @@ class OldSetup:
                     except FleetError as error:
                         errors.append(error)
                         continue
-                    source = self._upload_decrypted(packed, file)
+                    source = await finish_in_thread(self._upload_decrypted, packed, file)
                 run_task(self._signer, peer, task="take-file", source=str(source), **task)
         if errors:
             raise FleetError(f"{len(errors)} of {len(names)} files cannot be read: {errors[0]}")

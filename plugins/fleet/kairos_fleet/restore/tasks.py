@@ -22,6 +22,7 @@ from kairos_fleet.restore.preparation import prepare_restore
 from kairos_fleet.restore_requests import Request, Task
 from kairos_fleet.staging import Staging
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.transfers.retry import MAX_OUTAGE
 
 MAX_PAUSED_OUTAGE = 60.0
@@ -57,7 +58,7 @@ async def _stage(request: Request, host: JobHost, staging: Staging) -> str:
     fleet = await fleet_of(host)
     is_paused = host.cluster is not None and host.cluster.is_paused
     file = await fleet.backups.fetch(blob, sources, max_outage=MAX_PAUSED_OUTAGE if is_paused else MAX_OUTAGE)
-    directory = staging.directory(request.id)
+    directory = await finish_in_thread(staging.directory, request.id)
     if request.is_test:
         from kairos_fleet.backup_test.master import run_backup_test  # noqa: PLC0415 - rarely needed
 

@@ -217,7 +217,7 @@ class Room:
             is_silent = time.monotonic() - upload.touched >= GIVEN_UP
             if upload is not running and (is_silent or not self._parts.host.is_online(upload.sender)):
                 self._release(upload)
-        names = await asyncio.to_thread(os.listdir, self._store.directory)
+        names = await asyncio.to_thread(self._store.digests)
         leftovers = []
         for name in names:
             if name not in self._shelf.uses:

@@ -18,6 +18,7 @@ from kairos_sdk.blobs.downloads import Downloads
 from kairos_sdk.blobs.store import Blob, spare_space
 from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import make_directory, private
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.host.trees import delete_tree
@@ -206,7 +207,7 @@ async def open_repository(parts: SharedParts, work: Path, *, keeps_spool: bool =
     try:
         with disk_errors(f"use {work}"):
             await asyncio.to_thread(clean_up)
-            make_directory(work)
+            await finish_in_thread(make_directory, work)
             for name in _SCRATCH:  # without a sync, since each operation deletes them
                 (work / name).mkdir(0o700, exist_ok=True)
             async with parts.client.keep_open():

@@ -25,6 +25,7 @@ from typing import Any
 from kairos_core import PeerId, ProtocolError, unseal
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import write_file
 from kairos_sdk.host.processes import uninterrupted
 from kairos_sdk.host.trees import delete_tree
@@ -255,7 +256,7 @@ class Target:
             with disk_errors(f"restore {order.path}"):
                 place = Replacement(order.path, order.id)
                 try:
-                    place.prepare()
+                    await finish_in_thread(place.prepare)
                 except OSError as error:
                     raise OperationError(
                         f"cannot write to {place.staging.parent}: {error.strerror}. Repair or replace its disk, or "
