@@ -47,15 +47,17 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
     protect_agent()
     with watched(state):
         with permanent_objects():
+            from kairos_app.install.deployed_files import repair_deployed_files
             from kairos_app.install.network_files import with_applied
             from kairos_core.agent.state_files import prune_record
             from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
             from kairos_core.registry.registry import load_plugins
 
+            places = paths or tuple(filter(Path.is_dir, DEFAULT_DIRECTORIES))
+            repair_deployed_files(places, state)
             plugins = load_plugins()
             config = read_config(lambda: with_applied(read_documents(paths), state), plugins)
         prune_record(state)
-        places = paths or filter(Path.is_dir, DEFAULT_DIRECTORIES)
         run_node(replace(config, paths=tuple(map(str, places))), plugins, state, "node", Listening(run_dir, api))
 
 

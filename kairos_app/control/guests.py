@@ -45,11 +45,16 @@ async def await_inheritance(node: Node) -> None:
             return
 
 
+def _has_inherited(record: Path, dead: PeerId) -> bool:
+    """Return True if the record names this machine, as far as a power cut has left its content."""
+    return record.exists() and str(dead).encode().startswith(record.read_bytes().rstrip(b"\0"))
+
+
 async def inherit_guests(driver: GossipDriver, dead: PeerId, state: Path) -> None:
     """Add a replaced machine's guests on this node, only once: a guest that is removed later must stay removed."""
     done = state / "inherited-guests"
     try:
-        if await asyncio.to_thread(lambda: done.exists() and done.read_text() == str(dead)):
+        if await asyncio.to_thread(_has_inherited, done, dead):
             return
         own = driver.get(VPN_PEERS, str(driver.me))
         entry: dict[str, Any] = dict(own.content) if own else {}

@@ -15,7 +15,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kairos_core.errors import ConfigError
-from kairos_core.host.files import APPLIED_SETTINGS, read_documents, sync_to_disk, write_whole
+from kairos_core.host.damaged_files import is_lines, is_whole, keep_copy, read_copy, read_intact
+from kairos_core.host.files import APPLIED_SETTINGS, sync_to_disk, write_whole
+from kairos_core.yaml.encoding import decode_text
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -42,16 +44,26 @@ def network_name(config: Config) -> str:
 def with_applied(documents: Sequence[tuple[str, str]], state: Path = Path("/var/lib/kairos")) -> list[tuple[str, str]]:
     """Append what `kairos apply` has set in the network that this machine's files name. Raises ConfigError.
 
-    This changes nothing on disk, and gives the same result before and after `enter_network`.
+    This only repairs damaged files on disk, and gives the same result before and after `enter_network`.
     """
     current = state / APPLIED_SETTINGS
     with suppress(PermissionError):  # only root can look into the state directory
         if documents and (current.exists() or (state / _ASIDE).exists()) and (name := _named_by(documents)):
             is_current = files_network(state, name) == name and current.exists()
             file = current if is_current else state / _ASIDE / name / APPLIED_SETTINGS
-            if file.exists():
-                return [*documents, *((str(current), text) for _, text in read_documents([file]))]
+            if (content := _read_applied(file)) is not None:
+                return [*documents, (str(current), decode_text(content, is_lenient=True))]
     return list(documents)
+
+
+def _read_applied(file: Path) -> bytes | None:
+    """Return the content of a file of applied settings, or None if it is missing or lost. Raises ConfigError."""
+    try:
+        return read_intact(file, lambda content: is_whole(content, read_copy(file)))
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise ConfigError(f"the file {file} cannot be read: {error.strerror}. Check its owner and the disk.") from None
 
 
 def files_network(state: Path, configured: str) -> str:
@@ -60,7 +72,7 @@ def files_network(state: Path, configured: str) -> str:
     Kairos 0.2.0 kept no record, but has left a marker for each network in which it ran.
     """
     with suppress(OSError, ValueError):
-        if (name := (state / _RECORD).read_text().strip()) and Path(name).name == name:
+        if (name := read_intact(state / _RECORD, is_lines).decode().strip()) and Path(name).name == name:
             return name
     markers = sorted(state.glob(f"{_VOTER}*"), key=lambda marker: marker.stat().st_mtime)
     known = [marker.name.removeprefix(_VOTER) for marker in markers]
@@ -82,6 +94,8 @@ def enter_network(state: Path, name: str) -> None:
         with suppress(OSError):  # a full disk must not stop an agent that stays in its network
             write_whole(record, f"{name}\n".encode())
     _move(state / _ASIDE / name, state)
+    with suppress(ConfigError):  # each change of the settings restarts the agent, so the copy follows it
+        keep_copy(state / APPLIED_SETTINGS, _read_applied(state / APPLIED_SETTINGS))
 
 
 def _move(source: Path, target: Path) -> None:

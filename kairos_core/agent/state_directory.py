@@ -16,16 +16,20 @@ left                 unix seconds, and `revoked` if it was: this machine has lef
 failed-plugins       the plugins and providers without which the agent last started, one on each line
 kairos-plugins/      a directory for each third-party plugin; see `state_files`
 created-files        only with --state: the other files that Kairos 0.4.0 and its plugins have created
+
+`host.damaged_files` adds second copies of some files, and the damaged files that it has set aside.
 """
 
 from __future__ import annotations
 
 import errno
 import json
+import logging
 import os
 import secrets
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -36,11 +40,16 @@ from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, Voter
 from kairos_core.cluster.verdicts import decode_verdicts
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ProtocolError, StoreError
+from kairos_core.host.damaged_files import keep_copy, read_copy, read_intact, read_json
 from kairos_core.host.files import write_whole
 from kairos_core.ledger.entry import pack, unpack
+from kairos_core.model import PeerId
+from kairos_core.runtime.last_lease import LastLease
 from kairos_core.settings import SecretStr
 from kairos_core.system.files import lock, open_private
 from kairos_core.system.trees import delete_trees, explain_failure
+
+logger = logging.getLogger(__name__)
 
 DEFAULT_STATE = state_files.DEFAULT_STATE
 _LEFT = "left"  # this file exists after the machine has left the network
@@ -63,25 +72,48 @@ class StateDirectory:
             ) from error
 
     def identity(self) -> Identity:
-        """Return this machine's identity, creating it on the first call. Raises StoreError."""
+        """Return this machine's identity. Create one if it has none, or has lost both copies. Raises StoreError."""
         file = self.path / "identity"
         try:
-            if not file.exists():
-                write_whole(file, secrets.token_bytes(32))
-            seed = file.read_bytes()
+            try:
+                seed = read_intact(file, self._is_own_seed)
+            except FileNotFoundError:
+                for election in self._elections():  # first, so that a crash cannot give the votes to the new identity
+                    election.forget_votes()
+                seed = secrets.token_bytes(32)
+                write_whole(file, seed)
         except OSError as error:
             raise StoreError(f"cannot read or write {file}: {error.strerror}. Check its owner and the disk") from error
+        identity = Identity(seed)
+        keep_copy(file, None if identity.is_guessable else seed)
+        return identity
+
+    def _is_own_seed(self, seed: bytes) -> bool:
+        """Return False for a damaged identity file.
+
+        Earlier versions took NUL bytes for a key. A machine that has its role or its address under such a key keeps it,
+        because a new one would cost the cluster its master. The status then asks the administrator to replace it.
+        """
         if len(seed) != 32:
-            raise StoreError(
-                f"the identity file {file} has {len(seed)} bytes instead of 32: it is damaged. Restore it from a "
-                "backup; if there is none, delete the file, and this machine gets a new identity"
-            )
-        return Identity(seed)
+            return False
+        identity = Identity(seed)
+        if not identity.is_guessable:
+            return True
+        if read_copy(self.path / "identity") is not None:
+            return False
+        has_address = LastLease(self.path, identity.peer_id).load() is not None
+        return has_address or any(election.has_elected(identity.peer_id) for election in self._elections())
+
+    def _elections(self) -> list[ElectionFile]:
+        names = (marker.name.removeprefix("voter-") for marker in sorted(self.path.glob("voter-*")))
+        return [self._election(name) for name in names if (self.path / f"election-{name}.json").is_file()]
+
+    def _election(self, name: str) -> ElectionFile:
+        return ElectionFile(self.path / f"election-{name}.json", self.path / f"voter-{name}")
 
     def election(self, network: bytes, network_id: str) -> ElectionFile:
         """Return the file with the election state of one cluster. Each token and network id has its own election."""
-        name = f"{network.hex()[:8]}-{network_id}"
-        return ElectionFile(self.path / f"election-{name}.json", self.path / f"voter-{name}")
+        return self._election(f"{network.hex()[:8]}-{network_id}")
 
     def ledger_directory(self) -> Path:
         """Return the directory for the ledger store. Raises StoreError."""
@@ -164,37 +196,82 @@ class ElectionFile:
     def load(self) -> DurableState:
         """Return the saved election state. On the agent's first start, return a new state with a random disk ID.
 
-        If the file is missing although this machine took part before, the state requires voter recovery. Raises
-        StoreError.
+        If this machine took part before, but has neither the file nor a copy with its votes, the state requires voter
+        recovery. Raises StoreError.
         """
         try:
-            if not self._file.exists():
-                self.save(_fresh(is_lost=self._marker.exists()))
+            is_lost = self._marker.exists() or self._file.exists()
+            try:
+                durable = _decode(read_json(self._file))
+                keep_copy(self._file, _lasting(durable))
+            except FileNotFoundError:
+                durable = self._begin(is_lost=is_lost)
             if not self._marker.exists():  # after the file: a crash in between is a first start, not a loss
                 write_whole(self._marker, b"")
-            return _decode(json.loads(self._file.read_text()))
+            return durable
         except (ValueError, KeyError, TypeError, ProtocolError) as error:
             raise StoreError(
-                f"{self._file} is damaged ({error}). Restore the file from a backup: it keeps this machine from "
-                "voting twice in a master election. If you have no backup, remove only this file: the machine then "
-                "recovers its votes from other nodes"
+                f"{self._file} has content that this version of Kairos cannot read ({error}). If a newer version wrote "
+                "it, install that version again: the file keeps this machine from voting twice in a master election. "
+                "Otherwise remove only this file: the machine then recovers its votes from other nodes"
             ) from error
         except OSError as error:
             raise StoreError(f"cannot read {self._file}: {error.strerror}. Check its owner and the disk") from error
 
+    def _begin(self, *, is_lost: bool) -> DurableState:
+        incarnation = secrets.token_hex(16)
+        durable = DurableState.after_loss(incarnation) if is_lost else DurableState(incarnation)
+        try:
+            self.save(durable)
+        except StoreError as error:
+            if not is_lost:
+                raise
+            logger.warning("%s", error)  # the next start notices the loss again
+        return durable
+
     def save(self, durable: DurableState) -> None:
         """Save the election state with fsync, so that it survives a power cut. Raises StoreError."""
         try:
-            write_whole(self._file, json.dumps(_encode(durable), indent=1).encode())
+            write_whole(self._file, _as_json(durable))
         except OSError as error:
             raise StoreError(
                 f"cannot save {self._file}: {error.strerror}. Free some space, or check the disk"
             ) from error
+        keep_copy(self._file, _lasting(durable))
+
+    def has_elected(self, peer: PeerId) -> bool:
+        """Return True if the saved result of the election names this peer as a master. Raises StoreError."""
+        decision = self.load().ballots.decided
+        return decision is not None and peer in (decision.init, *decision.ha)
+
+    def forget_votes(self) -> None:
+        """Keep a new identity from repeating the old one's votes, which would then count twice. Raises StoreError."""
+        durable = self.load()
+        if durable.ballots.register is not None:
+            self.save(_without_votes(durable))
 
 
-def _fresh(*, is_lost: bool) -> DurableState:
-    incarnation = secrets.token_hex(16)
-    return DurableState.after_loss(incarnation) if is_lost else DurableState(incarnation)
+def _without_votes(durable: DurableState) -> DurableState:
+    """Return the state of a node that has lost its votes, but still knows the election's result and its own disk."""
+    if durable.ballots.decided is not None:
+        return replace(durable, ballots=replace(durable.ballots, register=None))
+    return replace(durable, ballots=Ballots(recovery=Recovery()), generation=0)
+
+
+def _lasting(durable: DurableState) -> bytes | None:
+    """Return the content of the file's second copy: what rarely changes, and what no other node can give back.
+
+    The copy has no votes of an open election, because the disk that has damaged the file may have lost the last vote.
+    """
+    if durable.ballots.decided is not None:
+        return _as_json(replace(durable, uptime=None))
+    if durable.runs or durable.leaving:
+        return _as_json(replace(_without_votes(durable), uptime=None))
+    return None
+
+
+def _as_json(durable: DurableState) -> bytes:
+    return json.dumps(_encode(durable), indent=1).encode()
 
 
 def _advice(error: OSError) -> str:

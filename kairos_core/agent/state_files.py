@@ -14,6 +14,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from kairos_core.host import damaged_files
 from kairos_core.host.files import APPLIED_SETTINGS, write_whole
 from kairos_core.registry.builtin_names import FIXED_STATE_DIRECTORIES, SHARED_STATE_DIRECTORIES, STATE_FILES
 
@@ -30,6 +31,8 @@ _FILES = (
     f"{_PLUGINS}/",
     APPLIED_SETTINGS,
     f".{APPLIED_SETTINGS}.old",
+    f"*{damaged_files.SUFFIX}",
+    "deployed-kairos_*.yaml",
     "identity",
     f"election-{_HEX * 4}*-*.json",
     f"voter-{_HEX * 4}*-*",
@@ -56,7 +59,9 @@ _FILES = (
 """Patterns for the known files. Only those that end with a slash match a directory."""
 
 _DRAFT = re.compile(r"\.(.+)\.(new|[0-9a-f]{12}|[0-9a-z_]{8})")
-"""The temporary name of a file that is replaced atomically. Kairos 0.2.0 took the third form from `mkstemp`."""
+"""The temporary name of a file that is replaced atomically. Kairos 0.2.0 took the third form from `mkstemp`.
+
+The third form also matches a file's second copy: see `host.damaged_files`."""
 
 _SHARED = ("networks", "trial", *SHARED_STATE_DIRECTORIES)
 """Directories with common names, in which the user may keep files too. They are deleted only if they are empty."""

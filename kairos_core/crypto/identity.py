@@ -27,6 +27,11 @@ class Identity:
     def __repr__(self) -> str:
         return f"Identity({self.peer_id})"
 
+    @property
+    def is_guessable(self) -> bool:
+        """Whether the seed ends in NUL bytes, as that from a damaged file does. One random seed in 2^64 does too."""
+        return self._seed.endswith(bytes(8))
+
     def sign(self, message: bytes) -> bytes:
         """Return the 64-byte Ed25519 signature."""
         return self.private_key.sign(message)

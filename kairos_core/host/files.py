@@ -90,10 +90,20 @@ def read_text_file(file: Path, limit: int = MAX_TEXT) -> str:
         ) from None
     if len(raw) > limit:
         raise ConfigError(f"the file {printable(str(file))} has more than {limit} bytes. Check the path.")
+    if ends_in_nul_bytes(raw):
+        raise ConfigError(
+            f"the file {printable(str(file))} is damaged: NUL bytes have replaced its content or its end, as after a "
+            "power cut. Replace it with a good copy, and check the disk."
+        )
     try:
         return decode_text(raw)
     except ConfigError as error:
         raise ConfigError(f"the file {printable(str(file))} {error}") from None
+
+
+def ends_in_nul_bytes(content: bytes) -> bool:
+    """Return True if a file ends in more NUL bytes than text does in any encoding."""
+    return content.endswith(bytes(4))
 
 
 def _advice(error: OSError) -> str:

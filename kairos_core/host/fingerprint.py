@@ -15,6 +15,7 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
+from kairos_core.host.damaged_files import read_json
 from kairos_core.host.files import write_whole
 from kairos_core.host.lan_interfaces import has_lan_name
 
@@ -87,7 +88,7 @@ class FingerprintFile:
 
     def _read(self) -> Fingerprint | None:
         try:
-            document = json.loads(self._file.read_text())
+            document = read_json(self._file)
             return Fingerprint(str(document["system"]), frozenset(map(str, document["cards"])))
         except (OSError, ValueError, KeyError, TypeError):
             return None

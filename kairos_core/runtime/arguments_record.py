@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from kairos_core.host.damaged_files import read_json
 from kairos_core.host.files import write_whole
 from kairos_core.settings import SecretStr
 
@@ -69,7 +70,7 @@ class ArgumentsRecord:
 
 def _read(file: Path, **fields: type) -> Any:
     try:
-        saved = json.loads(file.read_bytes())
+        saved = read_json(file)
         return saved if all(isinstance(saved[name], kind) for name, kind in fields.items()) else None
     except (OSError, ValueError, TypeError, KeyError):
         return None

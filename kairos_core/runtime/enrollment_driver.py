@@ -11,6 +11,7 @@ from typing import Any
 
 from kairos_core.errors import ProtocolError
 from kairos_core.health.rotation_checks import examine_eras
+from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import write_whole
 from kairos_core.host.threads import finish_in_thread
 from kairos_core.ledger.entry import pack, unpack
@@ -85,7 +86,7 @@ def load_trust_state(holder: SecretRotation, state: Path) -> TrustState:
     """Build a node's `TrustState` from its network secrets and the known members saved in the state directory."""
     file = _members_file(holder, state)
     try:
-        return TrustState(holder, unpack(file.read_bytes()))
+        return TrustState(holder, unpack(read_intact(file, _is_packed)))
     except FileNotFoundError:
         return TrustState(holder)
     except (OSError, ProtocolError):
@@ -93,6 +94,14 @@ def load_trust_state(holder: SecretRotation, state: Path) -> TrustState:
             "the list of known members in %s cannot be read and will be recreated; other nodes have the same list", file
         )
         return TrustState(holder)
+
+
+def _is_packed(content: bytes) -> bool:
+    try:
+        unpack(content)
+    except ProtocolError:
+        return False
+    return not content.endswith(bytes(12))  # NUL bytes are valid within a string, and as numbers
 
 
 def _members_file(holder: SecretRotation, state: Path) -> Path:

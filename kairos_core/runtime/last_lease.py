@@ -6,6 +6,7 @@ import logging
 from ipaddress import IPv4Address
 from pathlib import Path
 
+from kairos_core.host.damaged_files import is_lines, read_intact
 from kairos_core.host.files import write_whole
 from kairos_core.model import PeerId
 
@@ -25,7 +26,7 @@ class LastLease:
     def load(self) -> IPv4Address | None:
         """Return the saved VPN address, or None if the file is missing, damaged or from another node identity."""
         try:
-            address, peer = self._file.read_text().split()
+            address, peer = read_intact(self._file, is_lines).decode().split()
             return IPv4Address(address) if peer == str(self._me) else None
         except (OSError, ValueError):
             return None

@@ -18,6 +18,7 @@ from kairos_core.cluster.leases import Claim, Holding, Standing
 from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import AddressTakenError, NetworkError
 from kairos_core.gossip.wire import Life
+from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import write_whole
 from kairos_core.host.threads import finish_in_thread
 from kairos_core.ledger.buckets import HOLDERS, LEASES, PEERS
@@ -383,9 +384,14 @@ class Leases:
 
 def _load(file: Path | None) -> tuple[Holding, ...]:
     try:
-        return leases.decode_holdings(file.read_bytes()) if file else ()
+        return leases.decode_holdings(read_intact(file, _has_no_gap)) if file else ()
     except OSError:
         return ()
+
+
+def _has_no_gap(content: bytes) -> bool:
+    """Return False if NUL bytes have replaced a part of the list. No address or public key has so many in a row."""
+    return bytes(12) not in content
 
 
 keep_old_names(__name__)

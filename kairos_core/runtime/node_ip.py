@@ -16,6 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from kairos_core.config import Config
+from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import write_whole
 from kairos_core.host.lan_addresses import attachment_of, lan_addresses, lan_attachment, lan_attachment_of
 from kairos_core.host.threads import BackgroundWriter
@@ -120,7 +121,7 @@ class NodeAddress:
 def saved_node_ip(state: Path) -> str:
     """Return the node IP that an agent has saved in a state directory, or ""."""
     try:
-        return (state / _FILE).read_text()[:64].strip()
+        return read_intact(state / _FILE).decode()[:64].strip()
     except (OSError, ValueError):
         return ""
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core.errors import ProtocolError, StoreError
+from kairos_core.host.damaged_files import is_lines, keep_copy, read_intact
 from kairos_core.host.files import write_whole
 from kairos_core.host.threads import uninterrupted
 from kairos_core.model import PeerId
@@ -35,29 +36,46 @@ class OrderFile:
 
     def save(self, raws: Iterable[bytes]) -> bool:
         """Overwrite the file with the given signed orders; return True on success."""
+        content = "".join(f"{raw.hex()}\n" for raw in raws).encode()
         try:
-            write_whole(self._file, "".join(f"{raw.hex()}\n" for raw in raws).encode())
+            write_whole(self._file, content)
         except OSError as error:
             self.error = f"{self._file} cannot be saved: {error.strerror}. Free some space, or check the disk"
             logger.error("%s", self.error)
         else:
             self.error = None
+            keep_copy(self._file, content)
         return self.error is None
 
     def _load(self) -> None:
-        try:
-            lines = self._file.read_bytes().split()
-        except FileNotFoundError:
-            return
-        except OSError as error:
-            raise StoreError(f"cannot read {self._file}: {error.strerror}. Check its owner and the disk") from error
-        for number, line in enumerate(lines, 1):
+        for number, line in enumerate(_read_lines(self._file), 1):
             try:
-                self.book.restore(bytes.fromhex(line.decode()))
+                self.book.restore(bytes.fromhex(line))
             except (ValueError, ProtocolError):
                 logger.error(
                     "line %d of %s is ignored: it is damaged, or not signed with the operator key", number, self._file
                 )
+
+
+def _read_lines(file: Path) -> list[str]:
+    """Return the lines of a file. If it is damaged, add its complete lines to those of its copy. Raises StoreError."""
+    try:
+        found = file.read_bytes()
+        content = b""
+        with suppress(FileNotFoundError):
+            content = read_intact(file, is_lines)
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise StoreError(f"cannot read {file}: {error.strerror}. Check its owner and the disk") from error
+    if content != found:
+        complete = filter(is_lines, found.splitlines(keepends=True))
+        content = b"".join(dict.fromkeys((*content.splitlines(keepends=True), *complete)))
+        if content:
+            with suppress(OSError):  # the agent must start on a full disk too
+                write_whole(file, content)
+    keep_copy(file, content or None)
+    return content.decode().split()
 
 
 def record_operator(state: Path, network: bytes, operator: PeerId, of_token: PeerId | None) -> list[PeerId]:
@@ -67,16 +85,15 @@ def record_operator(state: Path, network: bytes, operator: PeerId, of_token: Pee
     """
     file = state / f"operators-{network.hex()[:8]}"
     keys = [of_token] if of_token else []
-    try:
-        for word in file.read_text(errors="replace").split() if file.exists() else ():
-            with suppress(ValueError):  # the orders of a damaged key are logged as left out
-                keys.append(PeerId.parse(word))
-    except OSError as error:
-        raise StoreError(f"cannot read {file}: {error.strerror}. Check its owner and the disk") from error
+    for word in _read_lines(file):
+        with suppress(ValueError):  # the orders of a damaged key are logged as left out
+            keys.append(PeerId.parse(word))
     if operator not in keys:
         keys.append(operator)
+        content = "".join(f"{key}\n" for key in dict.fromkeys(keys)).encode()
         try:
-            write_whole(file, "".join(f"{key}\n" for key in dict.fromkeys(keys)).encode())
+            write_whole(file, content)
+            keep_copy(file, content)
         except OSError as error:  # a full disk must not stop the agent; the next start tries again
             logger.error("cannot save %s: %s. Free some space, or check the disk", file, error.strerror)
     return list(dict.fromkeys(keys))

@@ -33,7 +33,7 @@ class SupervisedService(EngineService):
     def __init__(
         self, supervisor: Supervisor, disk: Disk, blot: Blot, plain: Collection[str] = (), *, keys: str = ""
     ) -> None:
-        """Read the service name from the engine's `state.json`. Raises EngineError if that file is damaged."""
+        """Read the service name from the engine's `state.json`. Raises EngineError if that file cannot be read."""
         self.name = disk.state().service
         self._supervisor = supervisor
         self._disk = disk

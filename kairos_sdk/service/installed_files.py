@@ -2,6 +2,8 @@
 
 The record is `state.json` in the engine's state directory. An existing file that Kairos replaces is backed up as
 `<name>.before-kairos`, and restored on removal.
+
+Every JSON file in that directory has a second copy, which replaces it if a power cut has damaged it.
 """
 
 from __future__ import annotations
@@ -18,9 +20,10 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core.errors import EngineError
+from kairos_core.host.damaged_files import is_json, keep_copy, read_intact, read_json
 from kairos_core.host.files import sync_to_disk
-from kairos_sdk.host.files import replacing
-from kairos_sdk.service.definition import File, Home, log_file
+from kairos_sdk.host.files import read_or_empty, replacing
+from kairos_sdk.service.definition import MARK, File, Home, log_file
 from kairos_sdk.service.environment import parse_environment
 
 __all__ = ["Disk", "DiskState"]
@@ -58,19 +61,21 @@ class Disk:
         return under_root(self.root, name)
 
     def state(self) -> DiskState:
-        """Return the saved list of installed files, empty if there is none. Raises EngineError if it is damaged."""
+        """Return the saved list of installed files, empty if it is missing or lost. Raises EngineError."""
         file = self.path(self._record)
         try:
-            saved = json.loads(file.read_text())
+            saved = read_json(file)
             return DiskState(**saved | {"files": tuple(saved["files"])})
         except FileNotFoundError:
             return DiskState()
         except PermissionError:
             raise EngineError(f"the installation record {file} is readable only by root. Run as root.") from None
-        except (OSError, ValueError, TypeError, KeyError) as error:
+        except OSError as error:
+            raise EngineError(f"cannot read {file}: {error.strerror}. Check the disk.") from None
+        except (TypeError, KeyError):
             raise EngineError(
-                f"the installation record {file} cannot be read ({type(error).__name__}). Remove the record; Kairos "
-                "then writes the installed files again."
+                f"the installation record {file} cannot be read. If a newer Kairos wrote it, install that version "
+                "again. Otherwise remove the record; Kairos then writes the installed files again."
             ) from None
 
     def installed_service(self) -> str:
@@ -106,6 +111,9 @@ class Disk:
                     self._set_aside(file.path)
                 self.write(file)
         self.remember(files=tuple(wanted))
+        for path in self.path(self._home.state).glob("*.json"):  # an earlier version may have written it
+            with contextlib.suppress(OSError):
+                keep_copy(path, read_intact(path, is_json))
 
     def remove(self, name: str) -> None:
         """Remove an installed file, and restore the file that it replaced. Raises EngineError."""
@@ -114,6 +122,8 @@ class Disk:
             remove_and_restore(path)
         except OSError as error:
             raise EngineError(f"cannot remove {path}: {error.strerror}.") from None
+        if self._has_copy(name):
+            keep_copy(path, None)
 
     def remove_installed(self) -> None:
         """Remove the files that the record lists, and restore those that they replaced. Raises EngineError.
@@ -170,12 +180,17 @@ class Disk:
 
     def read(self, name: str) -> str | None:
         """Return the text of a file, None when there is none. Raises EngineError."""
+        path = self.path(name)
         try:
-            return self.path(name).read_text()
+            return read_intact(path, is_json).decode() if self._has_copy(name) else path.read_text()
         except FileNotFoundError:
             return None
         except (OSError, UnicodeDecodeError) as error:
-            raise EngineError(f"cannot read {self.path(name)}: {error}.") from None
+            raise EngineError(f"cannot read {path}: {error}.") from None
+
+    def _has_copy(self, name: str) -> bool:
+        directory, _, file = name.rpartition("/")
+        return directory == self._home.state and file.endswith(".json")
 
     def _is_written(self, file: File) -> bool:
         path = self.path(file.path)
@@ -186,7 +201,7 @@ class Disk:
 
     def _set_aside(self, name: str) -> None:
         path = self.path(name)
-        if path.exists():
+        if path.exists() and MARK not in read_or_empty(path):  # if the record was lost, it lacks Kairos' own files
             path.rename(aside_path(path))
 
     def write(self, file: File) -> None:
@@ -203,6 +218,8 @@ class Disk:
                 self._is_written(file) or _overwrite(path, file)
             ):
                 raise EngineError(f"cannot write {path}: {error.strerror}. Is the disk full?") from None
+        if self._has_copy(file.path):
+            keep_copy(path, file.content.encode())
 
 
 def _overwrite(path: Path, file: File) -> bool:

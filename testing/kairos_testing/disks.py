@@ -12,7 +12,7 @@ import shutil
 import stat
 import subprocess
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,14 @@ from kairos_core.interfaces import LedgerStore, StoreBatch
 
 Make = Callable[[Path], LedgerStore]
 """Creates a store in a directory."""
+
+DAMAGES: Mapping[str, Callable[[bytes], bytes]] = {
+    "nul": lambda content: bytes(len(content)),
+    "empty": lambda content: b"",
+    "cut": lambda content: content[: len(content) // 2],
+    "nul-tail": lambda content: content[: len(content) // 2].ljust(len(content), b"\0"),
+}
+"""What a power cut makes of a file's content, if the disk has confirmed a flush too early."""
 
 _ONE = StoreBatch(put=(("role", "a", b"signed"),))
 _BIG = StoreBatch(put=(("b", "big", b"x" * 60_000),))

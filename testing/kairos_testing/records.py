@@ -94,10 +94,10 @@ async def check_stop_is_reported(left: LeftoverMachine, service: Service, **reco
 
 
 async def check_damaged_record(left: LeftoverMachine) -> None:
-    """Check that a corrupt state file is reported as a failure."""
+    """Check that a state file with unknown content, which `Disk` does not set aside, is reported as a failure."""
     record = Disk(left.home, left.root).path(f"{left.home.state}/state.json")
     record.parent.mkdir(parents=True)
-    record.write_text("{")
+    record.write_text('{"files": 1}')
     status = await left.engine().status()
     assert status.state is EngineState.FAILED, f"a damaged record must be a failure, not {status.state}"
     assert "cannot be read" in status.message, f"a damaged record must be reported: {status.message}"

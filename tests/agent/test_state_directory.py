@@ -61,23 +61,23 @@ def election_text(**damage: object) -> str:
     return json.dumps(sound | damage)
 
 
-DAMAGED = (
-    *("", "{", "[]", "5", "\xff", '{"incarnation": 1}', '{"register": "zz"}'),
+UNKNOWN = (
+    *("[]", "5", '{"incarnation": 1}', '{"register": "zz"}'),
     *(election_text(register=text) for text in ("zz", "c1", "90", 5)),
     *(election_text(decided=text) for text in ("c1", "90", "80")),
     election_text(max_round=None),
 )
 
 
-@pytest.mark.parametrize("content", DAMAGED)
-def test_loading_a_damaged_election_file_raises_an_error(tmp_path: Path, content: str) -> None:
+@pytest.mark.parametrize("content", UNKNOWN)
+def test_loading_an_election_file_with_unknown_content_raises_an_error(tmp_path: Path, content: str) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     election.load()
     file = next(tmp_path.glob("election-*"))
     file.write_bytes(content.encode("latin-1"))
     with pytest.raises(StoreError, match="from voting twice"):
         election.load()
-    assert file.read_bytes() == content.encode("latin-1"), "the damaged file is kept for recovery"
+    assert file.read_bytes() == content.encode("latin-1"), "a newer version may have written it"
 
 
 def test_election_recovery_state_and_cluster_generation_survive_a_restart(tmp_path: Path) -> None:
@@ -115,13 +115,6 @@ def test_election_recovery_changes_the_disk_id_unless_the_node_created_a_cluster
     assert fenced_off(lost, lost, lambda: 0.5) == lost, "once"
     knows = replace(lost, intent="kairos-1")
     assert fenced_off(before, knows, lambda: 0.5) == knows
-
-
-def test_a_damaged_identity_file_is_reported_with_its_size(tmp_path: Path) -> None:
-    state = StateDirectory(tmp_path)
-    (tmp_path / "identity").write_bytes(b"short")
-    with pytest.raises(StoreError, match="5 bytes instead of 32"):
-        state.identity()
 
 
 def test_two_agents_never_share_a_state_directory(tmp_path: Path) -> None:

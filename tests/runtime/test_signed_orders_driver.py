@@ -9,6 +9,7 @@ from kairos_core.errors import StoreError
 from kairos_core.node.signed_orders import SignedOrders
 from kairos_core.runtime.signed_orders_driver import OrderFile, SignedOrdersDriver, record_operator
 from kairos_core.trust.signed_orders import ROLE, Order, sign_order
+from kairos_testing.disks import DAMAGES
 
 KEY, NETWORK = Identity(b"k" * 32), bytes(16)
 RAWS = [sign_order(Order(ROLE, subject, 1), KEY, NETWORK).raw for subject in "ab"]
@@ -40,9 +41,20 @@ async def test_signed_orders_are_saved_before_they_are_applied(world, tmp_path):
 
 def test_a_damaged_line_in_the_signed_orders_file_affects_no_other_order(tmp_path):
     opened(tmp_path).save(RAWS)
-    [file] = tmp_path.iterdir()
-    file.write_bytes(b"\xff" + file.read_bytes())
-    assert raws(opened(tmp_path)) == RAWS[1:]
+    for file in tmp_path.iterdir():
+        file.write_bytes(b"\xff" + file.read_bytes())
+    assert raws(opened(tmp_path)) == raws(opened(tmp_path)) == RAWS[1:]
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_damaged_signed_orders_and_operator_keys_are_restored_from_their_copies(tmp_path, damage):
+    opened(tmp_path).save([*RAWS, third := sign_order(Order(ROLE, "c" * 9, 1), KEY, NETWORK).raw])
+    record_operator(tmp_path, NETWORK, KEY.peer_id, None)
+    for file in tmp_path.glob("o*"):
+        file.write_bytes(DAMAGES[damage](file.read_bytes()))
+    assert raws(opened(tmp_path)) == [*RAWS, third]
+    other = Identity(b"2" * 32).peer_id
+    assert record_operator(tmp_path, NETWORK, other, None) == [KEY.peer_id, other]
 
 
 def test_an_unreadable_signed_orders_file_is_an_error(tmp_path):

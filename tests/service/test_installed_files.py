@@ -55,12 +55,12 @@ def test_service_cleanup_deletes_its_logs_and_state_file_but_no_unrelated_files(
     disk.forget()
 
 
-def test_the_error_for_a_damaged_service_state_file_says_what_to_do(tmp_path: Path) -> None:
+def test_the_error_for_a_service_state_file_with_unknown_content_says_what_to_do(tmp_path: Path) -> None:
     record = Disk(HOME, tmp_path).path(f"{HOME.state}/state.json")
     record.parent.mkdir(parents=True)
-    for text in ("{", "[]", '{"files": 1}', '{"files": [], "unknown": 1}'):
+    for text in ("[]", '{"files": 1}', '{"files": [], "unknown": 1}'):
         record.write_text(text)
-        with pytest.raises(EngineError, match="Remove the record"):
+        with pytest.raises(EngineError, match="remove the record"):
             Disk(HOME, tmp_path).state()
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, cast
 
 from kairos_app.install.trial import Trial
 from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan
+from kairos_core.host.damaged_files import read_intact
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.definition.restoring import Staged, put_files_back, read_staged
 from kairos_fleet.errors import FleetError, disk_errors
@@ -34,9 +35,9 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
     place = f"{cluster.id} master {cluster.origin}" if is_master else f"{cluster.id} worker"
     before = None
     with suppress(OSError, ValueError):
-        before = file.read_text()
+        before = read_intact(file).decode()
     try:
-        # Without the file, an older agent has started this Kubernetes. It must not restart.
+        # Without the file, an older agent has started this Kubernetes, or the file was damaged. It must not restart.
         is_restoring = is_master and bool(cluster.origin) and not cluster.has_data and before != place
         if is_restoring or before not in (None, place) or await host.engine.service() is None:
             was_master = before is not None and before.startswith(f"{cluster.id} master ")

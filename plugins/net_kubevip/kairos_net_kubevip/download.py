@@ -10,6 +10,7 @@ from pathlib import Path
 import yaml
 
 from kairos_core import NetworkError, load_yaml_documents
+from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import write_whole
 from kairos_sdk.host.download import Downloader, DownloadError, Timeouts, TooLargeError
 
@@ -34,10 +35,14 @@ async def fetch_manifest(url: str, directory: Path, digest: str = "") -> str:
     try:
         text = _checked(_without_query(url), await asyncio.to_thread(_read, url), digest)
     except NetworkError as error:
-        if not kept.exists() or digest not in ("", sha256(kept.read_bytes()).hexdigest()):
+        try:
+            saved = read_intact(kept)
+        except OSError:
+            raise error from None
+        if digest not in ("", sha256(saved).hexdigest()):
             raise
         log.warning("%s. Using the saved copy: %s", error, kept)
-        return kept.read_text()
+        return saved.decode()
     await asyncio.to_thread(write_whole, kept, text.encode())
     return text
 

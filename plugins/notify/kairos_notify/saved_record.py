@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from kairos_core.host.damaged_files import read_json
 from kairos_core.host.files import write_whole
 from kairos_notify.records import Record, read_record
 from kairos_sdk.host.blocking import BackgroundWriter
@@ -24,7 +25,7 @@ class SavedRecord:
         self.writer = BackgroundWriter()
         self.record = Record()
         with suppress(OSError, ValueError):
-            if isinstance(entry := json.loads(path.read_bytes()), dict):
+            if isinstance(entry := read_json(path), dict):
                 self.record = read_record(entry)
 
     def update(self, record: Record) -> None:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import PeerId, ProtocolError
+from kairos_core.host.damaged_files import is_json, set_aside
 from kairos_fleet.backup.policy import retained, without_readable
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import disk_errors
@@ -86,7 +87,9 @@ class Catalogue:
                 self._unread = self._store.digests()
         for file in (self._directory / name for name in fnmatch.filter(names, "[0-9a-f]*.json")):
             try:
-                record = Record.from_json(json.loads(file.read_bytes()))
+                if not is_json(content := file.read_bytes()):  # it stays in place, to keep its backup from deletion
+                    set_aside(file, "Its backup is kept")
+                record = Record.from_json(json.loads(content))
                 self._records[record.blob.digest] = record
             except (OSError, ValueError, ProtocolError):
                 logger.warning("ignoring the damaged backup metadata file %s. Delete it to free its backup", file)

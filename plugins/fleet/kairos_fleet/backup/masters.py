@@ -13,6 +13,7 @@ from itertools import islice
 from pathlib import Path
 
 from kairos_core import ClusterInfo, PeerId
+from kairos_core.host.damaged_files import read_json
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
@@ -91,7 +92,7 @@ class KnownMasters:
 
     def _read(self) -> None:
         with suppress(OSError, ValueError, LookupError, TypeError):
-            saved = json.loads(self._file.read_bytes())
+            saved = read_json(self._file)
             if not self._cluster:
                 self._cluster = str(saved["cluster"])
                 self._generation = int(saved["generation"])

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import ClusterInfo, EngineState, Finding, JobHost, PeerId, Role, Severity, Stream
+from kairos_core.host.damaged_files import read_json
 from kairos_fleet.definition import rules
 from kairos_fleet.definition.differences import DATA, Difference, Report, differences, findings, kept_versions
 from kairos_fleet.definition.master_settings import Table, decode, encode, public
@@ -233,7 +234,7 @@ class Definitions:
 
     def _load(self) -> Definition | None:
         with suppress(OSError, ValueError):
-            return Definition.from_json(json.loads(self._file.read_bytes()))
+            return Definition.from_json(read_json(self._file))
         return None
 
     def _save(self, definition: Definition | None) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from kairos_core import Engine, SecretStr
+from kairos_core.host.damaged_files import keep_copy, read_json
 from kairos_core.interfaces.cluster_settings import SettingScope
 from kairos_fleet.definition.named_files import Found, find, is_of_the_system
 from kairos_fleet.definition.record import INVALID, MAX_NAME, MAX_SHARED, MAX_SHOWN, Shared
@@ -141,14 +142,17 @@ class MasterSettings:
 
     def save(self, table: Table) -> None:
         """Save settings that are known to work. Raises FleetError."""
+        content = json.dumps(encode(table)).encode()
         if table != self._saved():
             with disk_errors(f"write {self._file}"):
-                write_file(self._file, json.dumps(encode(table)).encode())
+                write_file(self._file, content)
+        keep_copy(self._file, content)
 
     def forget(self) -> None:
         """Delete the settings and their secrets, because this machine is no longer their master. Raises FleetError."""
         with disk_errors(f"delete {self._file}"):
             self._file.unlink(missing_ok=True)
+        keep_copy(self._file, None)
 
     def _own(self) -> dict[str, Kept]:
         return {
@@ -160,7 +164,7 @@ class MasterSettings:
 
     def _saved(self) -> Table | None:
         try:
-            table = decode(json.loads(self._file.read_bytes()))
+            table = decode(read_json(self._file))
         except FileNotFoundError:
             return None
         except (OSError, ValueError):

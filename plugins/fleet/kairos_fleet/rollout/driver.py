@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity, safe_name
+from kairos_core.host.damaged_files import read_json
 from kairos_core.interfaces.job import Activity
 from kairos_core.model import Cause, FindingKind
 from kairos_fleet.errors import FleetError, disk_errors
@@ -414,14 +415,14 @@ class Rollouts:
         Losing the state is safe: the master then requests the masters' lock again, with a higher ticket number.
         """
         try:
-            saved = json.loads(self._file.read_bytes())
+            saved = read_json(self._file)
             if (state := decode(saved)) is None:
                 raise ValueError("the file does not contain a valid rollout state")
             return replace(state, active=Order.from_json(saved["active"]) if saved["active"] else None)
         except FileNotFoundError:
             return State()
         except (OSError, KeyError, TypeError, ValueError):
-            logger.warning("%s is damaged, so this machine prepares the current rollouts again", self._file)
+            logger.warning("%s cannot be read, so this machine prepares the current rollouts again", self._file)
             return State()
 
     def _save(self, state: State) -> None:

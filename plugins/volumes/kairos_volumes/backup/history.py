@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import KairosError, PeerId
+from kairos_core.host.damaged_files import read_json
 from kairos_sdk.host.files import write_file
 from kairos_sdk.peers.messages import Message
 from kairos_volumes.backup.breaks import Contents
@@ -81,7 +82,7 @@ class History:
     def load(work: Path) -> History:
         """Read the history in a volume's work directory, or start a new one."""
         with suppress(OSError, ValueError, LookupError, TypeError, AttributeError, KairosError):
-            saved = json.loads((work / "history.json").read_bytes())
+            saved = read_json(work / "history.json")
             texts: dict[str, Any] = {name: str(saved.get(name, "")) for name in _TEXTS}
             history = History(work=work, holders=read_peers(saved["holders"]), pruned=int(saved["pruned"]), **texts)
             history.last = saved["last"] and Record.from_json(saved["last"])

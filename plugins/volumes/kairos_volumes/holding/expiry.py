@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 
+from kairos_core.host.damaged_files import read_json
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.files import write_file
 from kairos_volumes import orders
@@ -58,7 +59,7 @@ class Expiry:
         self._unused_at: dict[str, float] = {}
         self._paid_until: dict[Series, dict[float, float]] = {}
         with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
-            saved = json.loads(self._file.read_bytes())
+            saved = read_json(self._file)
             self._forgotten = {claim: float(before) for claim, before in saved["forgotten"].items()}
             self._deleted = {claim: list(digests) for claim, digests in saved["deleted"].items()}
             self._unused = {name: float(seconds) for name, seconds in saved["unused"].items()}

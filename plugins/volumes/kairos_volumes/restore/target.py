@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import PeerId, ProtocolError, unseal
+from kairos_core.host.damaged_files import read_json
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
@@ -315,7 +316,7 @@ class Target:
 
     def _saved(self, order: str) -> Any:
         with suppress(OSError, ValueError):
-            return json.loads((self._directory / f"{order}.json").read_bytes())
+            return read_json(self._directory / f"{order}.json")
         return {}
 
     async def _save(self, order: str, **state: object) -> None:
