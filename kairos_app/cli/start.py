@@ -50,6 +50,7 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
             from kairos_app.install.deployed_files import repair_deployed_files
             from kairos_app.install.network_files import with_applied
             from kairos_core.agent.state_files import prune_record
+            from kairos_core.host.damaged_files import delete_old_ledgers
             from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
             from kairos_core.registry.registry import load_plugins
 
@@ -58,6 +59,7 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
             plugins = load_plugins()
             config = read_config(lambda: with_applied(read_documents(paths), state), plugins)
         prune_record(state)
+        delete_old_ledgers(state / "ledger")
         run_node(replace(config, paths=tuple(map(str, places))), plugins, state, "node", Listening(run_dir, api))
 
 

@@ -16,6 +16,7 @@ import errno
 import json
 import logging
 import os
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -32,6 +33,11 @@ SUFFIX = ".kairos-damaged"
 
 MAX_KEPT = 20
 """The most damaged files that a state directory keeps. The oldest are deleted."""
+
+MAX_LEDGERS = 3
+"""The most damaged ledgers that are kept. Each may have several megabytes."""
+
+_DAMAGED_LEDGER = re.compile(r"\.damaged-([\dT-]+Z)")
 
 
 def is_text(content: bytes) -> bool:
@@ -158,6 +164,16 @@ def damaged_files(state: Path) -> dict[Path, float]:
         with suppress(OSError):
             found[path] = path.stat().st_mtime
     return dict(sorted(found.items(), key=lambda item: (item[1], item[0])))
+
+
+def delete_old_ledgers(directory: Path) -> None:
+    """Delete all but the newest of the damaged ledgers, which a store keeps as `NAME.damaged-DATE`. Never raises."""
+    with suppress(OSError):
+        dates = {file: found[1] for file in directory.iterdir() if (found := _DAMAGED_LEDGER.search(file.name))}
+        kept = sorted(set(dates.values()))[-MAX_LEDGERS:]
+        for file, date in dates.items():
+            if date not in kept:
+                file.unlink()
 
 
 def _copy_of(file: Path) -> Path:

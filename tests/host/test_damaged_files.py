@@ -16,7 +16,7 @@ from kairos_core.agent.state_files import agent_files
 from kairos_core.cluster.age import Uptime
 from kairos_core.cluster.durable_state import DurableState, Leaving
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
-from kairos_core.host.damaged_files import MAX_KEPT, damaged_files, keep_copy, read_json
+from kairos_core.host.damaged_files import MAX_KEPT, damaged_files, delete_old_ledgers, keep_copy, read_json
 from kairos_core.host.files import read_documents
 from kairos_sdk.service.definition import MARK, File, Home
 from kairos_sdk.service.installed_files import Disk
@@ -101,6 +101,15 @@ def test_the_damaged_files_do_not_pile_up_and_a_purge_finds_them(state):
         read_json(file)
     assert len(damaged_files(state.path)) == MAX_KEPT
     assert set(agent_files(state.path)) == set(state.path.iterdir())
+
+
+def test_the_damaged_ledgers_do_not_pile_up(state):
+    names = [f"ledger.db.damaged-2027-01-0{day}T08-00-00Z{suffix}" for day in range(1, 6) for suffix in ("", "-wal")]
+    directory = state.ledger_directory()
+    for name in ("ledger.db", *names):
+        (directory / name).touch()
+    delete_old_ledgers(directory)
+    assert sorted(file.name for file in directory.iterdir()) == ["ledger.db", *names[4:]]
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.EACCES])

@@ -23,6 +23,7 @@ from kairos_core import (
     keep_old_names,
     sync_to_disk,
 )
+from kairos_core.host.damaged_files import read_json
 from kairos_fleet.apply.layers import Layer, Selector, format_file, is_protected, merge
 from kairos_fleet.apply.sealing import KIND, SealedLayer, blob_of, read_layers
 from kairos_fleet.definition.master_settings import public
@@ -228,7 +229,7 @@ class ApplySettings(TrialAction):
     def _keys(self) -> dict[str, dict[str, str]]:
         """Return the keys that peers have sent, by the hash of their file and the position of their layer."""
         with suppress(FileNotFoundError, ValueError):
-            return dict(json.loads(self._received_keys.read_bytes()))
+            return dict(read_json(self._received_keys))
         return {}
 
     def _keep_key(self, blob: Blob, at: int, key: bytes) -> None:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import KairosError
+from kairos_core.host.damaged_files import read_json
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.files import write_file
@@ -224,7 +225,7 @@ class Shelf:
         with self._reading(directory):
             for number in _numbers(directory):
                 with self._reading(directory):
-                    content = json.loads((directory / f"{number:012}.json").read_bytes())
+                    content = read_json(directory / f"{number:012}.json")
                     series = Series.of(Record.from_json(content["record"]))
                     if directory.name == f"{series.author}.{series.uid}":
                         return series
@@ -255,7 +256,7 @@ class Shelf:
             self._unreadable.add(directory)
 
     def _read(self, series: Series, number: int) -> tuple[Entry, set[Blob]]:
-        content = json.loads((self._path(series) / f"{number:012}.json").read_bytes())
+        content = read_json(self._path(series) / f"{number:012}.json")
         record = Record.from_json(content["record"])
         if Series.of(record) != series:
             raise ValueError
