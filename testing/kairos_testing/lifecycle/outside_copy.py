@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kairos_testing.lifecycle.model import Model
-from kairos_testing.lifecycle.observation import Observation
+from kairos_testing.lifecycle.observation import Observation, OutsideCopyView
 
 VOLUME_INTERVAL = 6 * 3600
 """Seconds after which a volume's backup must be in the copy. With --keep-all, a scheduled one may take so long."""
+
+INCOMPLETE = "outside copy incomplete"
 
 
 def outside_copy_is_current(model: Model, seen: Observation) -> Iterator[str]:
@@ -54,7 +56,10 @@ def access_key_stays_with_the_masters(model: Model, seen: Observation) -> Iterat
 
 
 def outside_copy_is_reported(model: Model, seen: Observation) -> Iterator[str]:
-    """The status shows a copy exactly while one is set up. It has not even a note about it: the bucket never fails."""
+    """The status shows a copy exactly while one is set up. The bucket never fails, so there is not even a note.
+
+    The copy may be called incomplete only if it lacks a volume's newest backup, and all holders of that are off.
+    """
     if seen.outside_copy is None:
         return
     mirror = model.definition.mirror
@@ -64,4 +69,13 @@ def outside_copy_is_reported(model: Model, seen: Observation) -> Iterator[str]:
     if mirror is not None and not summary.endswith(f" ago in {mirror.url}"):
         yield f"the copy is in {mirror.url}, but the status shows: {summary or 'none'}"
     for note in seen.outside_copy.notes:
-        yield f"the status says: {note}"
+        if note != INCOMPLETE or not _waits_for_a_holder(seen, seen.outside_copy):
+            yield f"the status says: {note}"
+
+
+def _waits_for_a_holder(seen: Observation, copy: OutsideCopyView) -> bool:
+    live = {name for name, machine in seen.machines.items() if machine.is_on}
+    return any(
+        view.newest and view.newest not in copy.volume_backups and live.isdisjoint(view.holders(view.newest.id))
+        for view in seen.volumes.values()
+    )

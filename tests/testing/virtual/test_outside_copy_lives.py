@@ -1,13 +1,17 @@
 """Lives with a copy outside the cluster. Each of its invariants fails if Kairos is broken on purpose."""
 
+import asyncio
 from dataclasses import replace
 from unittest import mock
 
 import pytest
 
 from kairos_testing.lifecycle import Move
+from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
+from kairos_testing.lifecycle.membership import switch_off
 from kairos_testing.lifecycle.runner import play_in
+from kairos_testing.lifecycle.steps import volumes
 from kairos_testing.lifecycle.virtual import new_world, play_virtual
 
 pytestmark = pytest.mark.simulation
@@ -25,6 +29,33 @@ def test_the_copy_and_its_access_key_follow_a_moved_master(runner):
 def test_neither_a_drill_nor_an_old_master_takes_anything_from_the_cluster(runner):
     result = play_virtual(runner, 1, moves("cluster-test image-push:1 drill:1 old-machine:1"))
     assert not result.failure, result.describe()
+
+
+async def a_life_whose_only_holder_is_off_before_the_upload(lab):
+    world = await new_world(lab, 1, is_verbose=False)
+    notes = []
+
+    async def story():
+        [master] = await world.masters()
+        [holder] = await world.workers()
+        claim, host = await volumes.any_volume(world)
+        assert host is master
+        await volumes.write_and_back_up(world, claim, master)
+        await switch_off(world, holder)
+        await asyncio.sleep(45)  # two runs have failed, and the next is a minute away
+        await check(world)
+        notes.append((await world.observe()).outside_copy.notes)
+        await holder.power_on()
+        await asyncio.sleep(20)
+        notes.append((await world.observe()).outside_copy.notes)
+
+    return await play_in(world, 1, moves("volume-backup:673 mirror:0"), then=story), notes
+
+
+def test_a_copy_is_incomplete_only_until_the_holder_of_the_newest_backup_returns(runner):
+    result, notes = runner.run(a_life_whose_only_holder_is_off_before_the_upload).result
+    assert not result.failure, result.describe()
+    assert [set(each) for each in notes] == [{"outside copy incomplete"}, set()]
 
 
 async def a_life_with_the_output_of_its_restores(lab, life):

@@ -64,6 +64,7 @@ class Writer:
         self._setup = setup_id(settings)
         self._known_orders: Mapping[str, Any] = {}
         self._known_reports: Mapping[tuple[PeerId, str], Report] = {}
+        self._tried_nodes: set[PeerId] = set()  # those that were online for a failed run, since the last good one
 
     async def run(self) -> None:
         if self._entry().get("setup") != self._setup:
@@ -77,10 +78,13 @@ class Writer:
             self._move_to(front_position(self._queue(), self._parts.me))
             self._known_orders = self._orders()
             self._known_reports = self._reports()
+            online = self._online_nodes()
             if await self.copy():
                 self._retry = FIRST_RETRY
+                self._tried_nodes.clear()
                 await self._rest(INTERVAL, recent)
             else:
+                self._tried_nodes |= online
                 self._move_to(back_position(self._queue(), self._parts.me))
                 await self._rest(self._retry, recent)
                 self._retry = min(2 * self._retry, LAST_RETRY)
@@ -118,7 +122,10 @@ class Writer:
         return not outcome.failed
 
     async def _rest(self, seconds: float, recent: int) -> None:
-        """Wait for the next run. A new volume and the operator's orders start it at once."""
+        """Wait for the next run. A new volume and the operator's orders start it at once.
+
+        After a failure, so does the first return of each node: it may hold the backup that the copy lacks.
+        """
         # With `keep_all`, each index stays and names every backup, so their bytes grow with the square of the runs.
         spacing = seconds if self._settings.keep_all else min(seconds, SPACING)
         earliest = asyncio.get_running_loop().time() + spacing
@@ -127,6 +134,8 @@ class Writer:
                 async for _ in self._host.changes():
                     if self._recent() > recent or self._orders() != self._known_orders:
                         return
+                    if self._tried_nodes and self._online_nodes() - self._tried_nodes:
+                        return
                     recent = self._recent()
                     for key, report in self._reports().items():
                         known = self._known_reports.get(key, Report())
@@ -134,6 +143,10 @@ class Writer:
                             return
                         if report.time != known.time:
                             timeout.reschedule(earliest)
+
+    def _online_nodes(self) -> set[PeerId]:
+        peers = (each.peer for each in self._host.cluster_members())
+        return {peer for peer in peers if is_node(self._host, peer) and self._host.is_online(peer)}
 
     def _reports(self) -> dict[tuple[PeerId, str], Report]:
         """Return each node's report on each of its volumes."""
