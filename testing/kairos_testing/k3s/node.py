@@ -43,7 +43,10 @@ class Places:
 def wait_for_start_time(places: Places, stop: threading.Event) -> None:
     """Wait for the time that `set_start_time` has given this machine, or until `stop` is set."""
     with suppress(FileNotFoundError):
-        stop.wait(float((places.root / START_TIME_FILE).read_text()))
+        # In virtual time, only this clock of the fake counts the time that a test skips.
+        end = time.clock_gettime(time.CLOCK_BOOTTIME) + float((places.root / START_TIME_FILE).read_text())
+        while (left := end - time.clock_gettime(time.CLOCK_BOOTTIME)) > 0 and not stop.is_set():
+            stop.wait(min(left, 1.0))
 
 
 def check_interface(options: Options) -> None:

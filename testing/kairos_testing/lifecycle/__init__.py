@@ -1,7 +1,8 @@
 """The lifecycle test: a seeded operator uses real agents through the command line, while faults happen.
 
 `sequence` chooses from the `steps` and `faults`. `runner` plays them in a `world`, and after each one compares an
-`observation` with the `model`, by the `invariants`. An `adapter` holds all that depends on the engine.
+`observation` with the `model`, by the `invariants`. An `adapter` holds all that depends on the engine, and
+`conditions` change the world of a whole life.
 """
 
 from kairos_testing.lifecycle.adapter import EngineAdapter, KubernetesProcess

@@ -20,6 +20,7 @@ from kairos_testing.agents import fork_server
 from kairos_testing.lab import LabError
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.ageing import age
+from kairos_testing.lifecycle.conditions import CONDITIONS, draw_conditions
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.lasting_faults import OVERLAPPING
 from kairos_testing.lifecycle.runner import Result, play, shrink
@@ -54,6 +55,12 @@ class _Options:
     timing: int
     years: int | None
     is_alone: bool
+    conditions: Sequence[str]
+    draws_conditions: bool
+
+    def conditions_of(self, seed: int) -> list[str]:
+        drawn = draw_conditions(seed) if self.draws_conditions else ()
+        return [name for name in CONDITIONS if name in self.conditions or name in drawn]
 
 
 def _seeds(context: click.Context, parameter: click.Parameter, text: str) -> list[int]:
@@ -99,6 +106,14 @@ def _adapter(name: str) -> EngineAdapter:
     metavar="NAME",
     help="Leave out this step or fault; may be repeated.",
 )
+@click.option(
+    "--condition",
+    "conditions",
+    multiple=True,
+    type=click.Choice(list(CONDITIONS)),
+    help="Play every life under this condition; may be repeated.",
+)
+@click.option("--draw-conditions", "draws_conditions", is_flag=True, help="Let each seed choose conditions too.")
 @click.option("--shrink", "shrinks", is_flag=True, help="Drop the steps that a failure does not need. This is slow.")
 @click.option("--logs", type=click.Path(path_type=Path, file_okay=False), help="Keep the logs of failed seeds here.")
 @click.option("--list", "only_lists", is_flag=True, help="Print the moves of each seed, and play nothing.")
@@ -123,10 +138,13 @@ def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: boo
             click.echo(f"Leaving out {name}, which needs {needed}.", err=True)
     if options.years and (not is_virtual or moves is not None or only_lists or options.shrinks):
         raise click.UsageError("--years needs --virtual, and has its own moves. Leave out --play, --list and --shrink")
+    if options.years and (options.conditions or options.draws_conditions):
+        raise click.UsageError("--years has no conditions. Leave out --condition and --draw-conditions")
     plans = {seed: without(generate(seed, steps) if moves is None else moves, left_out) for seed in seeds}
     if only_lists:
         for seed, plan in plans.items():
-            click.echo(f"{seed}: {' '.join(map(str, plan))}")
+            life = " ".join([str(seed), *options.conditions_of(seed)])
+            click.echo(f"{life}: {' '.join(map(str, plan))}")
         return
     began = time.monotonic()
     try:
@@ -156,7 +174,7 @@ def _real_players(engine: EngineAdapter, options: _Options) -> Iterator[list[_Pl
                 click.echo(f"seed {seed}: {line}")
 
         await asyncio.sleep(delays.pop(0) if delays else 0)
-        return await play(seed, moves, engine, forks, logs=logs, report=report)
+        return await play(seed, moves, engine, forks, logs=logs, report=report, conditions=options.conditions_of(seed))
 
     with fork_server() as forks:
         yield [player] * options.jobs
@@ -165,7 +183,8 @@ def _real_players(engine: EngineAdapter, options: _Options) -> Iterator[list[_Pl
 @contextmanager
 def _virtual_players(options: _Options) -> Iterator[list[_Player]]:
     async def player(runner: VirtualRunner, seed: int, moves: Sequence[Move], logs: Path | None) -> Result:
-        work = partial(play_virtual, runner, seed, moves, has_neighbour=not options.is_alone)
+        conditions = options.conditions_of(seed)
+        work = partial(play_virtual, runner, seed, moves, has_neighbour=not options.is_alone, conditions=conditions)
         again = virtual_options(options.timing, is_alone=options.is_alone)
         if options.years:
             work = partial(age, runner, seed, calendar_of(options.years))
@@ -175,7 +194,7 @@ def _virtual_players(options: _Options) -> Iterator[list[_Player]]:
             future = threads.submit(work, timing=options.timing, logs=logs, is_verbose=options.verbose)
             return replace(await asyncio.wrap_future(future), options=again)
         except LabError as error:  # the test itself has crashed, which should not end the other seeds
-            return Result(seed=seed, played=moves, failure=str(error), options=again)
+            return Result(seed=seed, played=moves, failure=str(error), options=again, conditions=conditions)
 
     with ThreadPoolExecutor(options.jobs) as threads, ExitStack() as runners:
         yield [partial(player, runners.enter_context(VirtualRunner())) for _ in range(options.jobs)]

@@ -81,7 +81,7 @@ async def check(world: World) -> None:
             repairs = repairs - 1
             history = []
             began = time.monotonic()
-        elif problems and (now - progressed > _patience(world, seen) or now - began > world.engine.longest_wait):
+        elif problems and (now - progressed > _patience(world, seen) or now - began > world.longest_wait):
             raise Violation("\n".join(problems))
         await asyncio.sleep(min(max(POLL, REST * (now - asked)), 5 * POLL))  # less often on a busy host
     confirm_volumes(world, seen)
@@ -97,7 +97,7 @@ async def check(world: World) -> None:
 def _patience(world: World, seen: Observation) -> float:
     """Return the seconds for which the problems may stay the same."""
     is_withdrawn = not isinstance(seen.api, str) and bool(world.model.contents.claims - seen.volumes.keys())
-    return world.engine.patience + (STRANDED_AFTER if is_withdrawn and world.absent else 0)
+    return world.patience + (STRANDED_AFTER if is_withdrawn and world.absent else 0)
 
 
 def require_no_crash(world: World) -> None:

@@ -25,7 +25,7 @@ async def attempt(
     bystanders = [host for host in await world.workers() if host not in needs]
     process, ending = await world.terminal.start(*words, on=on)
     try:
-        await asyncio.wait([ending], timeout=world.random.uniform(0.2, seconds))
+        await asyncio.wait([ending], timeout=world.random.uniform(0.2, seconds * world.slowdown))
         await fault(world, process, bystanders)
         return await ending
     finally:
@@ -47,7 +47,7 @@ async def perform(
     """
     may_fail = world.fault is not None
     outcome = await attempt(world, *words, seconds=seconds, needs=needs, on=on)
-    deadline = time.monotonic() + world.engine.patience
+    deadline = time.monotonic() + world.patience
     while may_fail and outcome.code and time.monotonic() < deadline:
         await asyncio.sleep(RETRY)
         outcome = await (again() if again else world.terminal.attempt(*words, on=on))

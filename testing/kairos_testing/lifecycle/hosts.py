@@ -106,6 +106,10 @@ class Host:
             return text.decode(errors="replace")
         return ""
 
+    def agent_starts(self) -> int:
+        """Return how often the agent has started. Its process id cannot tell, because a restart may keep that."""
+        return (self.machine.directory / "log/agent.log").read_bytes().count(b"node is running with the peer id")
+
     def backups_of(self, claim: str) -> frozenset[StoredBackup]:
         """Return a claim's backups on the disk.
 
@@ -185,7 +189,8 @@ class Host:
             self.lost_disks.append(time.time())
         self.checked_starts = 0
         self.offered.clear()
-        for part in ("disk", "overlays"):
+        (self.machine.directory / "disk.img").unlink(missing_ok=True)
+        for part in ("disk", "overlays", "card"):
             await asyncio.to_thread(shutil.rmtree, self.machine.directory / part, ignore_errors=True)
         self.machine.machine_id = secrets.token_hex(16)
         self.machine.on_boot.clear()

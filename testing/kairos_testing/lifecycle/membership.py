@@ -75,6 +75,8 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
     as_master = ", the role master" if role else ""
     world.terminal.note(f"  {host.name} is installed with {version}{as_master}{shared}")
     await host.boot_blank()
+    for prepare in world.preparations:
+        await prepare(host)
     await host.add_foreign_files(with_mount=not world.lab.is_virtual)
     await engine.install(host.machine, version)
     volumes = {"volumes": {"restic": world.restic}} if world.restic else {}

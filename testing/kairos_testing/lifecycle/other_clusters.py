@@ -32,7 +32,7 @@ class WatchedCluster:
         self._world = world
         self._masters = masters
         self._expected = holdings
-        self._api = KubernetesApi(masters[0], Terminal(masters[0], world.engine.patience, world.terminal.note))
+        self._api = KubernetesApi(masters[0], Terminal(masters[0], world.patience, world.terminal.note))
 
     @classmethod
     async def of(cls, world: World) -> WatchedCluster:

@@ -7,7 +7,7 @@ import shutil
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
@@ -17,6 +17,7 @@ from kairos_testing.lifecycle import notifications
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.archives import build_name
 from kairos_testing.lifecycle.checking import check
+from kairos_testing.lifecycle.conditions import CONDITIONS, Watcher
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.lasting_faults import OVERLAPPING, overlap
@@ -61,11 +62,13 @@ class Result:
     options: str = ""  # further ones that are needed to play it again
     trace: str = ""  # the digest of a run in virtual time
     summary: str = ""  # to print even if it has passed
+    conditions: Sequence[str] = ()
 
     def describe(self) -> str:
         """Return the commands that ran, what went wrong, and how to play it again."""
         moves = f" --play '{' '.join(map(str, self.played))}'" if self.played else ""
-        again = f"To play it again: {self.options}--seeds {self.seed}{moves}"
+        conditions = "".join(f"--condition {name} " for name in self.conditions)
+        again = f"To play it again: {self.options}{conditions}--seeds {self.seed}{moves}"
         return "\n".join([*self.transcript, f"Seed {self.seed} has failed:", self.failure, again])
 
 
@@ -77,11 +80,12 @@ async def play(  # noqa: PLR0913 - keyword options
     *,
     logs: Path | None = None,
     report: Callable[[str], None] = lambda line: None,
+    conditions: Sequence[str] = (),
 ) -> Result:
     """Form a cluster, and play moves until one fails. Needs root. Raises LabError if no lab can be made.
 
     After a failure, the machines' logs are copied to the directory `logs`. `report` gets the transcript as it grows.
-    The faults in `NEEDS_VIRTUAL_TIME` and `OVERLAPPING` are left out.
+    The faults in `NEEDS_VIRTUAL_TIME` and `OVERLAPPING` are left out. `conditions` are names in `CONDITIONS`.
     """
     moves = without(moves, (*NEEDS_VIRTUAL_TIME, *OVERLAPPING))
     has_services = seed % SERVICES_EVERY == 0
@@ -91,7 +95,7 @@ async def play(  # noqa: PLR0913 - keyword options
         world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)
         world.model.build = build_name(0) if has_services else ""
         world.restic = restic
-        return await play_in(world, seed, moves, logs)
+        return await play_in(world, seed, moves, logs, conditions=conditions)
 
 
 async def play_in(  # noqa: PLR0913 - keyword options
@@ -102,6 +106,7 @@ async def play_in(  # noqa: PLR0913 - keyword options
     *,
     then: Callable[[], Awaitable[None]] | None = None,
     has_neighbour: bool = False,
+    conditions: Sequence[str] = (),
 ) -> Result:
     """Like `play`, in a world that has only its laptop. `then` continues the life after the moves."""
     began = time.monotonic()
@@ -110,16 +115,18 @@ async def play_in(  # noqa: PLR0913 - keyword options
     world.random = Random(seed)
     try:
         neighbour = await Neighbour.beside(world) if has_neighbour else None
-        await form_cluster(world)
-        await check(world)
-        await notifications.start_notifications(world)
-        for move in moves:
-            played.append(move)
-            async with neighbour.unaffected_by(move) if neighbour else nullcontext():
-                await play_move(world, move)
-        if then is not None:
-            await then()
-        await _finish(world)
+        watchers: list[Watcher] = [neighbour.unaffected_by] if neighbour else []
+        async with AsyncExitStack() as life:
+            watchers += [await life.enter_async_context(CONDITIONS[name](world)) for name in conditions]
+            await form_cluster(world)
+            await check(world)
+            await notifications.start_notifications(world)
+            for move in moves:
+                played.append(move)
+                await _play_watched(world, move, watchers)
+            if then is not None:
+                await then()
+            await _finish(world)
         if neighbour is not None:
             await neighbour.require_unchanged()
     except Exception as error:  # even after a bug of the test, its transcript and its logs are needed
@@ -133,7 +140,15 @@ async def play_in(  # noqa: PLR0913 - keyword options
             await host.destroy()
     transcript = [line.replace(f"{world.lab.directory}/", "") for line in world.terminal.transcript]
     seconds = time.monotonic() - began
-    return Result(seed=seed, played=played, failure=failure, transcript=transcript, seconds=seconds, cpu=cpu)
+    return Result(
+        seed=seed,
+        played=played,
+        failure=failure,
+        transcript=transcript,
+        seconds=seconds,
+        cpu=cpu,
+        conditions=conditions,
+    )
 
 
 async def shrink(failed: Result, play_again: Callable[[Sequence[Move]], Awaitable[Result]]) -> Result:
@@ -195,6 +210,13 @@ async def play_move(world: World, move: Move) -> None:
     notifications.require_reports(world)
     if world.notifications.server and not notifications.live_senders(world):  # the destination may be lost too
         await notifications.add_destination(world)
+
+
+async def _play_watched(world: World, move: Move, watchers: Sequence[Watcher]) -> None:
+    async with AsyncExitStack() as contexts:
+        for watcher in watchers:
+            await contexts.enter_async_context(watcher(move))
+        await play_move(world, move)
 
 
 async def _finish(world: World) -> None:

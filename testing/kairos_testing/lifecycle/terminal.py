@@ -52,7 +52,7 @@ class Terminal:
 
     def __init__(self, laptop: Host, timeout: float, report: Callable[[str], None]) -> None:
         self._laptop = laptop
-        self._timeout = timeout
+        self.timeout = timeout
         self._report = report
         self._began = time.monotonic()
         self._numbers = count(1)
@@ -128,9 +128,9 @@ class Terminal:
             if new_size != size or self._is_unattended:
                 spoke = now
                 size = new_size
-            if now - spoke > LONGEST_SILENCE + _LOOK or now - began > self._timeout:
+            if now - spoke > LONGEST_SILENCE + _LOOK or now - began > self.timeout:
                 await process.kill()
-                what = "has not ended" if now - began > self._timeout else f"was silent for {now - spoke:.0f} s"
+                what = "has not ended" if now - began > self.timeout else f"was silent for {now - spoke:.0f} s"
                 raise Violation(f"`{line}` {what}, after: {last_line(process.last_lines())}")
             with suppress(TimeoutError):
                 await process.wait(_LOOK)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
@@ -26,6 +26,14 @@ NEEDS_A_KERNEL = ("backup-test",)
 LOGS = "failure"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Life:
+    moves: Sequence[Move]
+    conditions: Sequence[str]
+    has_neighbour: bool
+    is_verbose: bool
+
+
 def play_virtual(  # noqa: PLR0913 - keyword options
     runner: VirtualRunner,
     seed: int,
@@ -35,9 +43,11 @@ def play_virtual(  # noqa: PLR0913 - keyword options
     logs: Path | None = None,
     is_verbose: bool = False,
     has_neighbour: bool = False,
+    conditions: Sequence[str] = (),
 ) -> Result:
     """Like `play`, without root. Another `timing` gives the same moves other delays and keys. Raises LabError."""
-    result = run_life(runner, _life, (seed, moves, is_verbose, has_neighbour), timing=timing, logs=logs)
+    life = _Life(moves=moves, conditions=conditions, has_neighbour=has_neighbour, is_verbose=is_verbose)
+    result = run_life(runner, _live, (seed, life), timing=timing, logs=logs)
     return replace(result, options=virtual_options(timing, is_alone=not has_neighbour))
 
 
@@ -79,6 +89,7 @@ async def new_world(lab: VirtualLab, seed: int, *, is_verbose: bool) -> World:
     return world
 
 
-async def _life(lab: VirtualLab, seed: int, moves: Sequence[Move], is_verbose: bool, has_neighbour: bool) -> Result:
-    world = await new_world(lab, seed, is_verbose=is_verbose)
-    return await play_in(world, seed, moves, lab.directory / LOGS, has_neighbour=has_neighbour)
+async def _live(lab: VirtualLab, seed: int, life: _Life) -> Result:
+    world = await new_world(lab, seed, is_verbose=life.is_verbose)
+    logs = lab.directory / LOGS
+    return await play_in(world, seed, life.moves, logs, has_neighbour=life.has_neighbour, conditions=life.conditions)

@@ -81,6 +81,23 @@ class World:
         self.restic = ""  # its path, if the run has steps for volumes
         self.settings: dict[str, Any] = {}  # of the section p2p, in every file
         self.numbers = count(1)
+        self.preparations: list[Callable[[Host], Awaitable[None]]] = []  # for each blank machine, before its install
+        self.slowdown = 1.0
+
+    def slow_down(self, factor: float) -> None:
+        """Expect steps to take `factor` times as long: wait that much longer, and spread faults as widely."""
+        self.slowdown *= factor
+        self.terminal.timeout = self.longest_wait
+
+    @property
+    def patience(self) -> float:
+        """Seconds for which an unsettled cluster may show no progress."""
+        return self.engine.patience * self.slowdown
+
+    @property
+    def longest_wait(self) -> float:
+        """Seconds for a command to end, or for the cluster to settle."""
+        return self.engine.longest_wait * self.slowdown
 
     def cloud_config(self, **settings: Any) -> str:
         """Return a file for this cluster, as `Network.cloud_config` does."""
@@ -184,11 +201,11 @@ class World:
         return next((each for each in answer["rollouts"] if each["kind"] == kind), None)
 
     async def until(self, what: str, look: Callable[[], Awaitable[_T | None]]) -> _T:
-        """Return the first true result of `look`. Raises Violation when the engine's patience has run out."""
-        deadline = time.monotonic() + self.engine.patience
+        """Return the first true result of `look`. Raises Violation when the `patience` has run out."""
+        deadline = time.monotonic() + self.patience
         while not (result := await look()):
             if time.monotonic() > deadline:
-                raise Violation(f"waited {self.engine.patience:.0f} s in vain until {what}")
+                raise Violation(f"waited {self.patience:.0f} s in vain until {what}")
             await asyncio.sleep(POLL)
         return result
 

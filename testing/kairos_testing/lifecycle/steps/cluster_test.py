@@ -15,7 +15,7 @@ _OWN = "labelSelector=app.kubernetes.io/managed-by=kairos-cluster-test"
 async def check_cluster(world: World) -> None:
     """The test passes, or names every node if the engine runs no pods. It leaves no namespace and no pod."""
     runs_pods = world.engine.runs_pods
-    timeout = world.engine.patience if runs_pods else 10
+    timeout = world.patience if runs_pods else 10
     outcome = await world.terminal.attempt("cluster", "test", "--json", f"--image={BUSYBOX}", f"--timeout={timeout:g}")
     _, brace, rest = outcome.text.partition("{\n")
     if not brace:

@@ -105,7 +105,7 @@ class Rollout(First):
             steps = {row["name"]: row["step"] for row in rollout["machines"]}
             return steps.get(awaited.name) in ("draining", "applying", "done")
 
-        for _ in range(int(world.engine.longest_wait / LOOK)):
+        for _ in range(int(world.longest_wait / LOOK)):
             if await has_turn():
                 break
             await asyncio.sleep(LOOK)

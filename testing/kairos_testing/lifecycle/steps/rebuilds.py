@@ -96,7 +96,7 @@ async def old_machines_return(world: World) -> None:
         world.notifications.foreign_since[host.name] = time.time()
         await host.power_on()
     await old.require_unchanged()
-    await masters[0].machine.run("kairos", "backup", "create", timeout=world.engine.longest_wait)
+    await masters[0].machine.run("kairos", "backup", "create", timeout=world.longest_wait)
     await backups.back_up(world)
     world.model.has_rival_copy = True
     await asyncio.sleep(SIDE_BY_SIDE)
@@ -186,7 +186,7 @@ async def _form_new_network(world: World, copy: _Copy, hosts: Sequence[Host]) ->
     await membership.blank_laptop(world)
     world.terminal.note(f"  on a new laptop: $ kairos init --from {' '.join(copy.place)}")
     command = (sys.executable, "-c", _INIT_FROM, *copy.place)
-    file = await world.laptop.machine.run(*command, env=world.terminal.environment, timeout=world.engine.patience)
+    file = await world.laptop.machine.run(*command, env=world.terminal.environment, timeout=world.patience)
     world.network = replace(world.network, token=yaml.safe_load(file.stdout)["p2p"]["network_token"])
     world.model.sent.clear()
     world.api.forget_kubeconfig()
@@ -209,6 +209,8 @@ async def _second_world(world: World) -> World:
     second.restic = world.restic
     second.settings = world.settings
     second.random = world.random
+    second.preparations = world.preparations
+    second.slow_down(world.slowdown)
     second.terminal.environment = world.terminal.environment
     return second
 

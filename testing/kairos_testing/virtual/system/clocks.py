@@ -67,7 +67,7 @@ def _clock(number: int) -> float:
     if number == time.CLOCK_REALTIME:
         return wall()
     if number == time.CLOCK_BOOTTIME:
-        return monotonic() + kernel.process.computer.slept
+        return kernel.now - kernel.process.computer.booted
     return monotonic()
 
 

@@ -1,0 +1,30 @@
+"""Conditions, which change the world in which all steps and faults of a life play. Each is one module.
+
+A condition is a context around the whole life, which begins before any machine is installed. It changes the `World`,
+such as its `settings` or its `preparations`, and yields a `Watcher` with its own invariant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from random import Random
+
+from kairos_testing.lifecycle.conditions.small import small
+from kairos_testing.lifecycle.sequence import Move
+from kairos_testing.lifecycle.world import World
+
+Watcher = Callable[[Move], AbstractAsyncContextManager[None]]
+"""Returns the context of a move and of the check after it. That context may raise Violation."""
+
+Condition = Callable[[World], AbstractAsyncContextManager[Watcher]]
+
+CONDITIONS: dict[str, Condition] = {"small": small}
+
+SHARE = 1 / 3
+"""The share of seeds that draw each condition."""
+
+
+def draw_conditions(seed: int) -> list[str]:
+    """Return the names of a seed's conditions. Each is drawn separately, so a new one leaves the others as they are."""
+    return [name for name in CONDITIONS if Random(f"{name} {seed}").random() < SHARE]
