@@ -79,7 +79,7 @@ class ServiceFiles:
 
     def _set_aside(self, path: Path) -> None:
         """Back up a file that Kairos did not write, such as a user's own unit or the link from `systemctl mask`."""
-        if os.path.lexists(path) and (path.is_symlink() or MARK not in path.read_text(errors="replace")):
+        if os.path.lexists(path) and not _is_written_by_kairos(path):
             path.rename(aside_path(path))
 
 
@@ -88,7 +88,15 @@ def _is_ours(path: Path, part: Part) -> bool:
         return _points_to_target(path, part)
     if part.yours:
         return path.read_text(errors="replace") == part.content
-    return not path.is_symlink() and MARK in path.read_text(errors="replace")
+    return _is_written_by_kairos(path)
+
+
+def _is_written_by_kairos(path: Path) -> bool:
+    """Return True also for a file with only NUL bytes, as after a power cut. It must not replace an earlier backup."""
+    if path.is_symlink():
+        return False
+    text = path.read_text(errors="replace")
+    return MARK in text or set(text) == {"\0"}
 
 
 def _is_yours(part: Part) -> bool:

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from kairos_app.install.definition import ServiceFile
 from kairos_app.install.deployed_files import repair_deployed_files
+from kairos_app.install.installed_files import ServiceFiles
 from kairos_app.install.network_files import enter_network, files_network, with_applied
 from kairos_core import APPLIED_SETTINGS, ConfigError, EngineError, Identity, StoreError
 from kairos_core.agent.state_directory import StateDirectory
@@ -296,3 +298,15 @@ def test_an_engine_leaves_the_record_of_a_newer_version_alone(tmp_path):
     with pytest.raises(EngineError, match="If a newer Kairos wrote it"):
         disk.state()
     assert not list(tmp_path.rglob("*.kairos-damaged"))
+
+
+def test_installing_again_repairs_the_unit_of_the_agent_and_keeps_the_backup_of_the_users(tmp_path):
+    files = ServiceFiles(tmp_path)
+    unit = ServiceFile("/unit", f"{MARK}\n", 0o644)
+    Path(tmp_path, "unit").write_text("the user's")
+    files.write(unit)
+    Path(tmp_path, "unit").write_bytes(bytes(50))
+    files.write(*files.differing([unit]))
+    assert Path(tmp_path, "unit").read_text() == unit.content
+    files.remove(unit, also_yours=False)
+    assert Path(tmp_path, "unit").read_text() == "the user's"
