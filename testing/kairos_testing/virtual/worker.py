@@ -24,7 +24,7 @@ from importlib.util import module_from_spec, spec_from_file_location
 from types import FrameType
 from typing import Any, NoReturn
 
-from kairos_testing.virtual.system import clocks, files, processes
+from kairos_testing.virtual.system import clocks, files, fsync, processes
 from kairos_testing.virtual.system.files import real, real_open
 from kairos_testing.virtual.system.installation import install
 from kairos_testing.virtual.system.kernel import Thread, kernel
@@ -194,7 +194,9 @@ def _answer(request: Any, directory: str) -> object:
         try:
             kernel.run(scenario)
         except RuntimeError:
-            return traceback.format_exc()
+            outcome.append(traceback.format_exc())
+    if stalls := fsync.report():
+        return stalls + (outcome[0] if isinstance(outcome[0], str) else "")
     return outcome[0]
 
 

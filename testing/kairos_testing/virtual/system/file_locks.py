@@ -1,18 +1,30 @@
-"""Locks of files and SQLite databases. They are real, and are also released when their simulated process ends."""
+"""Locks of files and SQLite databases. They are real, and are also released when their simulated process ends.
+
+A commit to a database counts as an fsync.
+"""
 
 from __future__ import annotations
 
 import fcntl
 import os
+import re
 import sqlite3
-from contextlib import suppress
-from typing import Any
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Literal
 
+from kairos_testing.virtual.system import fsync
 from kairos_testing.virtual.system.files import disks, real, resolve
 from kairos_testing.virtual.system.kernel import kernel, replace, sleep
 
 RETRY = 0.01
 """Seconds between two attempts to take a lock that another process holds."""
+
+_COMMITS = re.compile(r"(^|;)\s*(commit|vacuum)\b", re.IGNORECASE)
+
+# Values of SQLite's `pragma synchronous`.
+_OFF = 0
+_NORMAL = 1
 
 _flock = fcntl.flock
 _connect = sqlite3.connect
@@ -60,7 +72,39 @@ class _Database(sqlite3.Connection):
         self._process.resources[self] = None
 
     def execute(self, query: str, parameters: Any = (), /) -> sqlite3.Cursor:
-        return super().execute(query, [resolve(parameters[0])] if query == "VACUUM INTO ?" else parameters)
+        with self._syncing(query):
+            return super().execute(query, [resolve(parameters[0])] if query == "VACUUM INTO ?" else parameters)
+
+    def executemany(self, query: str, parameters: Any, /) -> sqlite3.Cursor:
+        with self._syncing(query):
+            return super().executemany(query, parameters)
+
+    def executescript(self, script: str, /) -> sqlite3.Cursor:
+        with self._syncing(script):
+            return super().executescript(script)
+
+    def commit(self) -> None:
+        with self._syncing():
+            super().commit()
+
+    def __exit__(self, *error: Any) -> Literal[False]:
+        with self._syncing():
+            return super().__exit__(*error)
+
+    @contextmanager
+    def _syncing(self, statements: str = "") -> Iterator[None]:
+        """Count a commit inside the block as one fsync. SQLite makes its own in C, where they cannot be replaced."""
+        was_open = self.in_transaction
+        changes = self.total_changes
+        yield
+        if self.in_transaction or not (was_open or self.total_changes != changes or _COMMITS.search(statements)):
+            return
+        [[level]] = super().execute("pragma synchronous")
+        [[journal]] = super().execute("pragma journal_mode")
+        if (journal, level) == ("wal", _NORMAL):
+            fsync.forbid_on_loop()  # only the rare commit that makes a checkpoint syncs
+        elif level != _OFF:
+            fsync.wait_for_disk()
 
     def close(self) -> None:
         self._process.resources.pop(self, None)

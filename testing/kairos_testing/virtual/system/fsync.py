@@ -1,16 +1,55 @@
-"""Lets fsync take the time that its computer's disk needs."""
+"""Lets fsync take the time that its computer's disk needs, and notes each event loop that waits for one.
+
+Nothing is raised here, where the code under test could catch it. The run fails at its end.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import os
+import sys
+import traceback
+from types import FrameType
 
 from kairos_testing.virtual.system.kernel import kernel, replace, sleep
 
+SHOWN_CALLS = 6
+"""The innermost calls that a report lists. They lead from the fsync to the coroutine or callback that has caused it."""
+
+_HIDDEN = (os.path.dirname(__file__), os.path.dirname(os.__file__) + "/asyncio/")
+
+_stalls: dict[str, str] = {}  # the first machine, by the calls
+
 
 def wait_for_disk(*_: object) -> None:
+    """`os.fsync`."""
+    forbid_on_loop()
     if seconds := kernel.process.computer.fsync_time:
         kernel.keep_busy(seconds)
         sleep(seconds)
+    for frame in kernel.process.locked_loops:  # it waits for this thread's result, or for a lock
+        _note(frame)
+
+
+def forbid_on_loop() -> None:
+    """Fail the run if this thread has a running event loop."""
+    if asyncio._get_running_loop() is not None:
+        _note(sys._getframe())
+
+
+def report() -> str:
+    """Return where event loops have waited for the disk so far, or "" if none has."""
+    return "".join(
+        f"{calls}an event loop on {machine} waits for fsync here. Call this through finish_in_thread\n"
+        for calls, machine in _stalls.items()
+    )
+
+
+def _note(frame: FrameType) -> None:
+    computer = kernel.process.computer
+    if computer.root:  # the scenario itself may prepare files as it likes
+        calls = [each for each in traceback.extract_stack(frame) if not each.filename.startswith(_HIDDEN)]
+        _stalls.setdefault("".join(traceback.format_list(calls[-SHOWN_CALLS:])), computer.name)
 
 
 def install() -> None:

@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from random import Random
+from types import FrameType
 from typing import IO, Any, Protocol
 
 from greenlet import greenlet
@@ -177,6 +178,7 @@ class Process:
         self.resources: dict[Resource, None] = {}
         self.loops: list[Any] = []  # the event loops that are open
         self.children: dict[int, Process] = {}  # those of `posix_spawn` that it has not reaped
+        self.locked_loops: list[FrameType] = []  # where running event loops now wait for a thread's lock
         self.started: Counter[str] = Counter()  # its children so far, by their command lines
         self.connections: Counter[int] = Counter()  # those that it has begun with TCP so far, by the server's port
 

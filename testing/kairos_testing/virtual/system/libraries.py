@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, x25519
 
 from kairos_testing.virtual.system.files import disks
+from kairos_testing.virtual.system.fsync import wait_for_disk
 from kairos_testing.virtual.system.kernel import replace
 
 _STATX_BTIME = 0x800
@@ -35,6 +36,7 @@ class _Libc:
         return int(_libc.memfd_create(name, flags))
 
     def syncfs(self, descriptor: int) -> int:
+        wait_for_disk()
         return 0
 
     def statx(self, directory: int, path: bytes, flags: int, mask: int, result: Any) -> int:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any
 
 from kairos_testing.virtual.system import internals
@@ -23,8 +26,9 @@ class Lock(internals.ReinitializedAtFork):
         if self._is_held:
             if not blocking:
                 return False
-            if not wait_for(lambda: not self._is_held, self._waiters, None if timeout < 0 else timeout):
-                return False
+            with _noting_locked_loop():
+                if not wait_for(lambda: not self._is_held, self._waiters, None if timeout < 0 else timeout):
+                    return False
         self._is_held = True
         return True
 
@@ -37,6 +41,20 @@ class Lock(internals.ReinitializedAtFork):
 
     __enter__ = acquire
     __exit__ = release
+
+
+@contextmanager
+def _noting_locked_loop() -> Iterator[None]:
+    """Tell `fsync` while a running event loop waits for another thread."""
+    if asyncio._get_running_loop() is None:
+        yield
+        return
+    locked = kernel.process.locked_loops
+    locked.append(frame := sys._getframe(2))
+    try:
+        yield
+    finally:
+        locked.remove(frame)
 
 
 class _Local:
@@ -66,7 +84,8 @@ def _is_alive(thread: threading.Thread) -> bool:
 
 
 def _join(thread: threading.Thread, timeout: float | None = None) -> None:
-    wait_for(lambda: not _is_alive(thread), vars(thread)["simulated"].joiners, timeout)
+    with _noting_locked_loop():
+        wait_for(lambda: not _is_alive(thread), vars(thread)["simulated"].joiners, timeout)
 
 
 def _submit(pool: ThreadPoolExecutor, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Future[Any]:
@@ -92,7 +111,8 @@ def _submit(pool: ThreadPoolExecutor, function: Callable[..., Any], /, *argument
 
 def _shut_down(pool: ThreadPoolExecutor, wait: bool = True, **_: bool) -> None:
     if wait:
-        _join_all(list(vars(pool).get("running", ())))
+        with _noting_locked_loop():
+            _join_all(list(vars(pool).get("running", ())))
 
 
 def _join_all(threads: list[Thread]) -> None:
