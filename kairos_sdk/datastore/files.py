@@ -6,6 +6,7 @@ import os
 import shutil
 import ssl
 from collections.abc import AsyncIterator, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -22,6 +23,7 @@ __all__ = ["SnapshotFiles", "check_restore_space"]
 SPARE_SPACE = 200 << 20
 """Free bytes that a restore needs in addition to its copies of the data. etcd allocates two logs of 64 MB."""
 
+_PARALLEL_SYNCS = 16
 _CHECKSUMS = "sha256sums"
 _FORMATS = {"etcd": etcd, "sqlite": sqlite}
 
@@ -135,7 +137,7 @@ class SnapshotFiles:
         found = {base / name: content for name in names if (content := self.read(name))}
         for path, content in found.items():
             _write_private(path, content)
-        sync_to_disk(*found, *{parent for path in found for parent in path.parents if parent.is_relative_to(base)})
+        _sync_together(*found, *{parent for path in found for parent in path.parents if parent.is_relative_to(base)})
         return list(found)
 
     def _path(self, name: str) -> Path:
@@ -155,7 +157,7 @@ class SnapshotFiles:
         paths = sorted(self._directory.iterdir())
         paths.sort(key=lambda path: path == self._data)  # the data comes last, so that a truncated list lacks it
         self.write(_CHECKSUMS, "".join(f"{file_digest(path)}  {path.name}\n" for path in paths).encode())
-        sync_to_disk(*self._directory.iterdir(), self._directory)
+        _sync_together(*self._directory.iterdir(), self._directory)
 
     def _verify(self, cluster_uid: str) -> None:
         lines = (self._directory / _CHECKSUMS).read_text(errors="replace").splitlines()
@@ -181,6 +183,12 @@ def _check_space(directory: Path, size: int) -> None:
     free = shutil.disk_usage(existing).free
     if free < needed:
         raise ValueError(f"the operation needs {needed >> 20} MiB in {existing}, and {free >> 20} MiB are free")
+
+
+def _sync_together(*paths: Path) -> None:
+    """Like `sync_to_disk`, but all at once, so that the file system can cover many small files with one flush."""
+    with ThreadPoolExecutor(_PARALLEL_SYNCS) as pool:
+        list(pool.map(sync_to_disk, paths))
 
 
 def _write_private(path: Path, content: bytes) -> None:

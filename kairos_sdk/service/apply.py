@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from kairos_core.interfaces.restart_gate import RESTART_GATE
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.definition import MARK, File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
@@ -47,7 +48,7 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
     """
     before = await asyncio.to_thread(disk.state)
     if await asyncio.to_thread(_was_replaced, disk, wanted.read_at_start, before.files):
-        before = await asyncio.to_thread(disk.remember, running="")  # it may run from the other program's files
+        before = await finish_in_thread(disk.remember, running="")  # it may run from the other program's files
     whole = _digest(wanted.read_at_start)
     digest = whole if wanted.compared is None else _digest(wanted.compared)
     # A service that was started before `compared` was set has the digest of the complete files.
@@ -58,8 +59,8 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
         gate.has_postponed = True
         await supervisor.start(wanted.name)  # a new agent must still supervise the service
         return
-    await asyncio.to_thread(disk.converge, (*wanted.read_at_start, *wanted.read_later))
-    await asyncio.to_thread(
+    await finish_in_thread(disk.converge, (*wanted.read_at_start, *wanted.read_later))
+    await finish_in_thread(
         disk.remember,
         service=wanted.name,
         data_directory=wanted.data_directory,
@@ -73,7 +74,7 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
             await asyncio.to_thread(disk.remove, name)
         await supervisor.restart(wanted.name)
     if before.running != digest:
-        await asyncio.to_thread(disk.remember, running=digest)
+        await finish_in_thread(disk.remember, running=digest)
 
 
 def _was_replaced(disk: Disk, files: Sequence[File], written: Sequence[str]) -> bool:

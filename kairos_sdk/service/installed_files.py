@@ -13,6 +13,7 @@ import errno
 import itertools
 import json
 import os
+import threading
 import time
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
@@ -54,6 +55,7 @@ class Disk:
     def __init__(self, home: Home, root: Path = Path("/")) -> None:
         self.root = root
         self._home = home
+        self._writing = threading.RLock()  # two writes of one file would share their draft
         self._record = f"{home.state}/state.json"
 
     def path(self, name: str) -> Path:
@@ -92,8 +94,11 @@ class Disk:
 
     def remember(self, **changes: Any) -> DiskState:
         """Update fields in `state.json`, and sync the file to disk. Raises TypeError for an unknown field."""
-        state = replace(self.state(), **changes)
-        self.write(File(self._record, json.dumps(asdict(state), indent=1) + "\n", 0o600))
+        with self._writing:
+            state = replace(self.state(), **changes)
+            record = File(self._record, json.dumps(asdict(state), indent=1) + "\n", 0o600)
+            if not self._is_written(record):
+                self.write(record)
         return state
 
     def converge(self, files: Iterable[File]) -> None:
@@ -212,7 +217,8 @@ class Disk:
         """
         path = self.path(file.path)
         try:
-            replace_file(path, file)
+            with self._writing:
+                replace_file(path, file)
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not (
                 self._is_written(file) or _overwrite(path, file)

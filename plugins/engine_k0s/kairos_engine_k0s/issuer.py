@@ -14,6 +14,7 @@ from kairos_core import EngineError, NodePlan
 from kairos_engine_k0s.binary import create_tokens
 from kairos_engine_k0s.launch import ADMIN, HOME, Launch
 from kairos_engine_k0s.tokens import authority_of, id_of
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
@@ -43,7 +44,7 @@ class Issuer:
         tokens = await asyncio.to_thread(saved_tokens, self._disk, launch)
         if not launch.is_joinable:
             if not self._disk.path(TOKENS).exists():
-                await asyncio.to_thread(self._disk.write, File(TOKENS, "{}\n"))
+                await finish_in_thread(self._disk.write, File(TOKENS, "{}\n"))
             return {}
         data = str(self._disk.path(launch.data_directory))
         count = f"{plan.revocations}\n"
@@ -54,7 +55,7 @@ class Issuer:
             await run_program(program, "token", "invalidate", *map(id_of, tokens.values()), f"--data-dir={data}")
         tokens = await create_tokens(program, data)
         for file in (File(TOKENS, json.dumps(tokens) + "\n"), File(REVOCATIONS, count)):
-            await asyncio.to_thread(self._disk.write, file)
+            await finish_in_thread(self._disk.write, file)
         await self._label(program, data, tokens, plan.node_name)
         return tokens
 

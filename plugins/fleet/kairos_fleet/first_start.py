@@ -15,6 +15,7 @@ from kairos_fleet.definition.restoring import Staged, put_files_back, read_stage
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import OUTDATED, write_file
 from kairos_fleet.rollout.state import Step
+from kairos_sdk.host.blocking import finish_in_thread
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet
@@ -44,11 +45,11 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
             await _adopt(fleet, cluster, plan, was_master=was_master)
         if before != place:
             with suppress(FleetError), disk_errors(f"write {file}"):  # a full disk must not stop Kubernetes
-                await asyncio.to_thread(write_file, file, place.encode())
+                await finish_in_thread(write_file, file, place.encode())
         if is_master:
             if staged := await asyncio.to_thread(read_staged, host.state_directory, cluster.origin):
                 # The engine's restore may have moved a directory with some of them aside.
-                await asyncio.to_thread(put_files_back, masters, staged, replaces=False)
+                await finish_in_thread(put_files_back, masters, staged, replaces=False)
             await asyncio.to_thread(masters.use)
     except FleetError as error:
         raise EngineError(f"this machine cannot follow the cluster's definition: {error}") from None
@@ -68,10 +69,10 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan, *, was_mast
                 raise FleetError(f"{str(error).rstrip('.')}. To send the settings again: kairos apply") from None
             logger.error("starting without the applied settings, because only a master can change them: %s", error)
     if staged:
-        await asyncio.to_thread(put_files_back, masters, staged, replaces=True)
+        await finish_in_thread(put_files_back, masters, staged, replaces=True)
     if staged or (is_master and (plan.join or plan.rejoin)):
         if (theirs := staged.master_settings if staged else await fleet.definitions.ask_masters()) is not None:
-            await asyncio.to_thread(masters.take_over, theirs)
+            await finish_in_thread(masters.take_over, theirs)
     elif not (is_master and (definition.number or was_master)):
         # This is a worker, or the master that creates a cluster. An unreadable definition has no number either.
         await asyncio.to_thread(masters.forget)

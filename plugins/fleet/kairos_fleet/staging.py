@@ -15,6 +15,7 @@ from pathlib import Path
 from kairos_core import EngineError, Snapshot
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import make_directory, write_file
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 
 _ROOT = "fleet/restore"
@@ -53,7 +54,7 @@ class Staging:
 
     async def commit(self, origin: str, snapshot: Snapshot) -> None:
         """Mark an unpacked snapshot as complete. Raises OSError."""
-        await asyncio.to_thread(write_file, self._root / origin / _DESCRIPTION, json.dumps(snapshot.to_json()).encode())
+        await finish_in_thread(write_file, self._root / origin / _DESCRIPTION, json.dumps(snapshot.to_json()).encode())
         self.staged[origin] = self._root / origin / "data", snapshot
 
     async def discard(self, origin: str) -> None:

@@ -12,6 +12,7 @@ import yaml
 from kairos_core import NetworkError, load_yaml_documents
 from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import write_whole
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.download import Downloader, DownloadError, Timeouts, TooLargeError
 
 log = logging.getLogger("kairos.network.kubevip")
@@ -43,7 +44,7 @@ async def fetch_manifest(url: str, directory: Path, digest: str = "") -> str:
             raise
         log.warning("%s. Using the saved copy: %s", error, kept)
         return saved.decode()
-    await asyncio.to_thread(write_whole, kept, text.encode())
+    await finish_in_thread(write_whole, kept, text.encode())
     return text
 
 

@@ -22,6 +22,7 @@ from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.storage import BlobStore
 from kairos_sdk.blobs.store import spare_space
+from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -58,7 +59,7 @@ class Catalogue:
             if self._records.get(record.blob.digest) == record:
                 return
             with disk_errors(f"write to {self._directory}"):
-                await asyncio.to_thread(write_file, self._file(record), json.dumps(record.to_json()).encode())
+                await finish_in_thread(write_file, self._file(record), json.dumps(record.to_json()).encode())
             self._records[record.blob.digest] = record
             for expired in set(self._records.values()).difference(self._retained()):
                 self._remove(expired)

@@ -87,7 +87,7 @@ class MasterDuties:
         self._tested = int(time.time())
         self._announce()
         with suppress(OSError):
-            await asyncio.to_thread(write_file, self._tested_file, str(self._tested).encode())
+            await finish_in_thread(write_file, self._tested_file, str(self._tested).encode())
 
     def _announce(self) -> None:
         report = {

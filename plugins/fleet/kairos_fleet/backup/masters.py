@@ -5,7 +5,6 @@ Every node keeps the list on its disk. The masters publish it in their signed le
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -17,6 +16,7 @@ from kairos_core.host.damaged_files import read_json
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
+from kairos_sdk.host.blocking import finish_in_thread
 
 MAX_MASTERS = 64
 """Machines that a node remembers. It forgets those of the oldest generation first."""
@@ -86,7 +86,7 @@ class KnownMasters:
             self._read()
         if (data := self._encode()) != self._saved:
             with disk_errors(f"write {self._file}"):
-                await asyncio.to_thread(write_file, self._file, data)
+                await finish_in_thread(write_file, self._file, data)
             self._saved = data
             self._is_read = True
 

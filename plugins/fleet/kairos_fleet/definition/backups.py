@@ -26,6 +26,7 @@ from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.storage import BlobStore
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.host.blocking import finish_in_thread
 
 DEFINITION = "kairos-definition.json"
 SETTINGS_FILE = "kairos-settings.json"
@@ -60,9 +61,9 @@ class BackupDefinition:
             self.omitted = omitted | dict.fromkeys(external, "an external datastore")
             content = {"definition": definition.to_json(), "master_settings": encode(table), "omitted": self.omitted}
             text = json.dumps({**content, "files": [*map(asdict, files)]}, indent=2)
-            await asyncio.to_thread(write_file, directory / DEFINITION, text.encode())
+            await finish_in_thread(write_file, directory / DEFINITION, text.encode())
             setup = await asyncio.to_thread(NetworkSetup.of(self._definitions.host).encode)
-            await asyncio.to_thread(write_file, directory / SETUP_FILE, setup)
+            await finish_in_thread(write_file, directory / SETUP_FILE, setup)
             if (settings := definition.settings) and store.has(blob := Blob(settings["sha256"], settings["size"])):
                 await asyncio.to_thread(shutil.copyfile, store.path(blob), directory / SETTINGS_FILE)
         return _targets(definition)

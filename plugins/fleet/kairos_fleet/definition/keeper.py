@@ -33,6 +33,7 @@ from kairos_fleet.messages import Message, ask
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import MAX_REASON
 from kairos_fleet.rollout.view import View
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.text import clean
 
@@ -70,7 +71,7 @@ class Definitions:
             async for _ in self._host.changes():
                 self._publish()
                 if self._newest is not self._saved:
-                    await asyncio.to_thread(self._save, self._newest)
+                    await finish_in_thread(self._save, self._newest)
 
     def current(self) -> Definition:
         """Return the definition in force. If no master keeps one, as with older agents, derive it from the orders."""

@@ -15,6 +15,7 @@ from kairos_fleet.definition.master_settings import MasterSettings, public
 from kairos_fleet.definition.record import SETTINGS, Definition
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import shorten
+from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -88,7 +89,7 @@ class Observer:
         cluster = self._host.cluster
         is_foreign = cluster and definition.origin == cluster.origin and definition.uid not in ("", uid)
         if not is_foreign:
-            await asyncio.to_thread(self.master_settings.save, table)
+            await finish_in_thread(self.master_settings.save, table)
         shared = public(table)
         return {
             "engine": upgrader.engine if upgrader else "",

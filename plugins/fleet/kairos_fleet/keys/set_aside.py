@@ -14,6 +14,7 @@ from pathlib import Path
 from kairos_core import PeerId, Snapshot
 from kairos_fleet.backup import packing
 from kairos_fleet.files import commit, make_directory
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree, delete_trees
 
 logger = logging.getLogger(__name__)
@@ -38,7 +39,7 @@ async def encrypt_directory(path: str, operator: PeerId, machine: str) -> None:
             # No engine has this name, so `kairos restore` refuses the file.
             label = Snapshot(engine="set-aside data", version="-", kind="tar", cluster_uid="-", node_name=machine)
             await packing.pack(work / "files", label, int(time.time()), operator, work / ENCRYPTED)
-            await asyncio.to_thread(commit, work / ENCRYPTED, archive)
+            await finish_in_thread(commit, work / ENCRYPTED, archive)
     finally:
         await asyncio.to_thread(delete_tree, work, ignore_errors=True)
     await asyncio.to_thread(_delete_readable, directory)

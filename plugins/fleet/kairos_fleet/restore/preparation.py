@@ -22,6 +22,7 @@ from kairos_fleet.older_agents import NEEDS_RELEASE
 from kairos_fleet.restore_requests import NoReleaseError
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.compatibility import check_restorable
+from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -64,7 +65,7 @@ async def prepare_restore(fleet: Fleet, directory: Path, snapshot: Snapshot, rel
     if misfit and not version:
         raise NoReleaseError(f"{NEEDS_RELEASE}: {misfit}")
     content = await asyncio.to_thread(read_content, directory) | {"version": version, "kubernetes": snapshot.version}
-    await asyncio.to_thread(write_file, directory / DEFINITION, json.dumps(content).encode())
+    await finish_in_thread(write_file, directory / DEFINITION, json.dumps(content).encode())
     return version or installed
 
 

@@ -29,6 +29,7 @@ from kairos_fleet.rollout.summary import Status, Summary, cordon_findings, findi
 from kairos_fleet.rollout.view import View, still_preparing
 from kairos_fleet.storage import Blobs
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.transfers.retry import StallTimer
 
 logger = logging.getLogger(__name__)
@@ -261,7 +262,7 @@ class Rollouts:
         if self._save_retry is not None:
             self._save_retry.cancel()
         try:
-            await asyncio.to_thread(self._save, state)
+            await finish_in_thread(self._save, state)
             self._save_error = ""
         except FleetError as error:
             if str(error) != self._save_error:

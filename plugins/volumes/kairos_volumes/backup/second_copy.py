@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.errors import is_outage
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.peers.messages import Message
 from kairos_volumes.backup.copies import COPIES, other_machines, rank_holders
 from kairos_volumes.backup.delivery import Delivery
@@ -148,5 +149,5 @@ class SecondCopy:
 
     async def _save(self) -> None:
         with suppress(OSError):
-            await asyncio.to_thread(self._history.save)
+            await finish_in_thread(self._history.save)
         self._report()

@@ -6,7 +6,6 @@ expiry.json    {"forgotten": {CLAIM: the last order that was carried out}, "dele
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
 import time
@@ -16,6 +15,7 @@ from contextlib import suppress
 
 from kairos_core.host.damaged_files import read_json
 from kairos_sdk.errors import disk_errors
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import write_file
 from kairos_volumes import orders
 from kairos_volumes.holding.retention import (
@@ -195,7 +195,7 @@ class Expiry:
     async def _save(self) -> None:
         content = json.dumps({"forgotten": self._forgotten, "deleted": self._deleted, "unused": self._unused})
         with disk_errors(f"write {self._file}"):
-            await asyncio.to_thread(write_file, self._file, content.encode())
+            await finish_in_thread(write_file, self._file, content.encode())
 
 
 def _name(series: Series) -> str:
