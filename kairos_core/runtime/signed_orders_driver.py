@@ -32,10 +32,17 @@ class OrderFile:
         self.book = OrderBook(operator, network, former)
         self.error: str | None = None  # of the last save
         self._file = state / f"orders-{network.hex()[:8]}"
+        self._written: bytes | None = None
         self._load()
 
     def save(self, raws: Iterable[bytes]) -> bool:
-        """Overwrite the file with the given signed orders; return True on success."""
+        """Overwrite the file and its second copy with the given signed orders; return True on success."""
+        is_written = self.write(raws)
+        self.copy()
+        return is_written
+
+    def write(self, raws: Iterable[bytes]) -> bool:
+        """Like `save`, but without the second copy."""
         content = "".join(f"{raw.hex()}\n" for raw in raws).encode()
         try:
             write_whole(self._file, content)
@@ -44,8 +51,13 @@ class OrderFile:
             logger.error("%s", self.error)
         else:
             self.error = None
-            keep_copy(self._file, content)
+            self._written = content
         return self.error is None
+
+    def copy(self) -> None:
+        """Bring the second copy up to date with the last successful `write`."""
+        if self._written is not None:
+            keep_copy(self._file, self._written)
 
     def _load(self) -> None:
         for number, line in enumerate(_read_lines(self._file), 1):
@@ -147,6 +159,7 @@ class SignedOrdersDriver:
         if (raws := self._driver.flush().orders) is not None:
             self._latest = raws
             self._apply(is_on_disk=self._write_latest())
+            self._copy()
 
     async def run(self) -> None:
         """Run the timer of `SignedOrders` until cancelled."""
@@ -162,12 +175,18 @@ class SignedOrdersDriver:
             self._latest = [order.raw for order in self.book]
             is_on_disk = await asyncio.to_thread(self._write_latest)
             if version == self.book.version:  # otherwise an order has arrived meanwhile, and would apply unsaved
-                self._apply(is_on_disk=is_on_disk)
-                return
+                break
+        self._apply(is_on_disk=is_on_disk)
+        # Last, because peers that have switched to a new secret cannot reach this node until it has too.
+        await asyncio.to_thread(self._copy)
 
     def _write_latest(self) -> bool:
         with self._writing:  # `flush` may be called while a thread writes
-            return self._file.save(self._latest)
+            return self._file.write(self._latest)
+
+    def _copy(self) -> None:
+        with self._writing:
+            self._file.copy()
 
     def _apply(self, *, is_on_disk: bool) -> None:
         self._driver.tick()
