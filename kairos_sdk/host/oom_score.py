@@ -17,6 +17,9 @@ __all__ = ["default_oom_score", "protect_from_oom"]
 
 DEFAULT = 0
 
+FIRST_VICTIM = 1000
+"""The highest score. Pods without a memory request have it too; among those, the kernel kills the largest process."""
+
 LAST_VICTIM = -999
 """The kubelet's own score, below that of all pods. With -1000, not even a leak of our own could be killed."""
 
@@ -25,6 +28,11 @@ def protect_from_oom(pid: int | None = None) -> None:
     """Make a process, by default this one, the kernel's last victim. A score that somebody has chosen stays."""
     if _read(pid) == DEFAULT:
         _write(pid, LAST_VICTIM)
+
+
+def make_first_victim(pid: int) -> None:
+    """Make a process, and those that it starts from now on, the kernel's first victim."""
+    _write(pid, FIRST_VICTIM)
 
 
 class _Suspension:

@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from kairos_core import KairosError
+from kairos_sdk.text import clean
 from kairos_sdk.transfers.meter import REFRESH, TransferMeter
 
 __all__ = ["TransferState", "TransferWatch"]
@@ -18,23 +19,28 @@ __all__ = ["TransferState", "TransferWatch"]
 class TransferState:
     """The bytes that have arrived, of `total`, and whether the transfer waits for the connection.
 
-    Without a total, no transfer is known.
+    Without a total, no transfer is known. `message` says what else the work waits for, such as memory.
     """
 
     done: int = 0
     total: int = 0
     is_waiting: bool = False
+    message: str = ""
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields of a message."""
-        return asdict(self)
+        fields = asdict(self)
+        if not self.message:
+            del fields["message"]
+        return fields
 
     @staticmethod
     def from_json(message: Mapping[str, Any]) -> TransferState:
         """Read a peer's message. An invalid field gets its default."""
         total = _size(message.get("total"))
         done = min(_size(message.get("done")), total)
-        return TransferState(done=done, total=total, is_waiting=message.get("is_waiting") is True)
+        is_waiting = message.get("is_waiting") is True
+        return TransferState(done=done, total=total, is_waiting=is_waiting, message=clean(message.get("message"), 200))
 
     def describe(self, meter: TransferMeter) -> str:
         """Give this reading to a meter, and return its text."""
@@ -61,7 +67,7 @@ class TransferWatch:
 
     def _update(self, state: TransferState) -> None:
         if state.is_waiting and not state.total:  # the machine that knows the amounts is offline
-            state = replace(self.state, is_waiting=True)
+            state = replace(self.state, is_waiting=True, message="")
         self.state = state
         self._text = state.describe(self._meter) if state.total else ""
 

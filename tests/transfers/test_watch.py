@@ -11,7 +11,8 @@ VALUES = (None, True, -1, 0, 5, 10**9, 10**400, math.nan, "\x1b", [])
 
 def test_any_message_gives_a_state_that_can_be_shown():
     for done, total, is_waiting in product(VALUES, repeat=3):
-        state = TransferState.from_json({"done": done, "total": total, "is_waiting": is_waiting})
+        state = TransferState.from_json({"done": done, "total": total, "is_waiting": is_waiting, "message": done})
+        assert state.message.isprintable()
         assert 0 <= state.done <= state.total
         assert state.describe(TransferMeter()).isprintable()
         assert TransferState.from_json(state.to_json()) == state

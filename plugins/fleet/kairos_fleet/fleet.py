@@ -197,7 +197,7 @@ class Fleet:
         return self.definitions.in_force(view)
 
     async def _serve_downloads(self, stream: Stream, request: Message) -> Message:
-        return self.blobs.downloads.state().to_json()
+        return (await self.blobs.downloads_of(self.host.me.peer)).to_json()
 
     async def _serve_settings_key(self, stream: Stream, request: Message) -> Message:
         action = cast("_SettingsAction", self.rollouts.actions.of("settings"))

@@ -8,7 +8,10 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
+from weakref import WeakSet
 
 from kairos_core import Engine, JobHost, PeerId
 from kairos_fleet.settings import NAME
@@ -19,6 +22,9 @@ from kairos_sdk.blobs.transfer import Blobs as Transfers
 from kairos_sdk.peers.progress import ask_progress
 from kairos_sdk.transfers.retry import MAX_OUTAGE
 from kairos_sdk.transfers.watch import TransferState
+
+if TYPE_CHECKING:
+    from kairos_sdk.host.heavy_work import HeavyWork
 
 BACKGROUND_SPEED = 20_000_000
 """Bytes per second of a backup's copy. A higher value takes more CPU and disk time from Kubernetes."""
@@ -57,11 +63,14 @@ class Blobs(Transfers):
     def __init__(self, host: JobHost, store: BlobStore) -> None:
         super().__init__(host, store, service=NAME, may_read=lambda *_: True)
         self.downloads = Downloads(self)
+        self.heavy_work: WeakSet[HeavyWork] = WeakSet()
+        """The work on downloaded files. Commands that follow the downloads see when it waits for memory."""
 
     async def downloads_of(self, peer: PeerId) -> TransferState:
         """Return how far the downloads of a machine are, which may be this one. Raises KairosError."""
         if peer == self._host.me.peer:
-            return self.downloads.state()
+            message = max((each.waiting for each in self.heavy_work), default="")
+            return replace(self.downloads.state(), message=message)
         return await ask_progress(self.client, peer, {"request": "downloads"})
 
     async def fetch(

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from kairos_app.install.upgrades import AgentVersions, describe_installation
 from kairos_core import APPLIED_SETTINGS
 from kairos_fleet.agent.archive import Archive, archive_for, release_of
-from kairos_fleet.agent.unpacking import unpack
+from kairos_fleet.agent.unpacking import new_work, unpack
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
@@ -110,7 +110,9 @@ class UpgradeAgent(TrialAction):
             await self._require_room(versions.home, archive.unpacked)
             file = await self._fleet.rollouts.download(order, archive.blob)
             await self._require_room(versions.home, archive.unpacked)
-        await unpack(file, archive.build)
+        work = new_work()
+        self._fleet.blobs.heavy_work.add(work)
+        await unpack(file, archive.build, work)
 
     async def _require_room(self, directory: Path, size: int) -> None:
         if (missing := size - await on_disk(spare_space, directory, self._fleet.host.engine)) > 0:

@@ -10,19 +10,32 @@ from subprocess import DEVNULL, PIPE
 from kairos_app.install.upgrades import AgentVersions
 from kairos_core import KairosError
 from kairos_fleet.errors import FleetError, disk_errors
-from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.heavy_work import HeavyWork
+
+MEMORY = 100_000_000
+"""Bytes of memory for the child and the new version's self-test, which loads all plugins."""
 
 CLEAN_UP = 3.0
 """Seconds in which a stopped child may delete its temporary files."""
 
 
-async def unpack(archive: Path, build: str) -> None:
+def new_work() -> HeavyWork:
+    """Return the work of one call of `unpack`."""
+    return HeavyWork("the test of the new version", MEMORY)
+
+
+async def unpack(archive: Path, build: str, work: HeavyWork | None = None) -> None:
     """Run `AgentVersions.unpack`. No process outlives this call, also if it is cancelled. Raises FleetError."""
     command = (sys.executable, "-P", "-m", __name__, str(archive), build)
+    work = work or new_work()
     with disk_errors("start Python"):
-        async with child_process(*command, group=True, grace=CLEAN_UP, stdin=DEVNULL, stdout=PIPE) as child:
+        async with (
+            work.reserve(),
+            work.process(*command, group=True, grace=CLEAN_UP, stdin=DEVNULL, stdout=PIPE) as child,
+        ):
             output, _ = await child.communicate()
     if child.returncode:
+        work.raise_if_killed()  # the self-test is a process of its own
         reason = output.decode(errors="replace").strip()
         raise FleetError(reason or f"the process that unpacks the archive exited with {child.returncode}")
 

@@ -12,7 +12,7 @@ from typing import Any
 from kairos_core import PeerId, Snapshot
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_sdk.blobs.store import Blob
-from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.heavy_work import HeavyWork
 from kairos_sdk.text import clean
 
 
@@ -46,8 +46,10 @@ async def _run(path: Path, directory: Path, **arguments: object) -> Mapping[str,
     pipe = asyncio.subprocess.PIPE
     request = {"path": str(path), "directory": str(directory), **arguments}
     command = sys.executable, "-P", "-m", "kairos_fleet.backup.archive"
+    # It reserves no memory: it needs little whatever the backup's size, and the API server may be stopped for it.
+    work = HeavyWork("the process that reads and writes backups", 0)
     with disk_errors("start Python"):
-        async with child_process(*command, stdin=pipe, stdout=pipe, stderr=pipe) as process:
+        async with work.process(*command, stdin=pipe, stdout=pipe, stderr=pipe) as process:
             output, errors = await process.communicate(json.dumps(request).encode())
     if process.returncode:
         reason = clean(errors.decode(errors="replace").strip().rpartition("\n")[2], 200) or "it was killed"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -21,6 +20,8 @@ from kairos_fleet.fleet import Fleet
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.host.heavy_work import HeavyWork
+from kairos_sdk.host.memory_usage import available_memory
 from kairos_sdk.text import clean, format_size
 
 MEMORY = 600_000_000
@@ -51,19 +52,22 @@ async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path) -
         raise FleetError("its Kubernetes engine cannot test backups. Check the files instead: kairos backup verify")
     if host.cluster is None or host.me.peer not in host.cluster.masters or host.engine_state is not EngineState.READY:
         raise FleetError("it is not a master that is ready. See: kairos status")
-    require_resources(scratch, 0, host.engine)
-    snapshot = await unpack(file, key, directory, room=max(0, spare_space(scratch, host.engine) - DISK))
-    size = sum(path.stat().st_size for path in directory.iterdir())  # noqa: ASYNC240
-    require_resources(scratch, size, host.engine)
-    if upgrader is not None:
-        _require_version(snapshot, upgrader.engine, await upgrader.installed())
-    try:
-        async with asyncio.timeout(LONGEST):
-            result = await _restore_and_read(fleet, test, directory, snapshot)
-    except TimeoutError:
-        raise FleetError(f"the test did not finish within {LONGEST / 60:.0f} minutes") from None
-    except ValueError as error:
-        raise FleetError(str(error)) from None
+    work = HeavyWork("the test", MEMORY, "the master")
+    fleet.blobs.heavy_work.add(work)
+    async with work.reserve():
+        require_resources(scratch, 0, host.engine)
+        snapshot = await unpack(file, key, directory, room=max(0, spare_space(scratch, host.engine) - DISK))
+        size = sum(path.stat().st_size for path in directory.iterdir())  # noqa: ASYNC240
+        require_resources(scratch, size, host.engine)
+        if upgrader is not None:
+            _require_version(snapshot, upgrader.engine, await upgrader.installed())
+        try:
+            async with asyncio.timeout(LONGEST):
+                result = await _restore_and_read(fleet, test, directory, snapshot, work)
+        except TimeoutError:
+            raise FleetError(f"the test did not finish within {LONGEST / 60:.0f} minutes") from None
+        except ValueError as error:
+            raise FleetError(str(error)) from None
     if result["uid"] != snapshot.cluster_uid:
         raise FleetError("the API server has started with an empty cluster, not with the backup's data")
     if fleet.definitions.current().uid in ("", snapshot.cluster_uid):
@@ -78,19 +82,13 @@ def require_resources(scratch: Path, size: int, engine: Engine | None = None) ->
     """Raise FleetError unless a test of `size` unpacked bytes leaves the running cluster its memory and disk."""
     needed = MEMORY + size
     available = available_memory()
-    if available < needed:
+    if available is not None and available < needed:
         raise FleetError(
             f"the test was not started: it needs {format_size(needed)} of memory, and {format_size(available)} are "
             "available. Free some memory, or use another master with --on"
         )
     if (missing := DISK + (COPIES - 1) * size - spare_space(scratch, engine)) > 0:
         raise FleetError(f"the test was not started: it needs {format_size(missing)} more on the disk of {scratch}")
-
-
-def available_memory() -> int:
-    """Return the bytes that new programs can use without swapping. Source: proc_meminfo(5)."""
-    found = re.search(r"MemAvailable:\s*(\d+)", Path("/proc/meminfo").read_text())
-    return int(found[1]) * 1024 if found else 0
 
 
 def _require_version(snapshot: Snapshot, engine: str, installed: str | None) -> None:
@@ -103,13 +101,15 @@ def _require_version(snapshot: Snapshot, engine: str, installed: str | None) -> 
         ) from None
 
 
-async def _restore_and_read(fleet: Fleet, test: BackupTest, directory: Path, snapshot: Snapshot) -> dict[str, Any]:
+async def _restore_and_read(
+    fleet: Fleet, test: BackupTest, directory: Path, snapshot: Snapshot, work: HeavyWork
+) -> dict[str, Any]:
     masters = fleet.definitions.observer.master_settings
     backup = await asyncio.to_thread(read_backup, directory)
     if sockets := [path for path, reason in backup.omitted.items() if reason == SOCKET]:
         raise FleetError(f"the test was not started: its API server could not reach the socket {sockets[0]}")
     table = await asyncio.to_thread(masters.effective) if backup.master_settings is None else backup.master_settings
-    sandbox = NamespaceSandbox(directory.parent)
+    sandbox = NamespaceSandbox(directory.parent, work)
     try:
         for path in (str(fleet.host.state_directory), *(await asyncio.to_thread(masters.files)).contents):
             sandbox.path(path)

@@ -14,6 +14,7 @@ from typing import Any
 from kairos_core import EngineError
 from kairos_core.interfaces.backup_test import Sandbox
 from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.host.heavy_work import HeavyWork
 
 _PRIVATE = ("/etc", "/run", "/var")
 _TEMPORARY = "/tmp"  # noqa: S108 - the sandbox's own
@@ -25,7 +26,8 @@ _MAX_ANSWER = 4 << 20
 class NamespaceSandbox(Sandbox):
     """A sandbox in Linux namespaces. It keeps its files in the directory `scratch`, and deletes that when it ends."""
 
-    def __init__(self, scratch: Path) -> None:
+    def __init__(self, scratch: Path, work: HeavyWork | None = None) -> None:
+        self._work = work or HeavyWork("the test", 0)
         self._scratch = scratch
         self._private = set[str]()
         self._process: asyncio.subprocess.Process | None = None
@@ -78,11 +80,13 @@ class NamespaceSandbox(Sandbox):
             self._process = await asyncio.create_subprocess_exec(
                 *command, self._scratch, stdin=pipe, stdout=pipe, limit=_MAX_ANSWER, start_new_session=True
             )
+            self._work.add(self._process)
             await self._ask({"private": sorted(self._private), "addresses": self.addresses})
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(f"{json.dumps(request)}\n".encode())
         answer = json.loads(await self._process.stdout.readline() or '{"error": "the test was killed"}')
         if "error" in answer:
+            self._work.raise_if_killed()
             raise EngineError(answer["error"])
         return answer["result"]

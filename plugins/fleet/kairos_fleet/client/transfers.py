@@ -58,7 +58,8 @@ class RolloutDownloads:
             for name in (preparing + cut_off)[:MAX_WATCHED]
         }
         for name, watch in self._watches.items():
-            text = watch.describe()
+            download = watch.describe()
+            text = f"downloading, {download}" if download else watch.state.message
             if text and text != self._shown.get(name):
                 self._shown[name] = text
-                yield f"{name}: downloading, {text}"
+                yield f"{name}: {text}"

@@ -283,7 +283,10 @@ class Owner:
         self._report()
 
     async def on_progress(self, caller: PeerId, request: Message) -> Message:
-        """Answer {"request": "progress", "uid"} with {"done", "total", "is_waiting"}, or {} if nothing is sent."""
+        """Answer {"request": "progress", "uid"} with {"done", "total", "is_waiting"}, or {} if nothing is sent.
+
+        While the backup waits for memory, the answer is {"message"}.
+        """
         return await self._runs.progress(str(request.get("uid")))
 
     async def on_last_backup(self, caller: PeerId, request: Message) -> Message:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import KairosError
 from kairos_sdk.errors import OperationError, OutageError
+from kairos_sdk.host.heavy_work import MEMORY_TIMEOUT, HeavyWork, OutOfMemoryError
 from kairos_sdk.peers.messages import Message
 from kairos_volumes.backup.earlier import find_earlier_backups
 from kairos_volumes.backup.freeze import Freeze, freeze_limit
@@ -19,6 +20,7 @@ from kairos_volumes.backup.group import Group
 from kairos_volumes.backup.history import History
 from kairos_volumes.backup.second_copy import SecondCopy
 from kairos_volumes.backup.taking import Plan, take_backup
+from kairos_volumes.restic.memory import FURTHER_MEMORY, RESTIC_MEMORY, WAIT_WHILE_STOPPED
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.volume import Volume
 
@@ -45,6 +47,7 @@ class Runs:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._freezing = asyncio.Lock()
         self._second_copies: dict[str, SecondCopy] = {}
+        self._heavy_work: dict[str, HeavyWork] = {}
 
     async def make_second_copies(self, uid: str) -> None:
         """Complete the copies of a volume's backups, until cancelled."""
@@ -56,6 +59,8 @@ class Runs:
 
     async def progress(self, uid: str) -> Message:
         """Return the progress of a volume's running backup, or else of its second copy."""
+        if (work := self._heavy_work.get(uid)) and work.waiting:
+            return {"message": work.waiting}
         if (history := self._histories.get(uid)) and history.read_progress:
             return await history.read_progress()
         return await self._second_copies[uid].progress() if uid in self._second_copies else {}
@@ -67,15 +72,25 @@ class Runs:
     async def back_up(self, uids: Sequence[str], order: str = "") -> None:
         """Back up a group. The failure of one claim does not stop the others."""
         volumes = [self._volumes[uid] for uid in uids]
+        try:
+            async with self._reserve_memory(volumes, MEMORY_TIMEOUT) as work:
+                await self._back_up_group(volumes, order, work)
+        except OutOfMemoryError as error:
+            for volume in volumes:
+                self._note_failure(volume, error)
+            self._report()
+
+    async def _back_up_group(self, volumes: Sequence[Volume], order: str, work: HeavyWork) -> None:
         has_dump, missing = await self._run_commands(volumes)
         patience = max(self._parts.settings.interval / 2, SHORTEST_WAIT)
         plan = Plan(
-            group=Group(uids, patience, self._new_freeze),
+            group=Group([each.uid for each in volumes], patience, self._new_freeze),
             order=order,
             has_dump=has_dump,
             missing=missing,
             was_good=self._note_last_good(volumes),
             other_paths=self._paths(),
+            heavy_work=work,
         )
         async with asyncio.TaskGroup() as tasks:
             for volume in volumes:
@@ -85,12 +100,27 @@ class Runs:
     async def back_up_stopped(self, volume: Volume, order: str, group_id: str) -> History:
         """Take the last backup of a volume that moves. Raises OperationError."""
         history = self._histories[volume.uid]
-        await self._back_up(volume, Plan(group=None, group_id=group_id, order=order, other_paths=self._paths()))
+        async with self._reserve_memory([volume], WAIT_WHILE_STOPPED) as work:
+            plan = Plan(group=None, group_id=group_id, order=order, other_paths=self._paths(), heavy_work=work)
+            await self._back_up(volume, plan)
         if history.failures and history.has_found_no_holder:
             raise OutageError(history.error)
         if history.failures:
             raise OperationError(history.error)
         return history
+
+    @asynccontextmanager
+    async def _reserve_memory(self, volumes: Sequence[Volume], timeout: float) -> AsyncIterator[HeavyWork]:
+        """Reserve for all claims at once, before any pod dumps its data or is frozen. Raises OutOfMemoryError."""
+        size = RESTIC_MEMORY + (len(volumes) - 1) * FURTHER_MEMORY
+        work = HeavyWork(f"the backup of {volumes[0].claim}", size, self._parts.name_of(self._parts.me))
+        self._heavy_work |= {each.uid: work for each in volumes}
+        try:
+            async with work.reserve(timeout):
+                yield work
+        finally:
+            for each in volumes:
+                self._heavy_work.pop(each.uid, None)
 
     async def _run_commands(self, volumes: Sequence[Volume]) -> tuple[bool, str]:
         """Return whether the pods' backup commands take the place of the freeze, and why one has failed."""
@@ -129,16 +159,20 @@ class Runs:
             async with self._locks[volume.uid]:
                 await self._take(volume, history, plan)
         except Exception as error:  # the operator must learn of every failure, also of a bug
-            is_bug = not isinstance(error, KairosError)
-            reason = f"it has failed with {error!r}; see the agent's log" if is_bug else str(error)
-            if reason != history.error:
-                logger.warning("cannot back up the volume %s: %s", volume.claim, reason, exc_info=is_bug)
-            history.error = reason
-            history.failures += 1
+            self._note_failure(volume, error)
         finally:
             if plan.group is not None:
                 plan.group.leave(volume.uid)
         self._report()
+
+    def _note_failure(self, volume: Volume, error: Exception) -> None:
+        history = self._histories[volume.uid]
+        is_bug = not isinstance(error, KairosError)
+        reason = f"it has failed with {error!r}; see the agent's log" if is_bug else str(error)
+        if reason != history.error:
+            logger.warning("cannot back up the volume %s: %s", volume.claim, reason, exc_info=error if is_bug else None)
+        history.error = reason
+        history.failures += 1
 
     async def _take(self, volume: Volume, history: History, plan: Plan) -> None:
         if history.is_new:

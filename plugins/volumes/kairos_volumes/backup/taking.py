@@ -16,6 +16,7 @@ from typing import Any
 from kairos_core import KairosError, Member, PeerId, seal_for
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors, is_outage
+from kairos_sdk.host.heavy_work import HeavyWork
 from kairos_sdk.host.trees import delete_tree
 from kairos_volumes.backup.breaks import Contents, break_between
 from kairos_volumes.backup.copies import COPIES, Copies, other_machines, rank_holders
@@ -77,6 +78,8 @@ class Plan:
     """True if the last backups of all claims are good, and from one moment."""
     other_paths: Sequence[str] = ()
     """The directories of this machine's volumes."""
+    heavy_work: HeavyWork | None = None
+    """Has reserved the memory for all claims."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,6 +105,7 @@ async def take_backup(parts: SharedParts, volume: Volume, history: History, plan
     failed: dict[PeerId, str] = {}
     while True:
         async with open_repository(parts, history.work) as repository:
+            repository.heavy_work = plan.heavy_work or repository.heavy_work
             tasks = asyncio.TaskGroup()
             copies = Copies(parts, repository, tasks, volume.uid)
             backup = _Backup(parts, volume, history, repository, copies)

@@ -35,6 +35,8 @@ class BackupWatch:
         """Return the text for the progress."""
         self._volume = volume
         text = self._watch.describe()
+        if message := self._watch.state.message:
+            return f"{self._doing} ({volume['node']}: {message})"
         return f"{self._doing}: {text}" if text else self._doing
 
     def _read(self) -> Document:

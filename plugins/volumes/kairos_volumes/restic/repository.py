@@ -20,11 +20,13 @@ from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import make_directory, private
-from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.heavy_work import HeavyWork
+from kairos_sdk.host.memory_usage import available_memory
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.transfers.meter import TransferMeter
 from kairos_volumes.record import Record, parse_files
 from kairos_volumes.restic import sandbox
+from kairos_volumes.restic.memory import RESTIC_MEMORY, go_settings
 from kairos_volumes.restic.output import Touched, is_unknown_flag, summary_of, touched_paths
 from kairos_volumes.restic.program import restic_program
 from kairos_volumes.restic.rest_server import serving
@@ -61,6 +63,8 @@ class Repository:
         self.before: Callable[[str, str], Awaitable[None]] = _nothing
         self.max_outage = 0.0
         """Seconds to wait for sources that are unreachable."""
+        self.heavy_work = HeavyWork("restic", RESTIC_MEMORY, parts.name_of(parts.me))
+        """The operation that restic is a part of. The caller reserves its memory."""
         self._has_timeout_flag = True
         self._headers: dict[str, Callable[[], BinaryIO]] = {}
         self._downloads = Downloads(spool)
@@ -92,6 +96,8 @@ class Repository:
 
     def describe_progress(self) -> str:
         """Say how much of the repository has been read. A restore may need less than all of it."""
+        if self.heavy_work.waiting:
+            return self.heavy_work.waiting
         running = self._downloads.state()
         done = sum(blob.size for blob in self._verified) + running.done
         total = sum(blob.size for blob in self.files.values())
@@ -167,6 +173,7 @@ class Repository:
             "RESTIC_CACHE_DIR": "/state/cache",
             "TMPDIR": "/state/tmp",
             "TZ": "UTC",
+            **go_settings(available_memory()),
         }
         if not self._has_timeout_flag:
             environment["RESTIC_FEATURES"] = "backend-error-redesign=false"
@@ -177,7 +184,7 @@ class Repository:
             pipes: dict[str, Any] = {"stdin": asyncio.subprocess.DEVNULL, "stdout": output, "stderr": output}
             async with (
                 serving(self, self._work) as failure,
-                child_process(*command, "--json", group=True, env=environment, **pipes) as process,
+                self.heavy_work.process(*command, "--json", group=True, env=environment, **pipes) as process,
             ):
                 with suppress(OSError):
                     os.setpriority(os.PRIO_PROCESS, process.pid, nice)

@@ -10,6 +10,7 @@ import ctypes
 import os
 import signal
 import sys
+from contextlib import suppress
 
 # From unshare(2) and prctl(2).
 _CLONE_NEWNS = 0x20000
@@ -40,6 +41,9 @@ def main(program: str, work: str, volume: str, *arguments: str) -> None:
     def mount(source: str, target: str, flags: int) -> None:
         check(libc.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None))
 
+    # The agent sets this too, but a busy one may be too late.
+    with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
+        score.write("1000")
     check(libc.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)))
     check(libc.unshare(_CLONE_NEWNS))
     mount("", "/", _MS_REC | _MS_PRIVATE)

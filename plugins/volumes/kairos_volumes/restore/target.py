@@ -28,6 +28,7 @@ from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import write_file
+from kairos_sdk.host.heavy_work import MEMORY_TIMEOUT, HeavyWork
 from kairos_sdk.host.processes import uninterrupted
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
@@ -36,6 +37,7 @@ from kairos_sdk.transfers.retry import MAX_OUTAGE
 from kairos_volumes import orders
 from kairos_volumes.orders import Restore
 from kairos_volumes.record import PASSWORD_CONTEXT, Record, read_peers
+from kairos_volumes.restic.memory import RESTIC_MEMORY, WAIT_WHILE_STOPPED
 from kairos_volumes.restic.repository import Repository, open_repository
 from kairos_volumes.restore.comparison import describe_files, has_files, newer_files
 from kairos_volumes.restore.directories import Replacement, provide_directory
@@ -144,7 +146,11 @@ class Target:
             return await self._steps.poll(f"{order.id} check", lambda: _find_newer(order))
         if settled := self._settled(order):
             return settled
-        return await self._steps.poll(f"{order.id} check {request.get('is_last')}", lambda: self._check(order, request))
+        step = f"{order.id} check {request.get('is_last')}"
+        reply = await self._steps.poll(step, lambda: self._check(order, request))
+        if reply["state"] == "working" and (repository := self._reading.get(order.id)):
+            return {**reply, "message": repository.heavy_work.waiting}
+        return reply
 
     async def on_stage(self, caller: PeerId, request: Message) -> Message:
         if (order := self._order(caller, request)) is None:
@@ -245,10 +251,13 @@ class Target:
             repository.sources = sources
             are_pods_stopped = record.order == order.id or self._saved(order.id).get("state") == STAGED
             repository.max_outage = OUTAGE_WHILE_STOPPED if are_pods_stopped else MAX_OUTAGE
+            machine = self._parts.name_of(self._parts.me)
+            repository.heavy_work = HeavyWork(f"the restore of {order.claim}", RESTIC_MEMORY, machine)
             self._reading[order.id] = repository
             try:
-                await repository.load(record)
-                yield repository
+                async with repository.heavy_work.reserve(WAIT_WHILE_STOPPED if are_pods_stopped else MEMORY_TIMEOUT):
+                    await repository.load(record)
+                    yield repository
             finally:
                 del self._reading[order.id]
 
