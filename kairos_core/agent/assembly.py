@@ -225,12 +225,14 @@ def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str
 
     `parse_config` does the same for the built-in engines.
     """
+    offers = plugins.offers(Kind.ENGINE)
+    used = {section for name in names if name in offers for section in offers[name].sections}
     return [
         f"{section}.enabled is true, but the engine is {', '.join(names)}. Set p2p.plugins.engine: {offer.name}"
-        for offer in plugins.offers(Kind.ENGINE).values()
+        for offer in offers.values()
         if offer.name not in (*names, *ENGINE_BLOCKS)
         for section in offer.sections
-        if getattr(config.settings.get(section), "enabled", None) is True
+        if section not in used and getattr(config.settings.get(section), "enabled", None) is True
     ]
 
 

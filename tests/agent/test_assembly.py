@@ -31,6 +31,10 @@ def test_a_full_installation_has_all_providers_and_no_warnings(tmp_path):
     assert list(tmp_path.iterdir()) == [], "nothing is opened yet"
 
 
+def test_the_section_that_all_engines_read_does_not_suggest_another_engine(tmp_path):
+    assert parts(tmp_path, load_plugins(), more="memory_reserve: {enabled: true}\n").warnings == []
+
+
 @pytest.mark.parametrize(
     ("missing", "more", "networks"),
     [

@@ -17,6 +17,7 @@ from click.testing import CliRunner, Result
 from kairos_app.cli.plan import plan
 from kairos_core import Attachment
 from kairos_core.crypto.token import format_token, new_token
+from kairos_sdk.engine.memory_reserve import MemoryReserve
 
 HERE = Path(__file__).parent
 PLANS = HERE / "plans"
@@ -37,7 +38,7 @@ HUSH = "hush-hush"
 
 @pytest.fixture(autouse=True)
 def machine() -> Iterator[None]:
-    """Fake a fixed machine: systemd, one LAN address, k3s not installed."""
+    """Fake a fixed machine: systemd, one LAN address, 4 GB of memory, k3s not installed."""
     with same_machine():
         yield
 
@@ -50,6 +51,8 @@ def same_machine() -> ExitStack:
     stack.enter_context(patch("kairos_core.agent.plan_preview.lan_attachment", lambda: lan))
     stack.enter_context(patch("kairos_engine_k3s.engine.detect_supervisor", lambda *_: Systemd()))
     stack.enter_context(patch("kairos_engine_k3s.engine.find_program", lambda _: None))
+    stack.enter_context(patch.object(MemoryReserve, "_total", lambda _: 3793))
+    stack.enter_context(patch.object(MemoryReserve, "_is_default", lambda *_: True))
     return stack
 
 

@@ -45,6 +45,7 @@ from kairos_engine_k0s.membership import check_cluster, check_data, has_new_toke
 from kairos_engine_k0s.pods import pod_networks
 from kairos_engine_k0s.ports import examine_launches
 from kairos_engine_k0s.preview import preview_of, showable
+from kairos_engine_k0s.reserve import cached_profile, examine_reserve, kubelet_kubeconfig, kubelet_options, with_reserve
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.teardown import tear_down
 from kairos_engine_k0s.tokens import format_tokens
@@ -52,6 +53,7 @@ from kairos_engine_k0s.upgrade import K0sUpgrader
 from kairos_engine_k0s.users import create_users, examine_users
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.engine.kernel_checks import check_kernel
+from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.service.apply import WantedService, converge_service
 from kairos_sdk.service.arguments import argument_value, encode_arguments, with_arguments
 from kairos_sdk.service.definition import File
@@ -77,6 +79,7 @@ class K0sEngine(Engine):
         self,
         controller: ControllerSettings | None = None,
         worker: WorkerSettings | None = None,
+        reserve: ReserveSettings | None = None,
         *,
         root: Path = Path("/"),
         supervisor: Supervisor | None = None,
@@ -85,6 +88,7 @@ class K0sEngine(Engine):
         self._worker = worker or WorkerSettings()
         self._root = root
         self._disk = Disk(HOME, root)
+        self._reserve = MemoryReserve(self._disk, HOME, reserve)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
         self._changing = asyncio.Lock()
         self._health = HealthChecker(self._supervisor, self._disk)
@@ -92,6 +96,7 @@ class K0sEngine(Engine):
         self._applied: tuple[NodePlan, Launch] | None = None
         self._cluster = K0sClusterSettings(self._disk, lambda: self._controller)
         self._program = ""
+        self._profile = ""  # the worker profile from which the service was written
         self._tokens: dict[str, str] = {}  # those that this master had issued when the service was written
         self._kubeconfig: tuple[int, str] = (0, "")  # mtime of k0s' file, and the kubeconfig
 
@@ -105,6 +110,8 @@ class K0sEngine(Engine):
 
     async def _apply(self, plan: NodePlan) -> None:
         lasting, launch = await asyncio.to_thread(self._checked_launches, plan)
+        self._profile = await asyncio.to_thread(cached_profile, self._disk, launch)
+        marker = await asyncio.to_thread(self._reserve.files, kubelet_kubeconfig(launch))
         self._health.failure.forget()  # k0s may restart
         self._program = await asyncio.to_thread(self._find_or_install)
         state = await asyncio.to_thread(self._disk.state)
@@ -121,7 +128,7 @@ class K0sEngine(Engine):
             await self._supervisor.stop(launch.service)  # pods keep running
             await asyncio.to_thread(self._disk.write, moved)
         facts = controller_facts(lasting, plan) if launch.is_controller else worker_config(self._controller)
-        later = (*launch.manifests, facts)
+        later = (*launch.manifests, facts, *marker)
         has_news = await asyncio.to_thread(
             lambda: has_new_token(self._disk, launch) or has_new_worker_config(self._disk, facts)
         )
@@ -216,7 +223,15 @@ class K0sEngine(Engine):
         with suppress(EngineError):  # only root can read the saved state
             if self._disk.state().service == "k0scontroller":
                 users = [examine_users(self._disk, launch) for launch in launches if launch.is_controller][:1]
-        return found, *users, *check_kernel(self._root, {}), examine_launches(self._disk, launches)
+        memory = self._examine_reserve(launches)
+        return found, *users, *check_kernel(self._root, {}), *memory, examine_launches(self._disk, launches)
+
+    def _examine_reserve(self, launches: Sequence[Launch]) -> Sequence[Finding]:
+        installed = self._disk.installed_service()
+        launch = next((each for each in launches if each.service == installed), None)
+        if launch is None:
+            return ()
+        return examine_reserve(launch, self._reserve, kubelet_options(self._disk, launch, self._controller.config))
 
     def preview(self, plan: NodePlan) -> Preview:
         program = find_program(self._root) or PLACES[0]
@@ -289,6 +304,7 @@ class K0sEngine(Engine):
         inherits = plan.role.is_master and bool(self._cluster.inherited)
         controller = self._cluster.of_controller() if inherits else self._controller
         launch = launch_of(plan, controller, self._worker, self._disk.read)
+        launch = with_reserve(launch, self._reserve, kubelet_options(self._disk, launch, self._controller.config))
         if inherits:
             launch = as_running(self._disk, launch)
         if launch.no_proxy is None:
@@ -338,6 +354,8 @@ class K0sEngine(Engine):
         status = replace(health.status, pods=pods, port=launch.spec.api_port)
         if status.state is EngineState.STARTING and (advice := rejoin_advice(self._disk, launch, plan)):
             return replace(status, state=EngineState.FAILED, message=advice)
+        if status.state is EngineState.READY and not launch.is_controller:
+            await self._follow_profile(plan, launch)
         # Do not wait for the node to be ready: its pod network may need other nodes, or a manifest from the user.
         if not health.is_serving or not (kubeconfig := await self._admin_kubeconfig(launch)):
             return status
@@ -353,6 +371,13 @@ class K0sEngine(Engine):
             join_token=format_tokens(tokens, routed_ranges=ranges),
             worker_token=format_tokens({"worker": tokens["worker"]}, routed_ranges=ranges),
         )
+
+    async def _follow_profile(self, plan: NodePlan, launch: Launch) -> None:
+        """Apply the plan again if k0s has fetched another worker profile, which may have its own memory reserve."""
+        if await asyncio.to_thread(cached_profile, self._disk, launch) != self._profile:
+            async with self._changing:
+                if self._applied == (plan, launch):
+                    await self._apply(plan)
 
     async def _issued_tokens(self, plan: NodePlan, launch: Launch) -> dict[str, str]:
         """Return the join tokens that this master has issued.

@@ -57,7 +57,8 @@ class Launch:
 
     k0s reads `configuration` at startup, `token` when it joins, and `manifests` continuously. On a worker, `spec` is
     the known part of the controllers' configuration. `is_first` marks a controller that has no join token from the plan
-    or the user, and so creates the cluster. For `no_proxy`, see `Service`.
+    or the user, and so creates the cluster. For `no_proxy`, see `Service`. `replaces_args` is the setting
+    `replace_args`.
     """
 
     service: str
@@ -69,6 +70,7 @@ class Launch:
     spec: Spec = field(default=Spec(), kw_only=True)
     is_first: bool = field(default=False, kw_only=True)
     no_proxy: tuple[str, ...] | None = field(default=(), kw_only=True)
+    replaces_args: bool = field(default=False, kw_only=True)
 
     @property
     def role(self) -> str:
@@ -153,6 +155,7 @@ def launch_of(
         spec=spec,
         is_first=plan.role.is_master and plan.join is None and not joins,
         no_proxy=None if block.replace_env else (*spec.pod_ranges, *spec.service_ranges),
+        replaces_args=block.replace_args,
     )
     return replace(launch, manifests=_manifests(plan, launch))
 

@@ -48,7 +48,8 @@ def _why(text: str, theirs: frozenset[str], section: str) -> str:
     name = text.lstrip("-").partition("=")[0]
     if text in theirs or not name:
         return f"{section}.args"
-    return _ARGUMENTS.get(name, "a setting of the cluster, which every master inherits")
+    why = _ARGUMENTS.get(name, "a setting of the cluster, which every master inherits")
+    return f"{why}; and the memory that is kept back from pods" if "-reserved=memory=" in text else why
 
 
 def _files(launch: Launch, files: Iterable[File]) -> Iterator[Step]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from kairos_core import Engine, Register, hookimpl
 from kairos_engine_k3s.engine import K3sEngine
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
+from kairos_sdk.engine.memory_reserve import ReserveSettings
 
 if TYPE_CHECKING:
     import click
@@ -17,9 +18,12 @@ __all__ = ["AgentSettings", "K3sEngine", "ServerSettings"]
 
 @hookimpl
 def register_engine(register: Register[Engine]) -> None:
-    """Register the engine "k3s", configured by the sections `k3s` and `k3s-agent`."""
+    """Register the engine "k3s", configured by the sections `k3s`, `k3s-agent` and `memory_reserve`."""
     register(
-        "k3s", K3sEngine, settings={"k3s": ServerSettings, "k3s-agent": AgentSettings}, services=("k3s", "k3s-agent")
+        "k3s",
+        K3sEngine,
+        settings={"k3s": ServerSettings, "k3s-agent": AgentSettings, "memory_reserve": ReserveSettings},
+        services=("k3s", "k3s-agent"),
     )
 
 

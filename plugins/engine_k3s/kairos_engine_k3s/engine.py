@@ -64,9 +64,11 @@ from kairos_engine_k3s.launch import (
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.manifests import emptied_files
 from kairos_engine_k3s.ports import examine_launches, inbound_of
+from kairos_engine_k3s.reserve import examine_reserve, kubelet_kubeconfig, with_reserve
 from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
+from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.service.apply import WantedService, converge_service
 from kairos_sdk.service.arguments import argument_value, encode_arguments, with_arguments
 from kairos_sdk.service.certificates import RenewedAtStart
@@ -99,6 +101,7 @@ class K3sEngine(Engine):
         self,
         server: ServerSettings | None = None,
         agent: AgentSettings | None = None,
+        reserve: ReserveSettings | None = None,
         *,
         root: Path = Path("/"),
         supervisor: Supervisor | None = None,
@@ -107,6 +110,7 @@ class K3sEngine(Engine):
         self._agent = agent or AgentSettings()
         self._root = root
         self._disk = Disk(HOME, root)
+        self._reserve = MemoryReserve(self._disk, HOME, reserve)
         self._installer = Installer(self._server.install, self._disk)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
         self._health = HealthChecker(self._supervisor, self._disk)
@@ -140,10 +144,11 @@ class K3sEngine(Engine):
             self._host = plan.attachment.endpoint or plan.attachment.node_ip
             emptied = emptied_files(state.files, launch.manifests, launch.data_directory) if launch.is_server else ()
             saved = (File(ARGUMENTS, json.dumps(launch.arguments)),) if launch.is_server else ()
+            marker = await asyncio.to_thread(self._reserve.files, kubelet_kubeconfig(launch))
             wanted = WantedService(
                 name=launch.service,
                 read_at_start=self._supervisor.files(launch.definition, program),
-                read_later=(*launch.manifests, *emptied, *saved),
+                read_later=(*launch.manifests, *emptied, *saved, *marker),
                 compared=self._supervisor.files(launch.lasting, program),
                 removed_at_restart=await asyncio.to_thread(stale_files, self._disk, launch),
                 has_news=has_news,
@@ -229,7 +234,12 @@ class K3sEngine(Engine):
         advice = advise(
             self._root, launches, lambda: install.version or (program_version_sync(program) if program else "")
         )
-        return *found, *advice, examine_launches(self._root, launches)
+        memory = self._examine_reserve(launches[0]) if launches else ()
+        return *found, *advice, *memory, examine_launches(self._root, launches)
+
+    def _examine_reserve(self, launch: Launch) -> Sequence[Finding]:
+        block = self._server if launch.is_server else self._agent
+        return examine_reserve(launch, block.in_force, self._reserve)
 
     def _launch_of(self, plan: NodePlan, *, is_preview: bool = False) -> Launch:
         """Build the k3s command line, environment and files for this node. Raises EngineError.
@@ -237,14 +247,16 @@ class K3sEngine(Engine):
         With `is_preview`, a placeholder replaces a missing IPv6 address.
         """
         place = plan.attachment
-        configured = read_configuration(self._disk, block_of(plan, self._server, self._agent))
+        block = block_of(plan, self._server, self._agent)
+        configured = read_configuration(self._disk, block)
         ipv6 = stable_ipv6(self._disk, place.interface, place.endpoint)
         if ipv6 is None and is_preview:
             ipv6 = f"<the IPv6 address of {place.interface or 'this machine'}>"
         inherited = tuple(map(str, self._cluster.missing(configured))) if plan.role.is_master else ()
         launch = launch_of(plan, _with_flags(self._server, inherited), self._agent, configured, ipv6=ipv6)
         arguments = in_running_order(launch.arguments, inherited, _arguments_on(self._disk) if inherited else ())
-        return replace(launch, arguments=arguments, inherited=inherited, node_networks=node_networks(place))
+        launch = replace(launch, arguments=arguments, inherited=inherited, node_networks=node_networks(place))
+        return with_reserve(launch, block, self._reserve)
 
     def _launches(self, plans: Sequence[NodePlan]) -> list[Launch]:
         """Return the k3s start settings for each possible role, or only for the role of the installed k3s service."""

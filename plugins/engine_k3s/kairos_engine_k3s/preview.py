@@ -23,6 +23,7 @@ _ARGUMENTS = MappingProxyType(
         "advertise-address": "pods and workers reach the API at the node's address, not at --node-external-ip",
         "flannel-iface": "pod traffic between nodes uses this interface",
         "kube-controller-manager-arg": "another master's controllers take over sooner when this one is lost",
+        "kubelet-arg": "keeps memory back from pods; see the setting memory_reserve.enabled",
         "embedded-registry": "k3s.embedded_registry",
         "server": "the API server of the cluster to join",
         "cluster-init": "the first of several masters starts etcd, which the others join",

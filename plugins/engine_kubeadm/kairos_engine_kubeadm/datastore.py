@@ -21,6 +21,7 @@ from kairos_engine_kubeadm.upgrade import api_server_version
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors
+from kairos_sdk.engine.memory_reserve import MemoryReserve
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
@@ -39,12 +40,19 @@ class KubeadmDatastore(Datastore):
     """Snapshots and restores kubeadm's etcd. The callback `stop_work` pauses engine tasks until the next `apply`."""
 
     def __init__(
-        self, disk: Disk, settings: KubeadmSettings, supervisor: Supervisor, stop_work: Callable[[], Awaitable[None]]
+        self,
+        disk: Disk,
+        settings: KubeadmSettings,
+        supervisor: Supervisor,
+        stop_work: Callable[[], Awaitable[None]],
+        *,
+        reserve: MemoryReserve | None = None,
     ) -> None:
         self._disk = disk
         self._settings = settings
         self._supervisor = supervisor
         self._stop_work = stop_work
+        self._reserve = reserve
         self._bootstrap = Bootstrap(disk, settings)
         self._member = f"{settings.etcd_directory}/member"
 
@@ -92,7 +100,8 @@ class KubeadmDatastore(Datastore):
                 await etcd.stage(files)
                 await self.stop_api()
                 await self._stop_work()
-                await Reconciler(current, secrets, self._settings, self._disk, self._supervisor).reset_for_restore()
+                work = Reconciler(current, secrets, self._settings, self._disk, self._supervisor, reserve=self._reserve)
+                await work.reset_for_restore()
                 await finish_in_thread(files.export_keys, self._disk.path(paths.PKI), KEYS)
                 await self._bootstrap.init_with_data(current, secrets, etcd.run)
         finally:

@@ -41,10 +41,12 @@ from kairos_engine_kubeadm.ports import inbound
 from kairos_engine_kubeadm.preflight import examine
 from kairos_engine_kubeadm.programs import PROGRAMS, find, kubectl_command, require
 from kairos_engine_kubeadm.reconciler import Reconciler
+from kairos_engine_kubeadm.reserve import examine_reserve, reserve_arguments
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_engine_kubeadm.upgrade import KubeadmUpgrader
 from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import remove_if_empty
 from kairos_sdk.service.arguments import encode_arguments, with_arguments
@@ -65,10 +67,16 @@ class KubeadmEngine(Engine):
     needs_storage_class = True
 
     def __init__(
-        self, settings: KubeadmSettings | None = None, *, root: Path = Path("/"), supervisor: Supervisor | None = None
+        self,
+        settings: KubeadmSettings | None = None,
+        reserve: ReserveSettings | None = None,
+        *,
+        root: Path = Path("/"),
+        supervisor: Supervisor | None = None,
     ) -> None:
         self._own = settings or KubeadmSettings()
         self._disk = Disk(HOME, root)
+        self._reserve = MemoryReserve(self._disk, HOME, reserve)
         self._settings = self._own  # on a master, `apply` adds the inherited ones
         self._cluster = KubeadmClusterSettings(lambda: self._own)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
@@ -95,7 +103,7 @@ class KubeadmEngine(Engine):
             plan, secrets, self._settings
         ):
             await self._stop_work()
-            work = Reconciler(plan, secrets, self._settings, self._disk, self._supervisor)
+            work = Reconciler(plan, secrets, self._settings, self._disk, self._supervisor, reserve=self._reserve)
         work.plan = plan
         work.secrets = secrets
         work.servers = self._servers
@@ -162,7 +170,8 @@ class KubeadmEngine(Engine):
             await kubectl.delete(node.name)
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
-        return tuple(examine(self._disk.root, self._settings, plans))
+        memory = examine_reserve(self._disk, self._settings, self._reserve)
+        return *examine(self._disk.root, self._settings, plans), *memory
 
     def preview(self, plan: NodePlan) -> Preview:
         _check(plan)
@@ -170,9 +179,9 @@ class KubeadmEngine(Engine):
         settings = self._settings_for(plan)
         drop_in = KubeletConfig(self._disk, settings).drop_in()
         service = wanted_service(plan, settings, self._supervisor, kubelet, drop_in)
-        return Preview(
-            SERVICE, kubelet, tuple(preview.steps(plan, settings, service, drop_in)), inbound(plan, settings)
-        )
+        reserve = reserve_arguments(self._disk, settings, self._reserve)
+        steps = preview.steps(plan, settings, service, drop_in, reserve=reserve)
+        return Preview(SERVICE, kubelet, tuple(steps), inbound(plan, settings))
 
     async def service(self) -> SupervisedService | None:
         service = SupervisedService(self._supervisor, self._disk, JOURNAL.blotted, keys=PKI)
@@ -208,7 +217,9 @@ class KubeadmEngine(Engine):
     def datastore(self) -> Datastore:
         from kairos_engine_kubeadm.datastore import KubeadmDatastore  # noqa: PLC0415 - keeps the agent's start fast
 
-        return KubeadmDatastore(self._disk, self._cluster.of_master(), self._supervisor, self._stop_work)
+        return KubeadmDatastore(
+            self._disk, self._cluster.of_master(), self._supervisor, self._stop_work, reserve=self._reserve
+        )
 
     def backup_test(self) -> BackupTest:
         from kairos_engine_kubeadm.backup_test import KubeadmBackupTest  # noqa: PLC0415 - keeps the agent's start fast

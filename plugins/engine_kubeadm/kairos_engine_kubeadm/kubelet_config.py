@@ -37,13 +37,17 @@ class KubeletConfig:
         self._settings = settings
         self._wanted = {path: value for path, value in leaves_of(settings.kubelet).items() if path not in _HEADER}
 
+    @property
+    def drop_in_path(self) -> str:
+        directory = argument_value(self._settings.kubelet_args, "config-dir") or paths.KUBELET_DROP_INS
+        return f"{directory}/00-kairos.conf"
+
     def drop_in(self) -> File | None:
         """Return the file with this machine's values, or None if the kubelet has them without it.
 
         Once written, the file stays, because taking it away would restart the kubelet.
         """
-        directory = argument_value(self._settings.kubelet_args, "config-dir") or paths.KUBELET_DROP_INS
-        file = File(f"{directory}/00-kairos.conf", format_manifest([kubelet_config(self._settings)]))
+        file = File(self.drop_in_path, format_manifest([kubelet_config(self._settings)]))
         try:
             present = leaves_of(_parsed(self._disk.read(paths.KUBELET_CONFIG) or ""))
             differs = any(present.get(path) != value for path, value in self._wanted.items())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from kairos_core import NodePlan, Step, StepKind
 from kairos_engine_kubeadm import paths
@@ -25,12 +25,19 @@ _REASONS = {
 
 
 def steps(
-    plan: NodePlan, settings: KubeadmSettings, service: WantedService, drop_in: File | None = None
+    plan: NodePlan,
+    settings: KubeadmSettings,
+    service: WantedService,
+    drop_in: File | None = None,
+    *,
+    reserve: Sequence[str] = (),
 ) -> Iterator[Step]:
     """Yield each setting that the kubeadm engine would apply on this node, for `kairos plan`."""
     for text in arguments(plan, settings, drop_in):
         reason = "kubeadm.kubelet_args" if text in settings.kubelet_args else _REASONS[text.partition("=")[0]]
         yield Step(StepKind.ARGUMENT, text, reason)
+    for text in reserve:
+        yield Step(StepKind.ARGUMENT, text, "keeps memory back from pods; see the setting memory_reserve.enabled")
     yield Step(StepKind.FILE, f"{paths.KUBEADM_CONFIG} 0600", _kubeadm(plan))
     if settings.pod_network == "bridge":
         carrier = "the VPN" if plan.attachment.carries_pods else "the LAN"

@@ -22,9 +22,11 @@ from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.membership import Action
 from kairos_engine_kubeadm.pod_network import NodeWatch, PodNetwork
 from kairos_engine_kubeadm.programs import require
+from kairos_engine_kubeadm.reserve import reserve_arguments
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_sdk.engine.health import server_health
+from kairos_sdk.engine.memory_reserve import MemoryReserve
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
@@ -56,8 +58,15 @@ class Reconciler:
     `activity` says what kubeadm is doing, and `errors` has the last failure of each loop.
     """
 
-    def __init__(
-        self, plan: NodePlan, secrets: JoinSecrets, settings: KubeadmSettings, disk: Disk, supervisor: Supervisor
+    def __init__(  # noqa: PLR0913 - the keyword argument is optional
+        self,
+        plan: NodePlan,
+        secrets: JoinSecrets,
+        settings: KubeadmSettings,
+        disk: Disk,
+        supervisor: Supervisor,
+        *,
+        reserve: MemoryReserve | None = None,
     ) -> None:
         self.plan = plan
         self.secrets = secrets
@@ -70,6 +79,7 @@ class Reconciler:
         self.pod_network = PodNetwork(disk, settings.pod_range, self._kernel)
         self._disk = disk
         self._supervisor = supervisor
+        self._reserve = reserve or MemoryReserve(disk, paths.HOME)
         self._endpoint = ApiEndpoint(disk, self._kernel)
         self._credentials = KubeletCredentials(disk, supervisor)
         self._nodes = NodeWatch(disk, self.wake)
@@ -101,9 +111,13 @@ class Reconciler:
         """Write the kubelet's files, and start or restart it if needed. Raises EngineError."""
         kubelet = require("kubelet", self._disk.root)
         config = KubeletConfig(self._disk, self.settings)
-        wanted = wanted_service(self.plan, self.settings, self._supervisor, kubelet, config.drop_in())
+        drop_in = config.drop_in()
         await finish_in_thread(config.converge)
-        await converge_service(self._supervisor, self._disk, wanted)
+        reserve = reserve_arguments(self._disk, self.settings, self._reserve)
+        settings = replace(self.settings, kubelet_args=(*self.settings.kubelet_args, *reserve))
+        wanted = wanted_service(self.plan, settings, self._supervisor, kubelet, drop_in)
+        later = (*wanted.read_later, *self._reserve.files(paths.KUBELET_KUBECONFIG))
+        await converge_service(self._supervisor, self._disk, replace(wanted, read_later=later))
         # kubeadm creates this directory only on masters. Without it, the kubelet logs an error every second.
         with suppress(OSError):
             self._disk.path(paths.STATIC_PODS).mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -217,6 +231,7 @@ class Reconciler:
         await self._endpoint.point_at(masters[self._attempts % len(masters)] if masters else None)
         self._attempts += 1
         await (self._bootstrap.init if is_init else self._bootstrap.join)(self.plan, self.secrets)
+        await self.converge_kubelet()  # the configuration from the cluster may have its own memory reserve
 
     def _masters(self) -> list[Address]:
         """Return the API server addresses of the other live masters. Invalid addresses are skipped.
