@@ -1,5 +1,6 @@
 """The refusals of a backup test, and how it reads an API server."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -47,3 +48,16 @@ async def test_an_engine_without_the_ability_refuses(network, tmp_path):
     (boss,) = await network.with_master()
     with pytest.raises(FleetError, match="engine cannot test backups"):
         await master.run_backup_test(boss.fleet, tmp_path / "file", "key", tmp_path / "data")
+
+
+async def test_a_test_waits_for_memory_before_it_decrypts_the_backup(network, tmp_path, monkeypatch):
+    (boss,) = await network.with_master()
+    monkeypatch.setattr(boss.fleet.host.engine, "backup_test", object)
+    monkeypatch.setattr("kairos_sdk.host.heavy_work.available_memory", lambda: 250_000_000)
+    test = asyncio.create_task(master.run_backup_test(boss.fleet, tmp_path / "file", "key", tmp_path / "data"))
+    await asyncio.sleep(0)
+    state = await boss.fleet.blobs.downloads_of(boss.fleet.host.me.peer)
+    test.cancel()
+    await asyncio.wait([test])
+    assert state.message == "waiting for memory: 250.0 MB available, 600.0 MB needed"
+    assert not (tmp_path / "data").exists()

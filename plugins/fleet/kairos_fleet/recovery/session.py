@@ -273,9 +273,10 @@ class Session:
             if timeout is not None and time.monotonic() - started >= timeout:
                 raise ControlError(f"{node.name} has not finished in time. Try again with a longer --timeout")
             download = watch.describe()
-            if download and download != shown:
-                shown = download
-                self.say(f"  {node.name}: downloading, {download}")
+            text = f"downloading, {download}" if download else watch.state.message
+            if text and text != shown:
+                shown = text
+                self.say(f"  {node.name}: {text}")
             if state and node.alive:
                 heard = time.monotonic()
             elif download and not self.cluster.is_paused:  # a stopped API server must not wait that long
