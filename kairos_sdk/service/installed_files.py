@@ -216,16 +216,16 @@ class Disk:
         overwritten in place, so that Kubernetes can still return to its previous arguments or version.
         """
         path = self.path(file.path)
-        try:
-            with self._writing:
+        with self._writing:
+            try:
                 replace_file(path, file)
-        except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not (
-                self._is_written(file) or _overwrite(path, file)
-            ):
-                raise EngineError(f"cannot write {path}: {error.strerror}. Is the disk full?") from None
-        if self._has_copy(file.path):
-            keep_copy(path, file.content.encode())
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not (
+                    self._is_written(file) or _overwrite(path, file)
+                ):
+                    raise EngineError(f"cannot write {path}: {error.strerror}. Is the disk full?") from None
+            if self._has_copy(file.path):
+                keep_copy(path, file.content.encode())
 
 
 def _overwrite(path: Path, file: File) -> bool:

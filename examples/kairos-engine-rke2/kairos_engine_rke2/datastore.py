@@ -13,6 +13,7 @@ from kairos_engine_rke2.upgrader import Rke2Upgrader
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.definition import File, Service
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor, run_program
@@ -66,7 +67,7 @@ class Rke2Datastore(Datastore):
             plan = replace(plan, cluster_token=token, worker_token=worker)
             await self._supervisor.stop(SERVICE)
             for part in ("server", "agent"):
-                self._disk.retire(f"{DATA}/{part}")
+                await finish_in_thread(self._disk.retire, f"{DATA}/{part}")
             await self._reset_cluster(files, plan, token)
         return plan
 
@@ -76,7 +77,7 @@ class Rke2Datastore(Datastore):
         flags = ("--cluster-reset", f"--cluster-reset-restore-path={data}", f"--token-file={token_file}")
         self._disk.remove(data)  # of a restore that a power cut has interrupted
         try:
-            self._disk.write(File(token_file, token.get_secret_value(), mode=0o600))
+            await finish_in_thread(self._disk.write, File(token_file, token.get_secret_value(), mode=0o600))
             await files.export_data(Path(data))
             await run_program(PROGRAM, *self._service(plan).arguments, *flags, timeout=ETCD_TIMEOUT)
         finally:

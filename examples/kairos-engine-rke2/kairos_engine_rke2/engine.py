@@ -38,6 +38,7 @@ from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.engine.health import server_health
 from kairos_sdk.engine.node_status import OwnNode
 from kairos_sdk.engine.teardown import delete_data
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.apply import WantedService, converge_service
 from kairos_sdk.service.definition import File, Service
 from kairos_sdk.service.detection import detect_supervisor
@@ -115,7 +116,7 @@ class Rke2Engine(Engine):
         if server.trouble or not join_token:
             return EngineStatus(EngineState.STARTING, server.trouble or "waiting for the join token")
         if not self._disk.path(HAD_DATABASE).exists():
-            self._disk.write(File(HAD_DATABASE, ""))
+            await finish_in_thread(self._disk.write, File(HAD_DATABASE, ""))
         if self._plan and self._plan.attachment.node_ip:
             kubeconfig = with_server(kubeconfig, self._plan.attachment.node_ip)
         return replace(
@@ -128,7 +129,7 @@ class Rke2Engine(Engine):
 
     async def remove(self) -> None:
         await self._supervisor.stop(SERVICE)
-        self._disk.converge(())
+        await finish_in_thread(self._disk.converge, ())
         directories = [self._disk.path(f"{DATA}/{name}") for name in ("server", "agent")]  # the pods' volumes stay
         await delete_data(directories, own_disks=directories)
         await asyncio.to_thread(self.upgrader().remove)

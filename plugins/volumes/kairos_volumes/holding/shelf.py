@@ -22,6 +22,7 @@ from kairos_core import KairosError
 from kairos_core.host.damaged_files import read_json
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.errors import disk_errors
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import write_file
 from kairos_volumes.holding.retention import Entry, Series, in_order, next_place
 from kairos_volumes.record import Record, parse_files
@@ -146,7 +147,7 @@ class Shelf:
             number = self._of(series).numbers.get(entry.digest)
             if number is None:
                 number = max(_numbers(path), default=0) + 1
-            await asyncio.to_thread(write_file, path / f"{number:012}.json", json.dumps(content).encode())
+            await finish_in_thread(write_file, path / f"{number:012}.json", json.dumps(content).encode())
         self._remember(series, entry, number, blobs)
         self._lost -= {blob.digest for blob in blobs}
 
