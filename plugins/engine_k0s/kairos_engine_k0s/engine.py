@@ -54,6 +54,7 @@ from kairos_engine_k0s.users import create_users, examine_users
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.apply import WantedService, converge_service
 from kairos_sdk.service.arguments import argument_value, encode_arguments, with_arguments
 from kairos_sdk.service.definition import File
@@ -118,7 +119,7 @@ class K0sEngine(Engine):
         if state.service and state.service != launch.service:
             await self._supervisor.stop(state.service)
             if plan.join and not launch.is_controller:
-                await asyncio.to_thread(self._retire_controller, state.data_directory)
+                await finish_in_thread(self._retire_controller, state.data_directory)
         await create_users(self._disk, launch)
         if await asyncio.to_thread(is_kubelet_locked_out, self._disk, launch):
             _log.warning("the kubelet's certificate has expired; k0s requests a new one")
@@ -126,7 +127,7 @@ class K0sEngine(Engine):
             await asyncio.to_thread(self._disk.remove, f"{launch.data_directory}/{KUBELET_CONFIG}")
         if moved := await asyncio.to_thread(moved_kubeconfig, self._disk, launch, plan):
             await self._supervisor.stop(launch.service)  # pods keep running
-            await asyncio.to_thread(self._disk.write, moved)
+            await finish_in_thread(self._disk.write, moved)
         facts = controller_facts(lasting, plan) if launch.is_controller else worker_config(self._controller)
         later = (*launch.manifests, facts, *marker)
         has_news = await asyncio.to_thread(
@@ -165,7 +166,7 @@ class K0sEngine(Engine):
                 if state.data_directory:
                     await tear_down(self._disk, program, state.data_directory)
             finally:  # these have the join tokens
-                await asyncio.to_thread(self._disk.remove_installed)
+                await finish_in_thread(self._disk.remove_installed)
                 await asyncio.to_thread(self._disk.remove, TOKENS)
             await asyncio.to_thread(self._remove_files, state)
             self._applied = None

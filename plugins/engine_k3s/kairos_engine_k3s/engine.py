@@ -7,6 +7,7 @@ import contextlib
 import json
 import logging
 import shlex
+import threading
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -69,6 +70,7 @@ from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.apply import WantedService, converge_service
 from kairos_sdk.service.arguments import argument_value, encode_arguments, with_arguments
 from kairos_sdk.service.certificates import RenewedAtStart
@@ -118,6 +120,7 @@ class K3sEngine(Engine):
         self._launch: Launch | None = None
         self._host: str | None = None
         self._tokens = TokenState()
+        self._saving_tokens = threading.Lock()
         self._cluster = K3sClusterSettings(self._disk, lambda: self._server)
 
     async def installed(self) -> str | None:
@@ -139,7 +142,7 @@ class K3sEngine(Engine):
                 await self._supervisor.stop(state.service)
             was_server = state.service == "k3s" or ServerDirectory(self._disk, state.data_directory).kind
             if state.data_directory and was_server and not launch.is_server:
-                await asyncio.to_thread(self._retire_server, state.data_directory)
+                await finish_in_thread(self._retire_server, state.data_directory)
             self._launch = launch
             self._host = plan.attachment.endpoint or plan.attachment.node_ip
             emptied = emptied_files(state.files, launch.manifests, launch.data_directory) if launch.is_server else ()
@@ -160,7 +163,7 @@ class K3sEngine(Engine):
             await converge_service(self._supervisor, self._disk, wanted)
             if (await asyncio.to_thread(self._disk.state)).running != state.running:
                 self._health.forget_exits()
-            await asyncio.to_thread(self._save_tokens, tokens)
+            await finish_in_thread(self._save_tokens, tokens)
 
     async def status(self) -> EngineStatus:
         if self._installer.progress is not None:
@@ -185,7 +188,7 @@ class K3sEngine(Engine):
             state = await asyncio.to_thread(self._disk.state)
             if state.service:
                 await self._supervisor.stop(state.service)
-            await asyncio.to_thread(self._disk.remove_installed)
+            await finish_in_thread(self._disk.remove_installed)
             for name in filter(None, (state.kubeconfig, MEMORY)):  # secrets go first, because the next step can fail
                 await asyncio.to_thread(self._disk.remove, name)
             if state.data_directory:
@@ -401,8 +404,9 @@ class K3sEngine(Engine):
 
     def _save_tokens(self, tokens: TokenState) -> None:
         self._tokens = tokens
-        if TokenState.decode(self._disk.read(MEMORY)) != tokens:
-            self._disk.write(File(MEMORY, tokens.encode()))
+        with self._saving_tokens:  # `status` may save newer ones while `apply` waits for the disk
+            if TokenState.decode(self._disk.read(MEMORY)) != self._tokens:
+                self._disk.write(File(MEMORY, self._tokens.encode()))
 
     def _shared(self, found: str) -> str:
         """Return the join token to give to other nodes. `found` is the token in k3s' token file."""
@@ -419,8 +423,8 @@ class K3sEngine(Engine):
         if not (found and kubeconfig):
             return status
         if self._launch is not None:
-            await asyncio.to_thread(self._note_data, launch)
-        token = await asyncio.to_thread(self._shared, found.strip())
+            await finish_in_thread(self._note_data, launch)
+        token = await finish_in_thread(self._shared, found.strip())
         reachable = with_server(kubeconfig, self._host) if self._host else kubeconfig
         return replace(
             status,

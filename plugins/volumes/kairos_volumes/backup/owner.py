@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.errors import OperationError
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
 from kairos_volumes import orders
@@ -141,7 +142,7 @@ class Owner:
         self._report()
         for history in arrived:  # or each restart would begin the wait for the first backup again
             with suppress(OSError):
-                await asyncio.to_thread(history.save)
+                await finish_in_thread(history.save)
         with suppress(KairosError):  # the next change tries again
             await self._delete_former_histories()
 
@@ -279,7 +280,7 @@ class Owner:
     async def _acknowledge(self, history: History, order: BackupOrder) -> None:
         history.order = order.id
         with suppress(OSError):
-            await asyncio.to_thread(history.save)
+            await finish_in_thread(history.save)
         self._report()
 
     async def on_progress(self, caller: PeerId, request: Message) -> Message:

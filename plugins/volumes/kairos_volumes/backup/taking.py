@@ -16,6 +16,7 @@ from typing import Any
 from kairos_core import KairosError, Member, PeerId, seal_for
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors, is_outage
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.heavy_work import HeavyWork
 from kairos_sdk.host.trees import delete_tree
 from kairos_volumes.backup.breaks import Contents, break_between
@@ -263,7 +264,7 @@ class _Backup:
             history.complete_time = min(record.date, int(time.time()))  # the clock may have gone back
         has_all_copies = history.follower is not None or len(holders) >= min(len(self._others()), COPIES)
         history.error = "" if has_all_copies else self._copies.explain() or "Only one other machine is online"
-        await asyncio.to_thread(history.save)
+        await finish_in_thread(history.save)
 
     async def _continue(self, operator: PeerId, *, may_audit: bool) -> Record | None:
         """Load the last backup, unless it is lost or was made for another key. The holders repair their copies."""

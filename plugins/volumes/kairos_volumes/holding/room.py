@@ -15,6 +15,8 @@ from kairos_core import PeerId, ProtocolError
 from kairos_sdk.blobs.store import Blob, spare_space
 from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.host.blocking import finish_in_thread
+from kairos_sdk.host.files import make_directory
 from kairos_volumes.backup.copies import too_large
 from kairos_volumes.holding.expiry import Expiry
 from kairos_volumes.holding.retention import Series
@@ -239,6 +241,7 @@ class Room:
         host = self._parts.host
         settings = self._parts.settings
         with disk_errors(f"write to {self._store.directory}"):
+            await finish_in_thread(make_directory, self._store.directory)
             own = [each.store.path(blob) for each in self._parts.stores if each.store.has(blob)]
             if own and not self._store.has(blob):  # the only machine of a cluster holds its own backups
                 os.link(own[0], link := self._parts.directory / f"holder/{secrets.token_hex(8)}")
