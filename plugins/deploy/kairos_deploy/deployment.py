@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import click
@@ -131,20 +132,14 @@ class Deployment:
             raise
         if any(machine.is_local for machine in changing):
             await bridge.stop()  # the agent needs the usual port and socket, and the bridge then chooses others
-        await self._install(changing, bridge)
+        await self._install(changing, config, bridge)
         await bridge.start()
         if not has_cluster and len(self._machines) < config.summary.nodes_to_start:
             await wait_for_other_machines(self._machines, config.summary.nodes_to_start)
         if has_cluster:
             blank = [machine for machine in changing if not is_installed(machine)]
             await replace_namesakes(blank, bridge, yes=self._options.yes, timeout=self._options.timeout)
-        restic = asyncio.create_task(bring_restic(self._machines, config, always=self._options.bring_k3s))
-        try:
-            await wait_until_ready(self._machines, bridge, self._options.timeout)
-            await restic
-        finally:
-            restic.cancel()
-            await asyncio.wait({restic})
+        await self._wait_for_cluster(config, bridge)
         config.mark_deployed()
         cluster_id = self._cluster_id()
         await wait_for_bridge(bridge, cluster_id)
@@ -152,6 +147,21 @@ class Deployment:
         await self._offer_growth(config, bridge)
         await set_up_kubectl(bridge, cluster_id, self._options.bridge)
         self._print_next_steps(bridge)
+
+    async def _wait_for_cluster(self, config: ConfigFile, bridge: Bridge) -> None:
+        election = self._masters.election
+        on_failure = partial(election.continue_without, nodes_to_start=config.summary.nodes_to_start)
+        restic = asyncio.create_task(bring_restic(self._machines, config, always=self._options.bring_k3s))
+        try:
+            await wait_until_ready(self._machines, bridge, self._options.timeout, on_failure=on_failure)
+            await restic
+        except DeployError:
+            await election.finish()  # the advice may be to start a new cluster without the elected master
+            raise
+        finally:
+            restic.cancel()
+            await asyncio.wait({restic})
+        await wait_until_ready(await election.finish(), bridge, self._options.timeout)
 
     def _print_next_steps(self, bridge: Bridge) -> None:
         if any(machine.status.lacks_pod_network for machine in self._machines):
@@ -163,7 +173,7 @@ class Deployment:
             click.echo(f"To test the network, DNS, storage and Ingress, run: {bridge.shell_command('cluster test')}")
 
     async def _plan_masters(self, config: ConfigFile, bridge: Bridge, *, has_cluster: bool) -> None:
-        """Plan the masters of a cluster that has yet to form, and measure the machines of one that could grow."""
+        """Plan the masters of a cluster that has yet to form. Measure the new machines, and all if it should grow."""
         if has_cluster:
             could_grow = count_masters(await bridge.get("fleet/masters")) <= 1
         else:
@@ -171,10 +181,10 @@ class Deployment:
                 click.echo(f"{config.path} sets the number of masters, to {config.summary.masters}.")
             await self._masters.plan(config)
             could_grow = config.summary.masters == 1
-        if could_grow:  # before Kubernetes starts, and keeps the disks busy
-            is_wanted = self._options.has_automatic_masters
-            machines = [each for each in self._machines if is_wanted or not each.status.cluster_id]
-            await self._masters.measure(machines, config.summary.engine, config)
+        is_wanted = could_grow and self._options.has_automatic_masters
+        machines = [each for each in self._machines if is_wanted or not each.status.cluster_id]
+        await self._masters.measure(machines, config.summary.engine, config)  # before Kubernetes keeps the disks busy
+        self._masters.warn_of_small_machines(config)
 
     async def _offer_growth(self, config: ConfigFile, bridge: Bridge) -> None:
         measured = {machine.status.peer: each.obstacle for machine, each in self._masters.measured.items()}
@@ -280,17 +290,20 @@ class Deployment:
             await on_each(machines, lambda machine: machine.ssh.step("discard"))
             raise_for(errors, NOT_INSTALLED if self._cgroups.has_changed_machines else UNCHANGED)
 
-    async def _install(self, changing: Sequence[Machine], bridge: Bridge) -> None:
+    async def _install(self, changing: Sequence[Machine], config: ConfigFile, bridge: Bridge) -> None:
         """Start new machines together. Restart working nodes one at a time, masters first, as upgrades require."""
         working = sorted((each for each in changing if each.status.is_ready), key=lambda each: each.status.role)
         others = [machine for machine in changing if machine not in working]
         stopped = [machine for machine in self._machines if machine not in changing and not machine.status.peer]
         failure = "the service could not be started on these machines. Run the command again to continue:"
         raise_for(await on_each(stopped, lambda machine: machine.ssh.step("start")), failure)
+        await self._masters.election.update_installed()
         for machine in working:
             raise_for(await on_each([machine], Machine.commit), failure)
             await wait_until_ready([machine], bridge, self._options.timeout)
-        raise_for(await on_each(others, Machine.commit), failure)
+        if errors := await on_each(others, Machine.commit):
+            await self._masters.election.continue_without(errors, config.summary.nodes_to_start)
+            raise_for(errors, failure)
 
     def _cluster_id(self) -> str:
         for machine in self._machines:

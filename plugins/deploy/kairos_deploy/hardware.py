@@ -1,8 +1,9 @@
-"""Judges from a machine's memory and disk whether it can be one of several masters. No I/O."""
+"""Judges from a machine's memory, cores and disk whether it can run Kubernetes, and etcd. No I/O."""
 
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 
 from kairos_deploy.facts import Facts
 
@@ -24,6 +25,67 @@ _UNFIT_MEDIA = {
 
 _TICK_MS = 10
 
+VISIBLE_MEMORY = 0.83
+"""The part of the installed memory that MemTotal must show. kubeadm accepts 1,700 MB for its 2 GB."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Minimum:
+    """The installed memory and the cores that an engine's manual requires for a role."""
+
+    memory_mb: int
+    cores: int = 1
+
+
+# Sources: "Requirements" of k3s, "System requirements" of k0s, and "Installing kubeadm" of Kubernetes.
+_MASTER_MINIMUMS = {
+    "k3s": Minimum(memory_mb=2048, cores=2),
+    "k0s": Minimum(memory_mb=1024),
+    "kubeadm": Minimum(memory_mb=2048, cores=2),
+}
+_WORKER_MINIMUMS = {"k3s": Minimum(memory_mb=512), "k0s": Minimum(memory_mb=512), "kubeadm": Minimum(memory_mb=2048)}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Hardware:
+    """What the step `measure` has found. A value that could not be measured is None."""
+
+    memory_kb: int | None = None
+    cores: int | None = None
+    sync_ms: float | None = None
+    has_unfit_medium: bool = False
+
+    @classmethod
+    def parse(cls, measured: Facts) -> Hardware:
+        return cls(
+            memory_kb=_positive_number(measured.get("memory-kb")),
+            cores=_positive_number(measured.get("cores")),
+            sync_ms=sync_time(measured),
+            has_unfit_medium=any(medium in _UNFIT_MEDIA for medium in measured.all("medium")),
+        )
+
+    def shortfall(self, engine: str, *, as_master: bool) -> str:
+        """Return what the machine lacks of an engine's minimum, or "" if nothing is known to be missing."""
+        minimum = (_MASTER_MINIMUMS if as_master else _WORKER_MINIMUMS).get(engine)
+        if minimum is None:
+            return ""
+        present = []
+        needed = []
+        if self.memory_kb and self.memory_kb >> 10 < minimum.memory_mb * VISIBLE_MEMORY:
+            present.append(f"{self.memory_kb >> 10} MB of memory")
+            needed.append(f"{minimum.memory_mb >> 10} GB" if minimum.memory_mb >= 1024 else f"{minimum.memory_mb} MB")
+        if self.cores and self.cores < minimum.cores:
+            present.append(f"{self.cores} core")
+            needed.append(f"{minimum.cores} cores")
+        if not present:
+            return ""
+        role = "master" if as_master else "worker"
+        return f"it has {' and '.join(present)}, and {engine} needs {' and '.join(needed)} for a {role}"
+
+
+def _positive_number(text: str) -> int | None:
+    return int(text) if re.fullmatch(r"[1-9][0-9]{0,14}", text) else None
+
 
 def find_obstacle(measured: Facts) -> str:
     """Return why a machine should not run etcd, or "" if it can. `measured` is the report of the step `measure`."""
@@ -31,11 +93,11 @@ def find_obstacle(measured: Facts) -> str:
 
 
 def _memory_obstacle(measured: Facts) -> str:
-    text = measured.get("memory-kb")
-    if not re.fullmatch(r"[0-9]{1,15}", text):
+    memory_kb = _positive_number(measured.get("memory-kb"))
+    if memory_kb is None:
         return "its memory could not be measured"
-    if int(text) <= MIN_MEMORY_KB:
-        return f"it has {int(text) / (1 << 20):.1f} GB of memory, and needs 4 GB"
+    if memory_kb <= MIN_MEMORY_KB:
+        return f"it has {memory_kb / (1 << 20):.1f} GB of memory, and needs 4 GB"
     return ""
 
 

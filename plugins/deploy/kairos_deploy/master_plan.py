@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+
+from kairos_deploy.hardware import MAX_SYNC_MS, Hardware
 
 RECOMMENDED = 3
 """The fewest masters that survive the loss of one."""
@@ -14,6 +16,12 @@ MAX_SPARES = 2
 MAX_REASONS = 10
 """Machines whose obstacle is printed."""
 
+SAME_MEMORY = 0.8
+"""A machine with this part of another's memory is its equal. Firmware and kernels keep different amounts back."""
+
+SAME_DISK = 3.0
+"""A disk that takes up to this many times as long as another is its equal. The test is short, so its results vary."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Candidate:
@@ -22,6 +30,7 @@ class Candidate:
     name: str
     site: str = ""
     obstacle: str = ""
+    hardware: Hardware = field(default_factory=Hardware)
 
 
 def fitting(machines: Sequence[Candidate], site: str | None = None) -> list[Candidate]:
@@ -31,6 +40,56 @@ def fitting(machines: Sequence[Candidate], site: str | None = None) -> list[Cand
         sites = [each.site for each in fit]
         site = max(dict.fromkeys(sites), key=sites.count, default="")
     return [each for each in fit if each.site == site]
+
+
+def best(machines: Sequence[Candidate], masters: int, engine: str) -> list[Candidate]:
+    """Return the machines that suit a master's role best. They are more than `masters` only if all are equal."""
+    first = _equal_best(machines, engine)
+    return first if len(first) >= masters else ranked(machines, engine)[:masters]
+
+
+def ranked(machines: Sequence[Candidate], engine: str) -> list[Candidate]:
+    """Sort machines by how well they suit a master's role. Equal ones keep their order."""
+    result: list[Candidate] = []
+    rest = list(machines)
+    while rest:
+        group = _equal_best(rest, engine)
+        result += group
+        rest = [each for each in rest if each not in group]
+    return result
+
+
+def _equal_best(machines: Sequence[Candidate], engine: str) -> list[Candidate]:
+    """Narrow the machines down by the engine's minimum, memory, disk and cores. At least one remains.
+
+    A machine of unknown size loses only against one that is known to have the minimum.
+    """
+    measured = [each for each in machines if each.hardware.memory_kb]
+    left = [each for each in measured if not each.hardware.shortfall(engine, as_master=True)] or list(machines)
+
+    memory_kb = max((each.hardware.memory_kb or 0 for each in left), default=0)
+    left = [each for each in left if (each.hardware.memory_kb or memory_kb) >= SAME_MEMORY * memory_kb]
+
+    if any(each in measured and not each.hardware.has_unfit_medium for each in left):
+        left = [each for each in left if not each.hardware.has_unfit_medium]
+    fastest = min((each.hardware.sync_ms for each in left if each.hardware.sync_ms is not None), default=0.0)
+    left = [each for each in left if (each.hardware.sync_ms or 0.0) <= max(MAX_SYNC_MS, SAME_DISK * fastest)]
+
+    cores = max((each.hardware.cores or 0 for each in left), default=0)
+    return [each for each in left if each.hardware.cores in (cores, None)]
+
+
+def describe_best(chosen: Sequence[Candidate], masters: int) -> str:
+    """Return the line that names the machines that suit best, if others are kept out of the election."""
+    return f"{_name_masters(chosen, masters)} The choice is by memory, then disk and cores."
+
+
+def _name_masters(chosen: Sequence[Candidate], masters: int) -> str:
+    title = "Master" if masters == 1 else "Masters"
+    names = ", ".join(each.name for each in chosen)
+    if len(chosen) == masters:
+        return f"{title}: {names}."
+    return f"{title}: {masters} of {names}. The machines elect {'it' if masters == 1 else 'them'}."
 
 
 def explain_others(machines: Sequence[Candidate], chosen: Sequence[Candidate]) -> Iterator[str]:
@@ -55,16 +114,16 @@ def explain_one_master(machines: Sequence[Candidate]) -> Iterator[str]:
         yield "To get three masters anyway, add --masters 3 when you create a cluster."
 
 
-def describe_plan(machines: Sequence[Candidate], masters: int, *, has_spares: bool) -> Iterator[str]:
+def describe_plan(
+    machines: Sequence[Candidate], masters: int, *, has_spares: bool, engine: str = "k3s"
+) -> Iterator[str]:
     """Yield the lines that name the masters, the spares and the workers. At least `masters` machines must fit."""
     chosen = fitting(machines)
-    names = ", ".join(each.name for each in chosen)
-    if len(chosen) == masters:
-        yield f"Masters: {names}."
-    else:
-        yield f"Masters: {masters} of {names}. The machines elect them."
+    electable = best(chosen, masters, engine)
+    yield _name_masters(chosen, masters) if len(electable) == len(chosen) else describe_best(electable, masters)
     if has_spares and (spares := min(MAX_SPARES, len(chosen) - masters)):
-        yield f"Spares: {spares} more of these. A spare replaces a lost master, and then gets the cluster's keys."
+        names = "these" if len(electable) == len(chosen) else ", ".join(each.name for each in chosen)
+        yield f"Spares: {spares} more of {names}. A spare replaces a lost master, and then gets the cluster's keys."
     if len(chosen) < len(machines):
         yield "Only workers:"
         yield from explain_others(machines, chosen)

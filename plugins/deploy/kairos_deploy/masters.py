@@ -1,4 +1,4 @@
-"""Measures the machines, recommends three masters for a new cluster, and names its spares."""
+"""Measures the machines, chooses the masters of a new cluster, and names its spares."""
 
 from __future__ import annotations
 
@@ -13,33 +13,28 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.progress import ask
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.election import Election
 from kairos_deploy.facts import CONFIG, Facts
-from kairos_deploy.hardware import find_obstacle
+from kairos_deploy.hardware import Hardware, find_obstacle
 from kairos_deploy.machine import MAX_LINE, Machine, on_each
 from kairos_deploy.master_plan import (
     MAX_SPARES,
     RECOMMENDED,
     Candidate,
+    describe_best,
     describe_plan,
     explain_one_master,
     explain_others,
     fitting,
+    ranked,
 )
 from kairos_deploy.own_settings import OwnSettings
+from kairos_deploy.preflight import is_installed
 from kairos_deploy.processes import DeployError, interruptible, run_kairos
+from kairos_deploy.role_file import ANY_ROLE, ROLE_FILE, ROLE_PATH, WORKER, has_stale_role, has_temporary_role
 
 MEASURE_TIMEOUT = 20.0
 """Seconds for the step `measure`. It takes at most four, unless the disk hangs."""
-
-ROLE_FILE = "kairos_role.yaml"
-
-_WORKER = """\
-# Written by kairos deploy, which found better machines for the masters.
-# To let this machine become a master or a spare, delete this file, and restart the service kairos.
-p2p:
-  role: worker
-"""
-_ANY_ROLE = "# Written by kairos deploy. The role from an earlier cluster does not apply to this one.\np2p: {}\n"
 
 _FAR_APART = (
     "These machines are not in one local network. If they are at different places, choose one master, or first set "
@@ -53,10 +48,13 @@ class Masters:
     def __init__(self, machines: Sequence[Machine], *, is_automatic: bool) -> None:
         self.measured: dict[Machine, Candidate] = {}
         self.is_settled = False  # the number of masters was chosen or explained, so no advice follows
+        self.election = Election(machines)
         self._machines = machines
+        self._engine = ""
         self._is_automatic = is_automatic
         self._is_planned = False
         self._workers: list[Machine] = []
+        self._possible_masters: list[Machine] = []
         self._possible_spares: list[Machine] = []
 
     async def recommend(self, engine: str, nodes: int, *, may_ask: bool) -> int:
@@ -82,30 +80,52 @@ class Masters:
         with interruptible():
             if not (self._is_automatic or ask("Use three masters, to survive the loss of one?", default=True)):
                 return 1
-        self._adopt_plan(has_spares=True)
+        self._adopt_plan(RECOMMENDED, has_spares=True)
         return RECOMMENDED
 
     async def plan(self, config: ConfigFile) -> None:
-        """Before a cluster forms, keep unfit machines out of the election for its masters, or warn of them."""
+        """Before a cluster forms, keep unfit and weaker machines out of the election for its masters."""
+        if self._is_planned:
+            return
         masters = config.summary.masters
         settings = [_settings_of(machine, config) for machine in self._machines]
-        if self._is_planned or masters == 1 or any(each.has_external_database for each in settings):
-            return
-        if masters == 2:
+        runs_etcd = masters > 1 and not any(each.has_external_database for each in settings)
+        if runs_etcd and masters == 2:
             click.echo(f"Warning: {config.path} has two masters, which stop if either one fails. Use three.", err=True)
         if any(each.chooses_masters for each in settings):
+            self._possible_masters = [each for each in self._machines if _settings_of(each, config).chooses_masters]
             return
         candidates = await self.measure(self._machines, config.summary.engine, config)
-        if len(fitting(candidates)) >= masters:
+        if runs_etcd and len(fitting(candidates)) >= masters:
             self._print_plan(masters, has_spares=self._is_automatic, err=False)
-            self._adopt_plan(has_spares=self._is_automatic)
-        elif reasons := list(explain_others(candidates, fitting(candidates))):
+            self._adopt_plan(masters, has_spares=self._is_automatic)
+            return
+        if runs_etcd and (reasons := list(explain_others(candidates, fitting(candidates)))):
             print_lines(
                 [f"Warning: etcd may be unstable with {masters} masters on these machines:", *reasons], err=True
             )
+        allowed = [each for each in self._machines if _settings_of(each, config).may_be_master(self._engine)]
+        self._possible_masters = allowed
+        has_own_count = any(_settings_of(machine, None).counts_masters for machine in self._machines)
+        has_several_sites = len({self.measured[machine].site for machine in allowed}) > 1
+        if has_own_count or (masters > 1 and has_several_sites):  # the election keeps the masters at one site
+            return
+        chosen = self._prefer(allowed, masters)
+        if self.election.excluded:
+            print_lines([describe_best(chosen, masters)])
+
+    def warn_of_small_machines(self, config: ConfigFile) -> None:
+        """Print a warning for each new machine that has less than the engine's minimum for its role."""
+        for machine in self._machines:
+            if is_installed(machine) or machine not in self.measured or _settings_of(machine, config).role == "none":
+                continue
+            as_master = machine in self._possible_masters and machine not in self.election.excluded
+            if shortfall := self.measured[machine].hardware.shortfall(self._engine, as_master=as_master):
+                print_lines([f"Warning: {machine.name} may be too small: {shortfall}."], err=True)
 
     async def measure(self, machines: Sequence[Machine], engine: str, config: ConfigFile | None) -> list[Candidate]:
         """Measure the machines that were not measured yet. A failure makes a machine unfit, and is not an error."""
+        self._engine = engine
 
         async def measure_one(machine: Machine) -> None:
             settings = _settings_of(machine, config)
@@ -116,7 +136,9 @@ class Masters:
             obstacle = find_obstacle(report)
             if settings.role in ("worker", "none"):
                 obstacle = obstacle or f"its p2p.role is {settings.role}"
-            self.measured[machine] = Candidate(name=machine.name, site=settings.site, obstacle=obstacle)
+            self.measured[machine] = Candidate(
+                name=machine.name, site=settings.site, obstacle=obstacle, hardware=Hardware.parse(report)
+            )
 
         await on_each([machine for machine in machines if machine not in self.measured], measure_one)
         return [self.measured[machine] for machine in machines]
@@ -124,8 +146,8 @@ class Masters:
     def files_for(self, machine: Machine) -> dict[str, str]:
         """Return the configuration files, by name, that give a machine its role."""
         if machine in self._workers and not _settings_of(machine, None).role:
-            return {ROLE_FILE: _WORKER}
-        return {ROLE_FILE: _ANY_ROLE} if _has_stale_role(machine) else {}
+            return {ROLE_FILE: WORKER}
+        return self.election.files_for(machine) or ({ROLE_FILE: ANY_ROLE} if has_stale_role(machine) else {})
 
     async def name_spares(self, bridge: Bridge) -> None:
         """Authorize the spares of the plan, once the machines are ready. A failure is only printed."""
@@ -146,16 +168,23 @@ class Masters:
         return [machine for machine in self._machines if machine.name in names]
 
     def _print_plan(self, masters: int, *, has_spares: bool, err: bool) -> None:
-        print_lines(describe_plan(self._candidates(), masters, has_spares=has_spares), err=err)
+        print_lines(describe_plan(self._candidates(), masters, has_spares=has_spares, engine=self._engine), err=err)
         chosen = self._chosen()
         if not self.measured[chosen[0]].site and not share_a_network(chosen):
             click.echo(_FAR_APART, err=err)
 
-    def _adopt_plan(self, *, has_spares: bool) -> None:
+    def _adopt_plan(self, masters: int, *, has_spares: bool) -> None:
         chosen = self._chosen()
         self._is_planned = True
         self._workers = [machine for machine in self._machines if machine not in chosen]
-        self._possible_spares = chosen if has_spares else []
+        self._possible_masters = chosen
+        self._prefer(chosen, masters)
+        if has_spares:
+            order = ranked([self.measured[machine] for machine in chosen], self._engine)
+            self._possible_spares = sorted(chosen, key=lambda machine: order.index(self.measured[machine]))
+
+    def _prefer(self, machines: Sequence[Machine], masters: int) -> list[Candidate]:
+        return self.election.prefer({machine: self.measured[machine] for machine in machines}, masters, self._engine)
 
 
 def print_lines(lines: Iterable[str], *, err: bool = False) -> None:
@@ -173,18 +202,11 @@ def share_a_network(machines: Sequence[Machine]) -> bool:
     return first.is_loopback or all(any(first in route for route in each.facts.routes) for each in machines[1:])
 
 
-def _has_stale_role(machine: Machine) -> bool:
-    """Return True if an erased machine still has its role: `kairos uninstall --purge` keeps /etc/kairos."""
-    facts = machine.facts
-    is_blank = not (facts.has("service") or facts.all("election"))
-    return is_blank and facts.files.get(f"/etc/kairos/{ROLE_FILE}") == _WORKER
-
-
 def _settings_of(machine: Machine, config: ConfigFile | None) -> OwnSettings:
     """Return the settings that a machine will have, before `files_for` adds to them."""
     files = machine.facts.files
-    if _has_stale_role(machine):
-        del files[f"/etc/kairos/{ROLE_FILE}"]
+    if has_stale_role(machine) or has_temporary_role(machine):
+        del files[ROLE_PATH]
     files[CONFIG] = config.text if config else ""
     # The other directories are read later, in the order in which the machine lists them.
     own = sorted(path for path in files if path.startswith("/etc/kairos/"))

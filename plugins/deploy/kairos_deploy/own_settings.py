@@ -52,6 +52,10 @@ class OwnSettings:
     def has_external_database(self) -> bool:
         return bool(self._text("p2p.auto.ha.external_db"))
 
+    def may_be_master(self, engine: str) -> bool:
+        """Return False if the files give this machine another role, or turn the engine's server off."""
+        return self.role not in ("worker", "none") and False not in self._values(f"{engine}.enabled")
+
     def etcd_directory(self, engine: str) -> str:
         """Return the directory in which the engine would keep etcd's data."""
         lists = [each for each in self._values(f"{engine}.args") if isinstance(each, list)]

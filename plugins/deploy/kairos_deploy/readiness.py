@@ -8,7 +8,7 @@ import math
 import shlex
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 
 import click
 
@@ -31,8 +31,17 @@ LOST_FOR = 30.0
 """Seconds for which the masters may not answer. A new agent cannot tell a dead master from one that it has not met."""
 
 
-async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout: float) -> None:
-    """Print each machine's progress until it is ready. Raises DeployError with a line for each one that is not."""
+async def wait_until_ready(
+    machines: Sequence[Machine],
+    bridge: Bridge,
+    timeout: float,
+    *,
+    on_failure: Callable[[Collection[Machine]], Awaitable[None]] | None = None,
+) -> None:
+    """Print each machine's progress until it is ready. Raises DeployError with a line for each one that is not.
+
+    `on_failure` gets all failed machines, each time that one more has failed.
+    """
     start = time.monotonic()
     obstacles = dict.fromkeys(machines, ("", start))  # the kind of each machine's obstacle, and since when
     shown = dict.fromkeys(machines, "")
@@ -67,7 +76,10 @@ async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout:
 
     waiting = list(machines)
     while True:
-        errors |= await on_each(waiting, follow)
+        failed = await on_each(waiting, follow)
+        errors |= failed
+        if failed and on_failure:
+            await on_failure(errors)
         waiting = [machine for machine in waiting if machine not in errors and not machine.status.is_ready]
         # Workers wait for a master, so they cannot become ready after it has failed.
         if not waiting or any(machine.status.role.startswith("master") for machine in errors):

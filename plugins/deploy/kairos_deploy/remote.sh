@@ -167,9 +167,10 @@ PROC=/proc
 SYNCED_WRITES=50
 SYNC_TICKS=200 # hundredths of a second after which no further write starts
 
-# measure DIRECTORY: the memory, and the disk that holds the directory, or will hold it.
+# measure DIRECTORY: the memory, the cores, and the disk that holds the directory, or will hold it.
 measure() {
     say memory-kb "$(sed -n 's/^MemTotal: *\([0-9]*\) kB/\1/p' "$PROC/meminfo")"
+    say cores "$(nproc 2>/dev/null)"
     (inspect_storage "$1" 4) || true
     (time_writes "$1") || true
 }
@@ -351,6 +352,19 @@ discard() {
 # -- Steps that change the machine -----------------------------------------------------------------------------
 
 start() { service_control start >/dev/null; }
+
+# set_role FILE TEXT: writes the file, or deletes it if the text is empty. The agent reads its files only at a start.
+set_role() {
+    trap '' HUP PIPE # finish even if the connection breaks
+    if [ -n "$2" ]; then
+        (umask 077 && printf %s "$2" >"$1.new")
+        sync "$1.new"
+        mv "$1.new" "$1"
+    else
+        rm -f "$1"
+    fi
+    service_control restart >/dev/null
+}
 
 # begin_restic FILE SHA256
 begin_restic() {

@@ -14,9 +14,10 @@ from kairos_deploy.deploy_command import deploy
 from kairos_deploy.facts import Facts
 from kairos_deploy.growth import advise, remember
 from kairos_deploy.machine import Machine
-from kairos_deploy.masters import ROLE_FILE, Masters
+from kairos_deploy.masters import Masters
 from kairos_deploy.own_settings import OwnSettings
 from kairos_deploy.processes import DeployError
+from kairos_deploy.role_file import ROLE_FILE
 from kairos_deploy.ssh import Connection, Report
 
 from kairos_app.cli import kairos
@@ -158,7 +159,7 @@ async def test_an_erased_machine_loses_the_role_of_its_earlier_cluster() -> None
 @pytest.mark.parametrize(
     ("setting", "excluded", "warning"),
     [
-        ("", [], ""),
+        ("", ["e"], ""),
         ("auto: {ha: {master_nodes: 1}}", ["e"], "has two masters"),
         ("auto: {ha: {master_nodes: 2}}", ["e"], ""),
         ("auto: {ha: {master_nodes: 4}}", [], "e: its disk is an SD card"),
