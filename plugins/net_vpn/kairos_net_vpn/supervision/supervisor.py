@@ -31,8 +31,12 @@ from kairos_net_vpn.supervision.handover import RunningDataPlane
 from kairos_net_vpn.supervision.process import AdoptedProcess, ChildProcess, Process
 
 ANSWER_TIMEOUT = 20.0
-"""Seconds that the data plane has to start or to answer; then the agent kills it as hung. A packet takes 20 us, so only
+"""Seconds that the data plane has to answer; then the agent kills it as hung. A packet takes 20 us, so only
 an overloaded machine comes near this limit."""
+
+START_TIMEOUT = 120.0
+"""Seconds that the data plane has to start Python and import its modules. Each attempt begins anew, so a machine that
+needs longer never gets a VPN. A crash is noticed at once."""
 EXIT_TIMEOUT = 2.0
 """Seconds that the data plane has to exit after a Leave message; then the agent kills it."""
 RESTART_DELAYS = (0.0, 0.2, 1.0, 5.0)
@@ -263,12 +267,12 @@ class DataPlaneSupervisor:
     async def _expect_ready(self, reader: asyncio.StreamReader) -> None:
         reason = "it exited immediately"
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT):
+            async with asyncio.timeout(START_TIMEOUT):
                 answer = messages.decode(await reader.readuntil(b"\n"))
             if isinstance(answer, DataPlaneReady):
                 return
         except TimeoutError:
-            reason = f"it was not ready within {ANSWER_TIMEOUT:.0f} s"
+            reason = f"it was not ready within {START_TIMEOUT:.0f} s"
         except (EOFError, OSError, ValueError):
             pass
         await self._stop()

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kairos_net_vpn.supervision.supervisor import ANSWER_TIMEOUT
 
 pytestmark = pytest.mark.system
 
@@ -188,3 +189,20 @@ def test_an_agent_starts_normally_after_an_orphaned_data_plane_has_exited(three:
     wait(lambda: not runs(pid), 3, "the data plane exits with its device")
     bob.start()
     alice.reaches(bob)
+
+
+@pytest.mark.thorough
+def test_a_data_plane_that_starts_slowly_is_not_taken_for_hung(lab: Any, tmp_path: Path) -> None:
+    alice, bob = lab.add(), lab.add()
+    bob.environment = {"PYTHONPATH": str(tmp_path)}
+    alice.start()
+    bob.start()
+    alice.reaches(bob)
+    (tmp_path / "sitecustomize.py").write_text(f"import time; time.sleep({ANSWER_TIMEOUT + 2})")
+
+    os.kill(bob.status["pid"], signal.SIGKILL)
+    began = time.monotonic()
+
+    alice.reaches(bob, 90)
+    assert time.monotonic() - began > ANSWER_TIMEOUT
+    assert "cannot be started" not in bob.log.read_text()
