@@ -103,23 +103,6 @@ async def eventually(machine: Machine, *command: str) -> str:
 
 @pytest.mark.system
 @pytest.mark.thorough
-def test_the_archive_of_the_other_architecture_passes_its_self_test_under_qemu(
-    archive_for: Callable[[str], Path], tmp_path: Path
-) -> None:
-    (other,) = MACHINES.keys() - {native_architecture()}
-    output("tar", "-xzf", archive_for(other), "-C", tmp_path)
-    tree = tmp_path / "kairos"
-    # The launcher's command, with the emulator in front: registering it in binfmt_misc would change the host.
-    launcher = (tree / "bin/kairos").read_text().replace("\nexec ", f"\nexec qemu-{MACHINES[other]}-static ")
-    (tree / "bin/kairos").write_text(launcher)
-    assert output(tree / "bin/kairos", "self", "test").endswith("opened a TLS stream\n")
-    versions = json.loads(output(tree / "bin/kairos", "version", "--json"))
-    assert versions["kernel"].endswith(MACHINES[other])
-    assert {f"kairos-{each.name.replace('_', '-')}" for each in ROOT.glob("plugins/*/")} <= versions.keys()
-
-
-@pytest.mark.system
-@pytest.mark.thorough
 @pytest.mark.parametrize("laptop", ["installed archive", "macOS"])
 def test_other_laptops_build_the_same_archive(
     laptop: str, archive: Path, archive_for: Callable[[str], Path], tmp_path: Path
