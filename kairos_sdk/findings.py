@@ -11,7 +11,26 @@ from kairos_core import older_agents
 from kairos_core.model import Finding
 from kairos_sdk.text import clean
 
-__all__ = ["Details", "commands_of", "details_of", "is_repeated", "read_details", "with_details"]
+__all__ = [
+    "DISK_READ_ONLY",
+    "OTHER_MACHINES",
+    "THIS_MACHINE",
+    "Details",
+    "commands_of",
+    "details_of",
+    "is_repeated",
+    "read_details",
+    "with_details",
+]
+
+THIS_MACHINE = "this machine"
+"""The `check` name for a fault of the machine itself. The status shows a job's finding with it, even a note."""
+
+OTHER_MACHINES = "other machines"
+"""The same for a fault that another machine has published. Only that machine's own finding becomes a notification."""
+
+DISK_READ_ONLY = "disk-read-only"
+"""The code of a disk that refuses writes. It replaces the findings about the files that the agent cannot save."""
 
 MAX_SUBJECT = 400
 """Characters of a subject. A kind, a namespace and a name in Kubernetes have fewer than 350 together."""

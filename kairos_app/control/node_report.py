@@ -37,6 +37,7 @@ from kairos_core.interfaces.job import Activity, Job, Metric
 from kairos_core.model import Cause, Finding, FindingKind, PeerId, Severity
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
+from kairos_sdk.findings import DISK_READ_ONLY, OTHER_MACHINES, THIS_MACHINE
 
 if TYPE_CHECKING:
     from kairos_sdk.blobs.disk_space import DiskCheck
@@ -52,6 +53,7 @@ _NETWORK_FAILED = FindingKind("network-failed", is_per_machine=True)
 _STATE_NOT_SAVED = FindingKind("state-not-saved", cause=Cause.NONE, is_per_machine=True)
 _LEDGER_NOT_SAVED = FindingKind("ledger-not-saved", cause=Cause.NONE, is_per_machine=True)
 _ORDERS_NOT_SAVED = FindingKind("orders-not-saved", cause=Cause.NONE, is_per_machine=True)
+_NOT_SAVED = (_STATE_NOT_SAVED, _LEDGER_NOT_SAVED, _ORDERS_NOT_SAVED)
 _LEDGER_DAMAGED = FindingKind("ledger-damaged", is_per_machine=True)
 _API_BALANCER_FAILED = FindingKind("api-balancer-failed", is_per_machine=True)
 _JOB_FAILED = FindingKind("job-failed", is_per_machine=True)
@@ -177,7 +179,10 @@ class NodeReport:
         found = list(map(configuration_advice, self._node.parts.warnings))
         if clock := self._driver.clock.warning:
             found.append(Finding("clock", Severity.WRONG, clock, kind=CLOCK_SKEW))
-        return [*found, *of_machines, *left_out(situation, _findings_of(self._node.parts.jobs)), *self._errors()]
+        of_jobs = list(_findings_of(self._node.parts.jobs))
+        faults = [each for each in of_jobs if each.check in (THIS_MACHINE, OTHER_MACHINES)]
+        others = [each for each in of_jobs if each not in faults]
+        return [*found, *faults, *of_machines, *left_out(situation, others), *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
         """Check for cloned or unreached machines, distant masters, network conflicts, and a full disk or ledger."""
@@ -238,7 +243,14 @@ class NodeReport:
             *(_error(error, kind=_JOB_FAILED, subject=name) for name, error in node.jobs.errors.items()),
             *(_error(error, kind=_DISCOVERY_FAILED, subject=name) for name, error in node.discovery_errors.items()),
         ]
-        return [each for each in found if each.message]
+        errors = [each for each in found if each.message]
+        if any(each.kind in _NOT_SAVED for each in errors) and self._has_read_only_disk():
+            return [each for each in errors if each.kind not in _NOT_SAVED]
+        return errors
+
+    def _has_read_only_disk(self) -> bool:
+        of_jobs = _findings_of(self._node.parts.jobs)
+        return any(each.check == THIS_MACHINE and each.code == DISK_READ_ONLY for each in of_jobs)
 
     def doctor(self) -> tuple[Finding, ...]:
         if waiting := self._pending_approval:

@@ -282,7 +282,12 @@ def _advice(error: OSError) -> str:
 
 def _lock(path: Path) -> int:
     """Lock the state directory, because two agents with the same identity would vote twice."""
-    handle = open_private(path / _LOCK, os.O_RDWR | os.O_CREAT)
+    try:
+        handle = open_private(path / _LOCK, os.O_RDWR | os.O_CREAT)
+    except OSError as error:
+        if error.errno != errno.EROFS or not (path / _LOCK).exists():
+            raise
+        handle = open_private(path / _LOCK, os.O_RDONLY)  # the agent must start, to report that its disk has failed
     try:
         lock(handle)
     except BlockingIOError:

@@ -14,6 +14,7 @@ from kairos_notify.records import read_failure
 from kairos_notify.reports import problems_in
 from kairos_notify.samples import MAX_REPORTERS
 from kairos_notify.senders import Sender, name_of, nodes_of, senders_of
+from kairos_sdk.findings import DISK_READ_ONLY
 
 CHECK = "notifications"
 
@@ -33,12 +34,14 @@ def examine(host: JobHost) -> Iterator[Finding]:
 
 
 def _of_other_machines(host: JobHost) -> Iterator[Finding]:
-    """Yield a finding for each machine that answers, but reports a fault of its own, such as a read-only disk."""
+    """Yield a finding for each machine that answers, but reports a fault of its own, such as a full disk."""
     entries = host.cluster_entries(NAME)
     reporters = (peer for peer, entry in entries.items() if entry.get("problems") and peer != host.me.peer)
     for peer in sorted(filter(host.is_alive, reporters))[:MAX_REPORTERS]:
         own = (each for each in problems_in(entries[peer]) if each.is_of_one_machine and not each.may_be_effect)
-        if problem := next((each for each in own if not each.kind.notifies_as_note), None):
+        # The plugin `machine_health` shows a read-only disk, even without a destination.
+        wrong = (each for each in own if not each.kind.notifies_as_note and each.code != DISK_READ_ONLY)
+        if problem := next(wrong, None):
             name = name_of(host, peer)
             message = f"{name} reports: {problem.message}"
             remedy = Remedy(f"on {name}: ", Command("kairos doctor"))

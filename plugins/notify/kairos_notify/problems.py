@@ -10,6 +10,7 @@ from typing import Any
 
 from kairos_core.model import Cause, FindingKind
 from kairos_notify import older_agents
+from kairos_sdk.findings import OTHER_MACHINES
 from kairos_sdk.text import clean
 
 OFFLINE = "machine-offline"
@@ -118,7 +119,7 @@ def _read_kind(code: str, fields: Mapping[str, Any]) -> FindingKind:
 def problem_of(finding: Mapping[str, Any], machine: str) -> Problem | None:
     """Return the problem for a finding of the doctor on `machine`, or None if it is not worth a message."""
     code = finding["code"]
-    if finding["verdict"] == "ok" or code == REPORTED:
+    if finding["verdict"] == "ok" or code == REPORTED or finding["check"] == OTHER_MACHINES:
         return None
     subject = finding["subject"]
     if not code:  # from an older plugin

@@ -23,9 +23,10 @@ from pathlib import Path
 from kairos_core import LedgerStore, StoreBatch, StoreError, sync_to_disk
 from kairos_core.system import IS_WINDOWS
 from kairos_core.system.files import lock, open_private
+from kairos_sdk.host.disk_errors import write_error
 from kairos_sdk.host.files import damaged_path, private
 from kairos_store_files.file import JournalFile
-from kairos_store_files.journal import FORMAT, Damage, NewerFormat
+from kairos_store_files.journal import FORMAT, Damage, NewerFormat, decode_journal
 
 logger = logging.getLogger(__name__)
 
@@ -51,7 +52,16 @@ class FilesStore(LedgerStore):
         entries of its intact records.
         """
         with self._explained("read", damaged=self._set_aside):
+            if self._file is None and write_error(self.path.parent):
+                return self._load_read_only()
             return list(self._open().content.entries.values())
+
+    def _load_read_only(self) -> list[bytes]:
+        """Read the ledger from a disk that refuses writes. Nothing can change the file there, so no lock is needed."""
+        try:
+            return list(decode_journal(self.path.read_bytes()).entries.values())
+        except (OSError, Damage):
+            return []  # the file cannot be set aside, and peers restore its entries
 
     def save(self, batch: StoreBatch) -> None:
         """Save a batch of ledger changes atomically. After a StoreError, the caller may retry the same batch."""

@@ -17,6 +17,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from kairos_core import LedgerStore, StoreBatch, StoreError
+from kairos_sdk.host.disk_errors import write_error
 from kairos_sdk.host.files import damaged_path
 
 FORMAT = 1
@@ -54,12 +55,21 @@ class SqliteStore(LedgerStore):
         empty ledger, which peers restore.
         """
         with self._explained("read", damaged=self._set_aside):
-            connection = self._open()
-            (result,) = connection.execute("pragma quick_check(1)").fetchone()
-            if result != "ok":
-                raise _Damage(" ".join(result.split()))
-            # SQLite has no content checksums; a corrupt entry is detected later by its signature.
-            return [bytes(signed) for (signed,) in connection.execute("select cast(signed as blob) from entry")]
+            if self._connection is None and write_error(self.path.parent):
+                return self._load_read_only()
+            return _read_entries(self._open())
+
+    def _load_read_only(self) -> list[bytes]:
+        """Read the ledger from a disk that refuses writes. Nothing can change the files there, so no lock is needed."""
+        # SQLite cannot create a missing WAL, and ignores that of an immutable file. See sqlite.org/uri.html.
+        has_wal = Path(f"{self.path}-wal").exists()
+        try:
+            with closing(_connect(self.path, "mode=ro&vfs=unix-none" if has_wal else "immutable=1")) as connection:
+                connection.execute("pragma locking_mode = exclusive")  # keeps the WAL's index in memory
+                self._check_format(connection)
+                return _read_entries(connection)
+        except (sqlite3.Error, _Damage):
+            return []  # the file cannot be set aside, and peers restore its entries
 
     def save(self, batch: StoreBatch) -> None:
         """Save a batch of ledger changes atomically. After a StoreError, the caller may retry the same batch."""
@@ -184,10 +194,18 @@ class _Damage(Exception):
     """The database is damaged."""
 
 
-def _connect(path: Path) -> sqlite3.Connection:
+def _read_entries(connection: sqlite3.Connection) -> list[bytes]:
+    (result,) = connection.execute("pragma quick_check(1)").fetchone()
+    if result != "ok":
+        raise _Damage(" ".join(result.split()))
+    # SQLite has no content checksums; a corrupt entry is detected later by its signature.
+    return [bytes(signed) for (signed,) in connection.execute("select cast(signed as blob) from entry")]
+
+
+def _connect(path: Path, options: str = "mode=rw") -> sqlite3.Connection:
     # The node calls from one thread at a time, not always the same one. mode=rw never creates the file.
     return sqlite3.connect(
-        f"{path.absolute().as_uri()}?mode=rw",
+        f"{path.absolute().as_uri()}?{options}",
         uri=True,
         timeout=LOCK_WAIT,
         isolation_level=None,
