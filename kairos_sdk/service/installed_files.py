@@ -220,6 +220,8 @@ class Disk:
             try:
                 replace_file(path, file)
             except OSError as error:
+                if error.errno == errno.EROFS and self._is_written(file):
+                    return  # a Kubernetes that still runs has not failed because its agent has restarted
                 if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not (
                     self._is_written(file) or _overwrite(path, file)
                 ):

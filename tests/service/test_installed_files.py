@@ -98,3 +98,15 @@ def test_a_repeated_removal_keeps_the_file_that_the_first_one_restored(tmp_path:
     disk.remove_installed()
     disk.remove_installed()
     assert disk.read("/settings/config") == "the user's"
+
+
+def test_a_read_only_disk_is_an_error_only_if_a_file_must_change(tmp_path: Path, monkeypatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    disk = Disk(HOME, tmp_path)
+    disk.converge([File(UNIT, "text")])
+    monkeypatch.setattr("kairos_sdk.service.installed_files.replace_file", refuse)
+    disk.converge([File(UNIT, "text")])
+    with pytest.raises(EngineError, match="Read-only"):
+        disk.converge([File(UNIT, "other")])
