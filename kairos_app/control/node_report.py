@@ -14,6 +14,7 @@ from kairos_app.control.peer_paths import find_paths
 from kairos_app.control.port_forwarding import find_forward
 from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.health.cluster_checks import CLOCK_SKEW, ClusterFacts, configuration_advice, examine
+from kairos_app.health.damaged_files import GUESSABLE_IDENTITY, examine_damaged_files, examine_damaged_ledger
 from kairos_app.health.duplicate_nodes import examine_addresses, examine_copies, examine_namesakes
 from kairos_app.health.etcd_latency import examine_distance, examine_etcd_size
 from kairos_app.health.ledger_usage import ENTRY_NOT_PUBLISHED, examine_refused, quota_warning
@@ -31,6 +32,7 @@ from kairos_core.gossip.wire import Life
 from kairos_core.health.connectivity import examine_reach
 from kairos_core.health.master_reports import examine_cordons
 from kairos_core.health.situation import Situation
+from kairos_core.host.damaged_files import damaged_files
 from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network
 from kairos_core.interfaces.job import Activity, Job, Metric
@@ -54,7 +56,6 @@ _STATE_NOT_SAVED = FindingKind("state-not-saved", cause=Cause.NONE, is_per_machi
 _LEDGER_NOT_SAVED = FindingKind("ledger-not-saved", cause=Cause.NONE, is_per_machine=True)
 _ORDERS_NOT_SAVED = FindingKind("orders-not-saved", cause=Cause.NONE, is_per_machine=True)
 _NOT_SAVED = (_STATE_NOT_SAVED, _LEDGER_NOT_SAVED, _ORDERS_NOT_SAVED)
-_LEDGER_DAMAGED = FindingKind("ledger-damaged", is_per_machine=True)
 _API_BALANCER_FAILED = FindingKind("api-balancer-failed", is_per_machine=True)
 _JOB_FAILED = FindingKind("job-failed", is_per_machine=True)
 _DISCOVERY_FAILED = FindingKind("discovery-failed", is_per_machine=True)
@@ -67,6 +68,7 @@ class NodeReport:
     def __init__(self, node: Node, failover: Failover) -> None:
         self._node = node
         self._failover = failover
+        self._began = time.monotonic()
         self._driver = node.driver
         self._reconciler = node.reconciler
         self._disk_check: DiskCheck | None = None
@@ -206,7 +208,14 @@ class NodeReport:
             among += (UNKNOWN_SUBNET,)
         rotation = node.enrollment.examine() if node.enrollment else ()
         disks = self._of_disks(situation.name_of(view.me)) if node.kind == "node" else ()
-        return (*rotation, *among, *around, *disks, *([quota] if quota else ()), *node.leases.examine())
+        damage = self._of_damage()
+        return (*rotation, *among, *around, *disks, *damage, *([quota] if quota else ()), *node.leases.examine())
+
+    def _of_damage(self) -> Iterator[Finding]:
+        if self._driver.gossip.identity.is_guessable:
+            yield GUESSABLE_IDENTITY
+        yield from examine_damaged_files(damaged_files(self._node.state_directory), time.time())
+        yield from examine_damaged_ledger(self._driver.store_damage, time.monotonic() - self._began)
 
     def _forward(self) -> PortForward | None:
         return find_forward(self._node, map(self.state, self.networks))
@@ -238,7 +247,6 @@ class NodeReport:
             *examine_refused(each for each in self._driver.replica.refused if each.reason != refusal),
             _error(self._driver.store_error, kind=_LEDGER_NOT_SAVED),
             _error(node.trust.save_error if node.trust else None, kind=_ORDERS_NOT_SAVED),
-            _error(self._driver.store_damage, kind=_LEDGER_DAMAGED),
             _error(self._failover.error, kind=_API_BALANCER_FAILED),
             *(_error(error, kind=_JOB_FAILED, subject=name) for name, error in node.jobs.errors.items()),
             *(_error(error, kind=_DISCOVERY_FAILED, subject=name) for name, error in node.discovery_errors.items()),

@@ -15,6 +15,7 @@ from kairos_core.cluster.controller import Actions, LocalState
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Report, View
 from kairos_core.config import parse_config
+from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.token import format_token
 from kairos_core.errors import ControlError, NetworkError, StoreError
 from kairos_core.ledger import quota
@@ -95,7 +96,7 @@ async def test_clock_store_and_discovery_errors_appear_as_status_warnings(contro
         node.driver.clock.heard(PeerId(bytes([number]) * 32), node.driver.clock.own_ms() + 86_400_000)
     clock, *others = control.status().warnings
     assert "behind the network's" in clock
-    assert others == ["cannot save", "the disk is full", "the ledger was set aside", "no socket"]
+    assert others == ["the ledger was set aside", "cannot save", "the disk is full", "no socket"]
 
 
 async def test_dns_records_can_be_written_in_the_edgevpn_format(control):
@@ -308,3 +309,10 @@ async def test_the_agent_reports_a_full_disk_under_its_own_name(control, monkeyp
     assert finding.subject.startswith("edge-1 /")
     monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((4096, 4096, 1000, 900, 900, 0, 0, 0, 0, 255)))
     assert problems() == []
+
+
+async def test_a_machine_with_a_key_from_a_damaged_file_is_asked_to_replace_it(control, node, monkeypatch):
+    assert "identity-guessable" not in [each.code for each in control.status().findings]
+    monkeypatch.setattr(node.driver.gossip, "identity", Identity(bytes(32)))
+    [finding] = [each for each in control.status().findings if each.code == "identity-guessable"]
+    assert finding.commands[1:] == ("kairos leave", "kairos join")
