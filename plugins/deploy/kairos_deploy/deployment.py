@@ -36,6 +36,7 @@ from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.restic_supply import bring_restic
 from kairos_deploy.shipping.plugins import distribution_names
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.releases import Release
 
 SEARCH_TIME = 8.0
@@ -188,7 +189,7 @@ class Deployment:
 
     async def _offer_growth(self, config: ConfigFile, bridge: Bridge) -> None:
         measured = {machine.status.peer: each.obstacle for machine, each in self._masters.measured.items()}
-        obstacles = remember(config, measured)
+        obstacles = await finish_in_thread(remember, config, measured)
         if measured and self._options.choices.masters is None and not self._masters.is_settled:
             print_lines(advise(await bridge.get("fleet/masters"), obstacles, bridge.shell_command))
 
@@ -205,8 +206,10 @@ class Deployment:
             choices = replace(choices, k3s_version=await choose_version(self._machines, choices, None))
         routes = [route for machine in self._machines for route in machine.facts.routes]
         seeds = await find_seeds(self._machines)
-        config = new_config(self._options.path, choices, seeds, routes, has_release=self._options.release is not None)
-        config.save()
+        config = await finish_in_thread(
+            new_config, self._options.path, choices, seeds, routes, has_release=self._options.release is not None
+        )
+        await finish_in_thread(config.save)
         click.echo(f"Wrote {config.path}. You need this file to reach the cluster and to add machines.")
         return config
 
@@ -249,7 +252,7 @@ class Deployment:
             return config
         if version := await choose_version(self._machines, self._options.choices, config, has_cluster=has_cluster):
             config = config.with_k3s_version(version)
-            config.save(replace=True)
+            await finish_in_thread(config.save, replace=True)
             click.echo(f"Pinned k3s {version} in {config.path}.")
         return config
 
