@@ -23,6 +23,12 @@ from kairos_core.trust.signed_orders import OrderBook
 
 logger = logging.getLogger(__name__)
 
+APPLY_AFTER = 1.0
+"""Seconds after which orders apply although the disk is still writing them, as they do after a failed save.
+
+Peers with a faster disk have switched to a new secret by then, and take this node for offline after five seconds.
+"""
+
 
 class OrderFile:
     """The file that stores signed orders, one per line, so that a damaged line does not affect the others."""
@@ -143,9 +149,8 @@ class SignedOrdersDriver:
     async def save(self) -> None:
         """Run the node's pending ledger work. Save any new signed orders to disk, and then apply them."""
         self._driver.flush()
-        async with self._saving:
-            if not self._orders.is_saved:
-                await uninterrupted(self._save_and_apply())
+        if not self._orders.is_saved:
+            await uninterrupted(self._wait_for_disk())
 
     def give(self, raws: Sequence[bytes]) -> None:
         """Like `submit`, but the event loop stands still until the disk has finished."""
@@ -169,16 +174,26 @@ class SignedOrdersDriver:
             await self.save()
             await self._driver.until(self._orders.next_timer)
 
+    async def _wait_for_disk(self) -> None:
+        saving = asyncio.create_task(self._save_and_apply())
+        await asyncio.wait([saving], timeout=APPLY_AFTER)
+        while not saving.done():
+            self._driver.tick()
+            self._orders.handle_timer()  # takes the orders that have arrived through the ledger meanwhile
+            self._apply(is_on_disk=False)
+            await asyncio.wait([saving], timeout=APPLY_AFTER)
+        saving.result()
+
     async def _save_and_apply(self) -> None:
-        while True:
-            version = self.book.version
-            self._latest = [order.raw for order in self.book]
-            is_on_disk = await asyncio.to_thread(self._write_latest)
-            if version == self.book.version:  # otherwise an order has arrived meanwhile, and would apply unsaved
-                break
-        self._apply(is_on_disk=is_on_disk)
-        # Last, because peers that have switched to a new secret cannot reach this node until it has too.
-        await asyncio.to_thread(self._copy)
+        async with self._saving:
+            while not self._orders.is_saved:
+                version = self.book.version
+                self._latest = [order.raw for order in self.book]
+                is_on_disk = await asyncio.to_thread(self._write_latest)
+                if version == self.book.version:  # otherwise an order has arrived meanwhile, and is not in the file
+                    self._apply(is_on_disk=is_on_disk)
+                    await asyncio.to_thread(self._copy)
+                    return
 
     def _write_latest(self) -> bool:
         with self._writing:  # `flush` may be called while a thread writes

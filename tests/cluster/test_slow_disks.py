@@ -10,7 +10,7 @@ from kairos_testing.virtual import run
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(900)]
 
 
-async def offline_during_a_backup_and_an_order(lab):
+async def offline_during_a_backup_an_order_and_a_rotation(lab):
     fleet = await LabFleet.create(lab)
     master, worker = await fleet.add("master"), await fleet.add("worker")
     for node in fleet.nodes:
@@ -21,6 +21,7 @@ async def offline_during_a_backup_and_an_order(lab):
     async def operate():
         await fleet.kairos("backup", "create")
         await fleet.kairos("role", "spare", "worker")
+        await fleet.kairos("rotate", "--yes")
         await asyncio.sleep(20)
 
     offline = set()
@@ -33,4 +34,4 @@ async def offline_during_a_backup_and_an_order(lab):
 
 
 def test_a_master_stays_online_while_it_waits_for_its_disk():
-    assert run(offline_during_a_backup_and_an_order).result == set()
+    assert run(offline_during_a_backup_an_order_and_a_rotation).result == set()
