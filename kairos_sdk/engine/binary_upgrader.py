@@ -148,8 +148,11 @@ class BinaryUpgrader(Upgrader):
             replaced = [old for name in self.programs if (old := await self._keep(name)) not in ("", version)]
             await finish_in_thread(self._install, version, replaced[0] if replaced else "")
 
-    def provide_images(self, directory: str) -> None:
-        """Copy the container images of the last installed version, if any, to the engine's import directory. Blocks."""
+    def provide_images(self, directory: str) -> bool:
+        """Copy the container images of the last installed version, if any, to the engine's import directory. Blocks.
+
+        Returns True if that directory has the images of an upgrade.
+        """
         version = self.ordered
         target = self.disk.path(directory)
         with datastore_errors("provide the container images"):
@@ -159,6 +162,7 @@ class BinaryUpgrader(Upgrader):
                     _copy_whole(archive, path, 0o600)
                 for other in set(target.glob(f"{_IMAGES}*")) - {path}:
                     other.unlink()
+            return any(target.glob(f"{_IMAGES}*"))
 
     def remove(self) -> None:
         """Delete the versions that upgrades installed, and restore the administrator's own binaries. Blocking call."""

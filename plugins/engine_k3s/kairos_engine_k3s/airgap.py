@@ -12,6 +12,7 @@ import threading
 from pathlib import Path
 
 from kairos_core import EngineError
+from kairos_engine_k3s.launch import IMPORT_CACHE
 from kairos_engine_k3s.release import Assets, parse_sums
 from kairos_sdk.host.partial_download import InvalidReleaseError, check_disk_space
 from kairos_sdk.service.installed_files import Disk
@@ -81,6 +82,16 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
         ) from None
     if ours and ours != target:
         disk.remove(ours)
+
+
+def enable_import_cache(data_directory: str, disk: Disk) -> None:
+    """Let k3s skip the archives that it has already imported, and not import them before each start of its kubelet.
+
+    k3s fills the file, but never creates it. It imports an archive again if its size or mtime changes. Source: k3s,
+    pkg/agent/containerd/watcher.go.
+    """
+    with contextlib.suppress(OSError):  # without the file, k3s only starts more slowly
+        disk.path(f"{data_directory}/{IMPORT_CACHE}").touch(0o600, exist_ok=False)
 
 
 def _is_same(archive: Path, copy: Path) -> bool:

@@ -123,15 +123,17 @@ class Installer:
 
     async def provide_images(self, data_directory: str) -> None:
         """Copy the container images from the air-gap directory to k3s' import directory. Raises EngineError."""
-        from kairos_engine_k3s.airgap import copy_images, images_in  # noqa: PLC0415 - a node may never run Kubernetes
+        from kairos_engine_k3s.airgap import copy_images, enable_import_cache, images_in  # noqa: PLC0415 - as above
 
         disk = self._disk
         assets = self._assets
-        await asyncio.to_thread(self.upgrader.provide_images, f"{data_directory}/agent/images")
+        has_upgrade_images = await asyncio.to_thread(self.upgrader.provide_images, f"{data_directory}/agent/images")
         archive = await asyncio.to_thread(images_in, self._install.source, assets)
         if archive is not None:
             with self._with_backoff(await asyncio.to_thread(_signature, archive)):
                 await in_thread(lambda stopped: copy_images(archive, data_directory, disk, assets, stopped))
+        if has_upgrade_images or (await asyncio.to_thread(disk.state)).images:
+            await asyncio.to_thread(enable_import_cache, data_directory, disk)
 
     def _is_unasked_downgrade(self, installed: str) -> bool:
         """Return True if k3s is newer than `install.version`, and the operator has not changed that setting since."""

@@ -51,6 +51,8 @@ from kairos_sdk.service.installed_files import Disk
 
 AGENT_TOKEN = "K3S_AGENT_TOKEN"  # noqa: S105 - the name of a variable
 DATA_DIRECTORY = "/var/lib/rancher/k3s"
+IMPORT_CACHE = "agent/images/.cache.json"
+"""The file in the data directory in which k3s lists the archives of images that it has imported."""
 KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
 _INITIALISES = "--cluster-init"
 _LEASE = tuple(Argument("kube-controller-manager-arg", f"{name}={value}") for name, value in CONTROLLER_LEASE.items())

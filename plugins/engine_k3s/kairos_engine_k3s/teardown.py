@@ -16,7 +16,7 @@ import signal
 from collections.abc import Iterable
 from pathlib import Path
 
-from kairos_engine_k3s.launch import DATA_DIRECTORY
+from kairos_engine_k3s.launch import DATA_DIRECTORY, IMPORT_CACHE
 from kairos_sdk.engine.teardown import delete_data, unmount_below, unmount_volumes
 from kairos_sdk.errors import OperationError
 from kairos_sdk.firewall.iptables_programs import delete_chains
@@ -51,6 +51,8 @@ async def tear_down(root: Path, data_directory: str) -> None:
     Raises EngineError if something stays, such as a mount. The cluster's keys are deleted even then.
     """
     data = root / data_directory.lstrip("/")
+    with contextlib.suppress(OSError):  # on a disk that is kept, it would stop the next k3s from importing the images
+        (data / IMPORT_CACHE).unlink()
     try:
         if has_unpacked(data):
             await _remove_pods(root, data)

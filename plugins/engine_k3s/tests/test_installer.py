@@ -231,6 +231,30 @@ async def test_k3s_is_downloaded_if_only_its_images_are_local(disk: Disk, releas
     assert disk.path("/data/agent/images/k3s-airgap-images-amd64.tar.zst").read_bytes() == b"images"
 
 
+async def test_k3s_gets_a_cache_of_imports_beside_an_archive_from_kairos(disk: Disk, tmp_path: Path) -> None:
+    source = tmp_path / "source"
+    source.mkdir()
+    (source / "k3s-airgap-images-amd64.tar.zst").write_bytes(b"images")
+    cache = disk.path("/data/agent/images/.cache.json")
+    await made(disk, source=source).provide_images("/data")
+    assert cache.read_bytes() == b""
+    cache.write_text("{}")
+    await made(disk, source=source).provide_images("/data")
+    assert cache.read_text() == "{}"
+    cache.unlink()  # as after an installation by 0.6.0, whose source is gone
+    await made(disk).provide_images("/data")
+    assert cache.exists()
+
+
+@pytest.mark.parametrize(("name", "has_cache"), [("kairos-upgrade-v1-images.tar.zst", True), ("mine.tar", False)])
+async def test_the_archive_of_an_upgrade_gets_a_cache_but_not_that_of_the_user(disk: Disk, name, has_cache) -> None:
+    images = disk.path("/data/agent/images")
+    images.mkdir(parents=True)
+    (images / name).write_bytes(b"images")
+    await made(disk).provide_images("/data")
+    assert (images / ".cache.json").exists() == has_cache
+
+
 async def test_no_images_are_installed_without_an_install_directory(disk: Disk) -> None:
     await made(disk).provide_images("/data")
     assert not disk.path("/data").exists()

@@ -28,6 +28,15 @@ async def test_teardown_keeps_pod_volumes_and_the_files_of_another_kubelet(root:
     assert (root / "var/lib/kubelet/pods/p/file").exists()
 
 
+async def test_the_cache_of_imports_goes_even_from_a_disk_that_is_kept(root: Path) -> None:
+    (root / "nas").mkdir()
+    for name in (".cache.json", "mine.tar"):
+        (root / "nas" / name).write_text("content")
+    (root / DATA / "agent/images").symlink_to(root / "nas")
+    await tear_down(root, f"/{DATA}")
+    assert [path.name for path in (root / "nas").iterdir()] == ["mine.tar"]
+
+
 async def test_teardown_is_idempotent(root: Path) -> None:
     await tear_down(root, f"/{DATA}")
     await tear_down(root, f"/{DATA}")
