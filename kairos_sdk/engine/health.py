@@ -132,12 +132,19 @@ class FailureTimer:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._failing_since: float | None = None
+        self._pid: int | None = None
         self.was_ready = False
 
     @property
     def has_failed(self) -> bool:
         """True if the node was ready, and a fault has lasted for `FAILED_AFTER` seconds."""
         return self._failing_since is not None and self._clock() - self._failing_since >= FAILED_AFTER
+
+    def note_process(self, pid: int | None) -> None:
+        """Record `Supervisor.process_id`. A restart between two checks must not turn a slow start into a failure."""
+        if pid is not None and pid != self._pid:
+            self._pid = pid
+            self.forget()
 
     def note_ready(self) -> None:
         """Record that the node is ready."""

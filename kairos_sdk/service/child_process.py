@@ -103,6 +103,9 @@ class ChildProcess(Supervisor):
     async def is_stopped(self, service: str) -> bool:
         return not self._pid_file(service).exists()
 
+    async def process_id(self, service: str) -> int | None:
+        return self._pid(service)
+
     async def log(self, service: str) -> str:
         return await asyncio.to_thread(read_tail, self._log_file(service))
 

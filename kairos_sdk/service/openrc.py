@@ -152,6 +152,10 @@ class OpenRc(Supervisor):
     async def is_stopped(self, service: str) -> bool:
         return await self._status(service) == STOPPED
 
+    async def process_id(self, service: str) -> int | None:
+        child = _read_traces(self._root, service).child
+        return child[0] if child else None
+
     async def log(self, service: str) -> str:
         return await asyncio.to_thread(read_tail, under_root(self._root, log_file(service)))
 

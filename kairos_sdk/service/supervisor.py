@@ -52,6 +52,10 @@ class Supervisor(ABC):
         """Return True if the service was stopped deliberately, as opposed to having crashed."""
         return False
 
+    async def process_id(self, service: str) -> int | None:
+        """Return the pid of the service's main process, or None if it is unknown. Another pid shows a restart."""
+        return None
+
     @abstractmethod
     async def log(self, service: str) -> str:
         """Return the end of the service's log."""

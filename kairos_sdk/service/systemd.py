@@ -160,6 +160,10 @@ class Systemd(Supervisor):
         is_inactive = found.get("ActiveState") == "inactive" and not _is_start_queued(found)
         return is_inactive or found.get("UnitFileState") == "disabled"
 
+    async def process_id(self, service: str) -> int | None:
+        pid = (await self._properties(service)).get("MainPID", "")
+        return int(pid) if pid.isdecimal() and pid != "0" else None
+
     async def log(self, service: str) -> str:
         _, output = await Command(self.log_command(service, 200, follow=False)).run()
         return output

@@ -54,6 +54,7 @@ class HealthChecker:
                 message = "k0s was stopped here. To start it: kairos engine start"
                 return Health(status=EngineStatus(EngineState.STOPPED, message))
             return await self._not_ready(launch, "k0s has ended", EngineState.FAILED)
+        self.failure.note_process(await self._supervisor.process_id(launch.service))
         port = launch.health_port if launch.runs_pods else 0  # port 0 turns the check off
         if is_kubelet_down := bool(port) and not await ask_kubelet(port):
             self.node.forget()  # also while the API server is starting, or a restart of k0s could go unnoticed

@@ -99,12 +99,15 @@ class HealthChecker:
         self._loop = CrashLoop()
         self._log_at_ready = ""
         """The end of the log at the time when k3s became ready."""
+        self._log_at_change: str | None = ""
+        """The end of the log just after `forget_exits`; None until the next check has read it."""
         self._reported = EngineStatus(EngineState.ABSENT)
 
     def forget_exits(self) -> None:
         """Call this after a restart with another configuration or version, which is not a crash."""
         self.failure.forget()
         self._loop = CrashLoop()
+        self._log_at_change = None
 
     async def status(self, launch: Launch) -> EngineStatus:
         """Return the status of k3s, without the credentials that a master gives to other nodes. Raises EngineError."""
@@ -121,6 +124,7 @@ class HealthChecker:
             self.node.forget()
             self.failure.forget()
             return await self._not_running(launch)
+        self.failure.note_process(await self._supervisor.process_id(launch.service))
         self._loop.note_running(self._clock())
         if self._loop.is_on:
             return await self._not_ready(launch, EngineState.FAILED, _LOOPS)
@@ -185,13 +189,19 @@ class HealthChecker:
     async def _not_ready(self, launch: Launch, state: EngineState, message: str) -> EngineStatus:
         """Return a not-ready status with any error from the k3s log. The state is FAILED if the error is permanent."""
         log = await self._supervisor.log(launch.service)
-        if self._log_at_ready in log:  # otherwise the marker has scrolled out of the log
-            log = log[log.index(self._log_at_ready) + len(self._log_at_ready) :]
-        if reason := JOURNAL.repeated_end(log, launch.secrets):
+        if self._log_at_change is None:
+            self._log_at_change = log[-_BOOKMARK:]
+        log = _after(self._log_at_ready, log)
+        if reason := JOURNAL.repeated_end(_after(self._log_at_change, log), launch.secrets):
             return EngineStatus(EngineState.FAILED, f"{_LOOPS}; {reason.message}")
         status = JOURNAL.explained(EngineStatus(state, message), log, launch.secrets)
         advice = address_change_advice(status.message, launch)
         return replace(status, message=advice) if advice else status
+
+
+def _after(bookmark: str, log: str) -> str:
+    """Return the part of a log that follows an excerpt, or all of it if the excerpt has scrolled out."""
+    return log[log.index(bookmark) + len(bookmark) :] if bookmark in log else log
 
 
 def _with_quorum_hint(trouble: str, launch: Launch) -> str:

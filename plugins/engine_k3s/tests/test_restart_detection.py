@@ -1,6 +1,5 @@
 """The k3s health check notices a restart, so that it does not trust the Node status of the old kubelet."""
 
-from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -11,12 +10,13 @@ from kairos_core import EngineState
 from kairos_sdk.engine.health import FAILED_AFTER
 from kairos_sdk.engine.node_status import NodeHealth
 from kairos_sdk.service.installed_files import Disk
+from kairos_testing.supervisors import FakeSupervisor
 
 
 async def test_the_cached_node_status_is_cleared_while_the_k3s_api_server_is_still_starting(tmp_path, monkeypatch):
     monkeypatch.setattr(health, "ask_kubelet", AsyncMock(return_value=False))
     monkeypatch.setattr(health, "OwnNode", Mock(return_value=(node := Mock())))
-    supervisor = SimpleNamespace(is_running=AsyncMock(return_value=True), log=AsyncMock(return_value=""))
+    supervisor = FakeSupervisor()
     launch = Mock(is_server=True, runs_node=True, health_port=1, data_directory="/data", secrets=())
     status = await health.HealthChecker(supervisor, Disk(HOME, tmp_path)).status(launch)
     assert (status.state, status.message) == (EngineState.STARTING, "k3s is starting")
@@ -35,7 +35,7 @@ async def test_a_fault_of_a_node_that_was_ready_is_a_failure_until_k3s_restarts(
     tmp_path, monkeypatch, answers, node, state
 ):
     clock = Mock(return_value=0.0)
-    supervisor = SimpleNamespace(is_running=AsyncMock(return_value=True), log=AsyncMock(return_value=""))
+    supervisor = FakeSupervisor()
     launch = Mock(is_server=False, runs_node=True, health_port=1, data_directory="/data", secrets=())
     checker = health.HealthChecker(supervisor, Disk(HOME, tmp_path), clock)
 
@@ -51,4 +51,8 @@ async def test_a_fault_of_a_node_that_was_ready_is_a_failure_until_k3s_restarts(
         assert await states(True, NodeHealth()) == (EngineState.READY, EngineState.READY)
         assert await states(answers, node) == (EngineState.STARTING, state)
     checker.forget_exits()
+    assert await states(answers, node) == (EngineState.STARTING, EngineState.STARTING)
+
+    await states(True, NodeHealth())
+    monkeypatch.setattr(supervisor, "process_id", AsyncMock(return_value=2))  # restarted between two checks
     assert await states(answers, node) == (EngineState.STARTING, EngineState.STARTING)

@@ -64,6 +64,7 @@ class Health:
             if await self._supervisor.is_stopped(SERVICE):
                 return EngineStatus(EngineState.STOPPED, "the kubelet was stopped. To start it: kairos engine start")
             return await self._explained(EngineState.FAILED, "the kubelet has exited")
+        self.failure.note_process(await self._supervisor.process_id(SERVICE))
         errors = work.errors if work else {}
         if error := errors.get("kubeadm") or errors.get("pods"):
             return EngineStatus(EngineState.FAILED, error)
