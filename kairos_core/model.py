@@ -11,10 +11,14 @@ from typing import Any, ClassVar, Self, TypeVar
 from kairos_core.errors import EngineError
 from kairos_core.settings import SecretStr
 
-__all__ = ["Cause", "Command", "FindingKind", "Remedy"]  # the other public names are exported by `kairos_core`
+__all__ = ["READY_TIMEOUT", "Cause", "Command", "FindingKind", "Remedy"]  # `kairos_core` exports the other public names
 
 API_PORT = 6443
 """The default port of the Kubernetes API, through which nodes join. An engine may use another."""
+
+READY_TIMEOUT = 600.0
+"""Seconds that Kubernetes may take to become ready while its process runs. A Raspberry Pi can need over five minutes.
+A higher value delays the rollback of a change with which Kubernetes hangs; a crash has shorter limits."""
 
 _Status = TypeVar("_Status")
 

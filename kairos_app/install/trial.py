@@ -1,6 +1,6 @@
 """A trial is an agent upgrade or settings change that is rolled back unless the restarted agent confirms it in time.
 
-The directory `trial` in the state directory has a copy of what the change replaces, and one empty file that is named
+The directory `trial` in the state directory has a copy of what the change replaces, and one file that is named
 after the step. Each step is one rename, so the agent and the watchdog never both decide, even across a power cut:
 
     pending ──the agent──> confirmed
@@ -8,13 +8,18 @@ after the step. Each step is one rename, so the agent and the watchdog never bot
 
 The watchdog is a service of its own (`trial_watchdog`). An agent that is not a service is its own watchdog.
 
+While Kubernetes starts, the restarted agent keeps asking for more time, by touching the file `pending`. If it hangs,
+exits or loses its peers, it stops asking, and the time runs out.
+
 Going back needs no disk space: beside each replaced file or link lies a copy, `.NAME.old`, which is renamed.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import signal
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from enum import StrEnum
@@ -22,14 +27,28 @@ from pathlib import Path
 from typing import Any
 
 from kairos_app.install.this_agent import is_service, restart_agent, run_command_again
-from kairos_core.errors import KairosError
+from kairos_core.errors import KairosError, ServiceError
 from kairos_core.host.files import sync_to_disk, write_whole
+from kairos_core.host.fingerprint import boot_id
+from kairos_core.model import READY_TIMEOUT
 from kairos_sdk.host.trees import remove_if_empty
 
 __all__ = ["Trial", "TrialStep"]
 
 TIMEOUT = 120
-"""Seconds that the agent has to confirm a change. They start again after a reboot."""
+"""Seconds that the agent has to confirm a change, or to ask for more time. They start again after a reboot."""
+
+EXTENSION = 60
+"""Seconds that remain at least after the agent has asked for more time. A check of its peers can take 30."""
+
+LONGEST_TRIAL = TIMEOUT + READY_TIMEOUT + EXTENSION
+"""Seconds after which a trial fails, even if the agent still asks for more time."""
+
+MAX_AGENTS = 2
+"""Agent processes of one boot that may ask for more time. More are a crash loop; with fewer, one kill would count."""
+
+ALARM_INTERVAL = 5
+"""Seconds between two checks of the time in an agent that is its own watchdog."""
 
 _SILENT = f"the restarted agent did not work within {TIMEOUT} s"
 
@@ -83,7 +102,8 @@ class Trial:
         self.close()
         self._directory.mkdir(0o700, exist_ok=True)
         saved = {str(path): _save(path) for path in paths}
-        write_whole(self._directory / "record", json.dumps({"saved": saved, "notes": notes}).encode())
+        record = {"saved": saved, "notes": notes, "can_extend": True}
+        write_whole(self._directory / "record", json.dumps(record).encode())
         write_whole(self._directory / "reason", _SILENT.encode())
         for path in paths:
             _prepare_copy(path, saved[str(path)])
@@ -101,6 +121,41 @@ class Trial:
                 with suppress(OSError), (self._directory / "reason").open("r+b") as file:
                     file.write(problem.encode())
                     file.truncate()
+
+    def extend(self) -> None:
+        """Ask the watchdog for more time. Call it every few seconds while the agent works and waits for Kubernetes.
+
+        Errors are ignored: the time then runs out.
+        """
+        pending = self._directory / TrialStep.PENDING
+        this_boot = f"{boot_id()}/"
+        this_agent = f"{this_boot}{os.getpid()}"
+        with suppress(OSError, ServiceError), pending.open("r+", errors="replace") as file:
+            agents = [each for each in file.read().split() if each.startswith(this_boot)]
+            if this_agent not in agents:
+                if len(agents) >= MAX_AGENTS:
+                    return
+                print(f"\n{this_agent}", file=file, flush=True)
+            os.utime(pending)
+            if is_service() and not self._record().get("can_extend"):
+                self._extend_old_watchdog()
+
+    def _extend_old_watchdog(self) -> None:
+        """Restart a watchdog of version 0.6.0 or earlier before its time runs out. Only that gives it more time."""
+        from kairos_app.install import trial_service  # noqa: PLC0415
+
+        record = self._directory / "record"
+        if abs(time.time() - record.stat().st_mtime) >= TIMEOUT - EXTENSION:
+            trial_service.restart()
+            os.utime(record)
+
+    @property
+    def last_extension(self) -> int | None:
+        """A value that changes whenever the agent asks for more time; None if it has not asked."""
+        with suppress(OSError):
+            pending = (self._directory / TrialStep.PENDING).stat()
+            return pending.st_mtime_ns if pending.st_size else None
+        return None
 
     def confirm(self) -> bool:
         """Confirm the tested change, so that it is not rolled back. Return False if the change has already failed."""
@@ -168,6 +223,24 @@ class Trial:
         return True
 
 
+class Countdown:
+    """The time that the agent has left to confirm a change. It does not depend on the wall clock."""
+
+    def __init__(self, trial: Trial, timeout: float = TIMEOUT) -> None:
+        self._trial = trial
+        self._began = time.monotonic()
+        self._deadline = self._began + timeout
+        self._extension = trial.last_extension
+
+    def is_over(self) -> bool:
+        """Return True if the time has run out. Call it regularly: an extension counts from the call that sees it."""
+        now = time.monotonic()
+        if (extension := self._trial.last_extension) != self._extension:
+            self._extension = extension
+            self._deadline = max(self._deadline, min(now + EXTENSION, self._began + LONGEST_TRIAL))
+        return now >= self._deadline
+
+
 @contextmanager
 def watched(state: Path) -> Iterator[None]:
     """Roll back an unconfirmed change if the agent fails inside this context.
@@ -181,8 +254,7 @@ def watched(state: Path) -> Iterator[None]:
         trial.mark_undone()
     was_pending = trial.is_open and trial.step is TrialStep.PENDING
     if is_own_watchdog and was_pending:
-        signal.signal(signal.SIGALRM, lambda *_: run_command_again() if trial.reject() else None)
-        signal.alarm(TIMEOUT)
+        _watch_with_alarms(trial)
     try:
         yield
     except Exception as error:
@@ -190,6 +262,22 @@ def watched(state: Path) -> Iterator[None]:
         if was_pending and trial.reject(f"the restarted agent exited: {problem}") and is_own_watchdog:
             run_command_again()
         raise
+
+
+def _watch_with_alarms(trial: Trial) -> None:
+    """Restart this agent when the time runs out. A signal reaches it even if its event loop hangs."""
+    countdown = Countdown(trial)
+
+    def check(*_: object) -> None:
+        if trial.step is not TrialStep.PENDING:
+            return
+        if not countdown.is_over():
+            signal.alarm(ALARM_INTERVAL)
+        elif trial.reject():
+            run_command_again()
+
+    signal.signal(signal.SIGALRM, check)
+    signal.alarm(ALARM_INTERVAL)
 
 
 def _save(path: Path) -> dict[str, str]:

@@ -86,6 +86,11 @@ def install(state: Path) -> None:
     sync_to_disk(Path(init.definition), *{Path(path).parent for path in written})
 
 
+def restart() -> None:
+    """Restart the watchdog, which then counts its time from the beginning. Raises ServiceError."""
+    _watchdog_for(find_init(Path("/"), must_run=True)).start(afresh=True)
+
+
 def uninstall(*, is_agent: bool = True) -> list[str]:
     """Stop and remove the watchdog, and return the steps done. Raises ServiceError.
 

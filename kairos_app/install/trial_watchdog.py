@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from kairos_app.install.init_system import Init, find_init
-from kairos_app.install.trial import TIMEOUT, Trial, TrialStep
+from kairos_app.install.trial import TIMEOUT, Countdown, Trial, TrialStep
 from kairos_core.errors import ServiceError
 
 logger = logging.getLogger(__name__)
@@ -22,9 +22,9 @@ POLL = 0.5
 
 def watch(trial: Trial, agent: Init, timeout: float = TIMEOUT) -> None:
     """Wait until a change to the agent is confirmed or fails. On failure, roll back and restart. Raises OSError."""
-    deadline = time.monotonic() + timeout
+    countdown = Countdown(trial, timeout)
     while trial.is_open and trial.step in (None, TrialStep.PENDING):
-        if time.monotonic() >= deadline:
+        if countdown.is_over():
             trial.reject()
         time.sleep(POLL)
     if trial.step is TrialStep.FAILED:

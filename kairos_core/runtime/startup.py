@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kairos_core.model import EngineState, EngineStatus
+from kairos_core.model import READY_TIMEOUT, EngineState, EngineStatus
 
 STABLE = 10.0
 """Seconds for which Kubernetes must stay ready, or keep failing. A single crash is not a failed start."""
 
-TIMEOUT = 300.0
-"""Seconds that Kubernetes may take to become ready. A lower value would blame the arguments on slow machines."""
+TIMEOUT = READY_TIMEOUT  # released name
 
 
 @dataclass(slots=True)
@@ -38,5 +37,5 @@ class Startup:
             self._first_failure = now if self._first_failure is None else self._first_failure
             if now - self._first_failure >= STABLE:
                 self.error = status.message or "it has failed"
-        elif now - self._began >= TIMEOUT:
-            self.error = f"it was not ready after {TIMEOUT:.0f} s: {status.message or status.state}"
+        elif now - self._began >= READY_TIMEOUT:
+            self.error = f"it was not ready after {READY_TIMEOUT:.0f} s: {status.message or status.state}"

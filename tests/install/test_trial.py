@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import errno
+import math
+import os
 import subprocess
+import time
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from kairos_app.install.definition import AgentService, ServiceFile
 from kairos_app.install.init_system import SystemdInit
-from kairos_app.install.trial import Trial, TrialStep, watched
+from kairos_app.install.trial import EXTENSION, LONGEST_TRIAL, TIMEOUT, Trial, TrialStep, watched
 from kairos_app.install.trial_service import OpenRcWatchdog
 from kairos_app.install.trial_watchdog import watch
 from kairos_core.errors import ServiceError
@@ -115,3 +120,69 @@ def test_files_of_the_user_in_a_directory_named_trial_stay(tmp_path):
     trial.begin([], {})
     trial.close()
     assert [path.name for path in (tmp_path / "trial").iterdir()] == ["notes"]
+
+
+class Clock:
+    """Replaces the watchdog's time. `agent` is called at each of its pauses, with the seconds since its start."""
+
+    def __init__(self, monkeypatch, agent):
+        self.now = 0.0
+        self._agent = agent
+        time = SimpleNamespace(monotonic=lambda: self.now, sleep=self._sleep)
+        monkeypatch.setattr("kairos_app.install.trial.time", time)
+        monkeypatch.setattr("kairos_app.install.trial_watchdog.time", time)
+        monkeypatch.setattr("os.utime", partial(self._touch, os.utime))
+
+    def _touch(self, utime, path):
+        utime(path, (-self.now, -self.now))  # a wall clock that runs backwards makes no difference
+
+    def _sleep(self, _):
+        self.now += 5
+        self._agent(self.now)
+
+
+@pytest.mark.parametrize(
+    ("hangs_at", "ends_at"), [(0, TIMEOUT), (30, TIMEOUT), (400, 400 + EXTENSION), (math.inf, LONGEST_TRIAL)]
+)
+def test_the_watchdog_waits_only_while_the_agent_asks_for_more_time(trial, monkeypatch, hangs_at, ends_at):
+    clock = Clock(monkeypatch, lambda now: now <= hangs_at and trial.extend())
+    watch(trial, FakeInit(trial))
+    assert trial.step is TrialStep.UNDONE
+    assert ends_at <= clock.now <= ends_at + 5
+
+
+def test_an_agent_in_a_crash_loop_gets_no_more_time(trial, monkeypatch):
+    clock = Clock(monkeypatch, lambda _: trial.extend())
+    monkeypatch.setattr("os.getpid", lambda: 1000 + clock.now // 25)
+    watch(trial, FakeInit(trial))
+    assert clock.now <= TIMEOUT + 5
+
+
+def test_an_agent_gets_more_time_after_a_power_cut(trial, monkeypatch):
+    (trial.state / "trial/pending").write_bytes(b"\nearlier/1\n\nearlier/2\n\0\0\xff")
+    clock = Clock(monkeypatch, lambda _: trial.extend())
+    watch(trial, FakeInit(trial))
+    assert clock.now >= LONGEST_TRIAL
+
+
+def test_asking_for_more_time_does_not_revive_a_failed_trial(trial):
+    trial.reject()
+    trial.extend()
+    assert trial.step is TrialStep.FAILED
+
+
+def test_the_watchdog_of_an_earlier_release_is_restarted_before_its_time_runs_out(trial, monkeypatch):
+    restarts = []
+    monkeypatch.setattr("kairos_app.install.trial.is_service", lambda: True)
+    monkeypatch.setattr("kairos_app.install.trial_service.restart", lambda: restarts.append(True))
+    record = trial.state / "trial/record"
+    long_ago = (time.time() - EXTENSION - 1,) * 2
+    os.utime(record, long_ago)
+    trial.extend()
+    record.write_text('{"saved": {}, "notes": {}}')
+    trial.extend()
+    assert not restarts
+    os.utime(record, long_ago)
+    trial.extend()
+    trial.extend()
+    assert restarts == [True]

@@ -127,7 +127,7 @@ async def test_a_master_restarts_without_waiting_if_a_restart_is_unavoidable(nod
     assert node.started == ["--old", "--new"]
 
 
-@pytest.mark.parametrize(("flag", "error"), [("--bad", "unknown flag"), ("--slow", "not ready after 300 s")])
+@pytest.mark.parametrize(("flag", "error"), [("--bad", "unknown flag"), ("--slow", "not ready after 600 s")])
 async def test_a_worker_whose_new_arguments_fail_keeps_using_the_previous_ones(tmp_path, flag, error):
     node = Node(tmp_path)
     await node.start_agent("--old", WORKER)

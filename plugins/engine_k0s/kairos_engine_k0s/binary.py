@@ -60,7 +60,7 @@ def _binary(directory: Path) -> Path:
 
 async def program_version(program: str) -> str:
     """Return the version that `k0s version` prints. Raises EngineError."""
-    _, output = await run_program(program, "version", timeout=20.0)
+    _, output = await run_program(program, "version")
     return output.strip().partition("\n")[0] or "unknown"
 
 

@@ -33,7 +33,7 @@ MISSING = (
 )
 
 
-VERSION_TIMEOUT = 20.0
+VERSION_TIMEOUT = 60.0
 """Timeout for `k3s --version`, in seconds. A small, busy machine needs several to load the 70 MB binary."""
 
 

@@ -97,7 +97,7 @@ class K3sDatastore(Datastore):
             if server.kind == "etcd":
                 # k3s may exit before etcd has written its last changes from its log to its database file.
                 with datastore_errors("take a snapshot"):
-                    if not await self._isolated(launch).run_until_ready(timeout=REPLAY_TIMEOUT):
+                    if not await self._isolated(launch).run_until_ready(timeout=REPLAY_TIMEOUT, port=launch.port):
                         _log.warning(
                             "etcd has no quorum; the snapshot contains only the changes that this etcd member has"
                         )

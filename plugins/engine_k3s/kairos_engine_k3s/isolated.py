@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kairos_core import EngineError, server_health
+from kairos_core.model import READY_TIMEOUT
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.service.supervisor import read_tail, run_program
@@ -20,6 +21,9 @@ STOP_TIMEOUT = 30.0
 
 POLL = 0.25
 """Seconds between two checks of the API server."""
+
+CONNECT_TIMEOUT = 2.0
+"""Seconds for a connection to this machine. The kernel answers, however busy k3s is."""
 
 _ISOLATION = ("--bind-address=127.0.0.1", "--disable-agent")
 _PASSED_ON = ("PATH", "HOME", "LANG")
@@ -50,12 +54,18 @@ class IsolatedServer:
                 raise self.failure(f"k3s did not finish within {timeout:.0f} s") from None
         return read_tail(self.log)
 
-    async def run_until_ready(self, *flags: str, timeout: float) -> bool:
+    async def run_until_ready(self, *flags: str, timeout: float, port: int = 0) -> bool:
         """Run k3s until its API server is ready, then stop it. Return False after `timeout` seconds.
 
-        Raises EngineError if k3s exits by itself, and OSError.
+        With a `port`, these begin when k3s listens there, which is just before it starts etcd. Raises EngineError if
+        k3s exits by itself, and OSError.
         """
         async with self._running(flags) as process:
+            deadline = time.monotonic() + READY_TIMEOUT
+            while port and process.returncode is None and time.monotonic() < deadline:
+                if await _is_listening(port):
+                    break
+                await asyncio.sleep(POLL)
             return await self._becomes_ready(process, timeout)
 
     async def run_kubectl(self, *arguments: str, timeout: float) -> None:
@@ -104,3 +114,13 @@ class IsolatedServer:
                 stderr=output,
             ) as process:
                 yield process
+
+
+async def _is_listening(port: int) -> bool:
+    try:
+        async with asyncio.timeout(CONNECT_TIMEOUT):
+            _, writer = await asyncio.open_connection("127.0.0.1", port)
+    except OSError:
+        return False
+    writer.close()
+    return True

@@ -11,12 +11,13 @@ import mmap
 from pathlib import Path
 
 from kairos_core import EngineError
+from kairos_core.model import READY_TIMEOUT
 from kairos_engine_k3s.isolated import IsolatedServer
 from kairos_engine_k3s.server_directory import ETCD, SQLITE
 from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.host.files import read_or_empty
 
-TIMEOUT = 120.0
+TIMEOUT = READY_TIMEOUT
 """Seconds for k3s to start. After that, the restore goes on: a master also runs with a wrong password."""
 
 _log = logging.getLogger(__name__)

@@ -12,6 +12,7 @@ from secrets import token_hex
 from typing import Any
 
 from kairos_core import EngineError, NodePlan, load_yaml, sync_to_disk
+from kairos_core.model import READY_TIMEOUT
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.programs import run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings
@@ -23,7 +24,7 @@ from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
-TIMEOUT = 600.0
+TIMEOUT = READY_TIMEOUT
 """Seconds for the kubelet to start the pod, and for the pod to write the data."""
 
 COPIES = 2

@@ -14,6 +14,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
 from kairos_core import EngineError, ReleaseFile
+from kairos_core.model import READY_TIMEOUT
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.programs import find, kubectl_command, require, run_kubeadm
@@ -27,8 +28,8 @@ from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
 
-API_TIMEOUT = 120.0
-"""Seconds to wait for an expected answer of the API server."""
+API_TIMEOUT = READY_TIMEOUT
+"""Seconds to wait for an expected answer of the API server, which may just have been restarted."""
 
 POLL = 1.0
 """Seconds between two requests to the API server."""

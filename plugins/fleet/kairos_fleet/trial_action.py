@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import threading
 import time
 from abc import abstractmethod
@@ -15,9 +16,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from kairos_app.install.this_agent import restart_agent
 from kairos_app.install.trial import Trial, TrialStep
 from kairos_core import EngineState, KairosError, PeerId, Role
+from kairos_core.model import READY_TIMEOUT
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.reachability import PROBLEMS, passed_checks
-from kairos_fleet.rollout.health import has_pod_network, require_accepted_arguments, why_not_ready
+from kairos_fleet.rollout.health import StartWatch, has_pod_network, require_accepted_arguments, too_slow, why_not_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.datastore.operations import finish_in_thread
@@ -40,10 +42,12 @@ FAILED_FOR = 20.0
 """Seconds for which Kubernetes may keep failing before the machine goes back, ahead of the trial's timeout."""
 
 LONGEST_WAIT = 150.0
-"""Seconds to wait for health. This is more than a trial's timeout, so normally the watchdog ends the wait."""
+"""Seconds to wait for the peers, or for a restart of the agent. Normally the watchdog ends the wait sooner."""
 
 VALIDATION_TIMEOUT = 120.0
 """Seconds for a child process that checks the machine's settings."""
+
+_NOT_READY = "Kubernetes is not ready: "
 
 _T = TypeVar("_T")
 
@@ -163,25 +167,37 @@ class TrialAction(Action):
         }
 
     async def _wait_until_healthy(self, before: Mapping[str, Any], *, is_back: bool = False) -> None:
-        began = last_problem = last_not_failed = time.monotonic()
+        """Wait for the peers and for Kubernetes. The trial is extended only while nothing but its start is missing."""
+        began = last_problem = last_connected = time.monotonic()
+        watch = StartWatch(began, longest_failure=math.inf if is_back else FAILED_FOR)
+        has_connected = False
         logged = ""
         while True:
-            problem = await self._network_problem(before) or await self._engine_problem(before)
+            network_problem = await self._network_problem(before)
+            problem = network_problem or await self._engine_problem(before)
             now = time.monotonic()
             if problem != logged:
                 logger.info("health check after the restart: %s", (logged := problem) or "passed")
             if not is_back:
                 require_accepted_arguments(self._host, before.get("arguments_error"))
-            if is_back or not before["was_ready"] or self._host.engine_state is not EngineState.FAILED:
-                last_not_failed = now
+            state = self._host.engine_state if before["was_ready"] else EngineState.ABSENT
+            has_failed = watch.has_failed(state, now)
+            if not network_problem:
+                is_starting = bool(problem) and state not in (EngineState.FAILED, EngineState.STOPPED)
+                if is_starting or not has_connected:  # a slow restart of the agent must leave time for STABLE too
+                    await on_disk(self._trial.extend)
+                last_connected = now
+                has_connected = True
             if problem:
                 last_problem = now
                 # The saved text is shown only if the trial's time runs out. The problem may be over by then.
                 await on_disk(
                     self._trial.report, f"it was not healthy in time after its restart. Last problem: {problem}"
                 )
-                if now - began >= LONGEST_WAIT or now - last_not_failed >= FAILED_FOR:
+                if has_failed or (network_problem and now - last_connected >= LONGEST_WAIT):
                     raise FleetError(problem)
+                if now - began >= READY_TIMEOUT:
+                    raise too_slow(problem.removeprefix(_NOT_READY))
             elif now - last_problem >= (POLL if is_back else STABLE):
                 return
             await asyncio.sleep(POLL)
@@ -206,7 +222,7 @@ class TrialAction(Action):
         assert self._host.engine is not None
         status = await self._host.engine.status()
         if problem := why_not_ready(status, needs_pod_network=before.get("had_pod_network", True)):
-            return f"Kubernetes is not ready: {problem}"
+            return f"{_NOT_READY}{problem}"
         # The old Kubernetes process is ready too, until the agent has applied the new settings.
         if self._host.engine_state is not EngineState.READY:
             return "the agent has not started Kubernetes yet; see its log"

@@ -16,9 +16,10 @@ from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 from kairos_core import load_yaml
+from kairos_core.model import READY_TIMEOUT
 from kairos_fleet.errors import FleetError
 
-START = 600.0
+START = READY_TIMEOUT
 """Seconds for the API server to become ready."""
 
 TIMEOUT = 90.0

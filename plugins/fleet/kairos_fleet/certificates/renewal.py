@@ -12,7 +12,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 from kairos_core import Certificates, EngineState, Finding, JobHost, KairosError, Metric, Severity
-from kairos_core.model import FindingKind
+from kairos_core.model import READY_TIMEOUT, FindingKind
 from kairos_fleet.certificates import renewal_window
 from kairos_fleet.certificates.renewal_window import DAY, expiry_of
 from kairos_fleet.errors import FleetError, disk_errors
@@ -39,8 +39,8 @@ WORKER_DELAY = 3600.0
 PATIENCE = 300.0
 """Seconds that a master waits for unready masters at least. It may wait for up to half of the remaining time."""
 
-READY_TIMEOUT = 300.0
-"""Seconds that Kubernetes may take to become ready after a renewal."""
+CRASH_TIMEOUT = 300.0
+"""Seconds after a renewal in which Kubernetes may keep failing. It may need other masters to renew theirs too."""
 
 _CERTIFICATE_RENEWAL_FAILED = FindingKind("certificate-renewal-failed", is_per_machine=True)
 
@@ -160,7 +160,7 @@ class Renewal:
             await certificates.renew()
             self._retry_at = max(self._retry_at, time.monotonic() + 2 * READY_TIMEOUT)  # Kubernetes was restarted
             self._unfinished.unlink()
-        await wait_until_ready(self._host, READY_TIMEOUT)
+        await wait_until_ready(self._host, crash_timeout=CRASH_TIMEOUT)
         if await self._is_due(certificates):
             leaves = (each for each in await certificates.read() if not each.is_authority)
             first = min(leaves, key=lambda each: each.not_after)

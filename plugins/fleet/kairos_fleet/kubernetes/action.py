@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import EngineError, EngineState, KairosError, Upgrader
+from kairos_core.model import READY_TIMEOUT
 from kairos_fleet.definition.differences import version_remedy
 from kairos_fleet.definition.kubernetes_target import (
     KIND,
@@ -34,9 +35,6 @@ from kairos_fleet.rollout.state import Step
 from kairos_sdk.blobs.store import Blob
 
 logger = logging.getLogger(__name__)
-
-READY_TIMEOUT = 300.0
-"""Seconds that the new version may take to become ready. It may have to pull images, and migrate data."""
 
 LONGEST_FAILURE = 60.0
 """Seconds of failure, such as a crash loop, after which a machine does not wait for READY_TIMEOUT."""

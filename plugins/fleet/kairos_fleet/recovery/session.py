@@ -15,6 +15,7 @@ from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.progress import Reminder
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
+from kairos_core.model import READY_TIMEOUT
 from kairos_fleet import older_agents
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.client.backups import BackupClient
@@ -30,8 +31,9 @@ POLL = 0.25
 SILENCE = 60.0
 """Seconds that a node may be offline, or may ignore a request, before a command gives up."""
 
-START = 600.0
-"""Seconds that a command waits for new masters. They continue without the command."""
+START = 3 * READY_TIMEOUT
+"""Seconds that a command waits for new masters. They continue without the command. A restore starts Kubernetes up to
+three times, and further masters start after the first."""
 
 _ROLE_ORDER = "role"
 """The kind of the signed orders of `kairos role set`."""
@@ -217,8 +219,9 @@ class Session:
     def wait_for_masters(self, timeout: float = START) -> None:
         """Wait until all masters are ready, and report their progress."""
         said: set[str] = set()
+        last_not_failed = time.monotonic()
         advice = "They keep trying; watch them with: kairos status --watch"
-        with self.waiting(self._describe_unready):
+        with self.waiting(lambda: f"{self._describe_unready()}, for at most {timeout:.0f} s"):
             for _ in self._polls(timeout, f"the masters are not ready after {timeout:.0f} s. {advice}"):
                 waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
                 if self.cluster.masters and not waiting:
@@ -227,6 +230,10 @@ class Session:
                 for line in sorted(each for each in news - said if not each.endswith(": ready")):
                     said.add(line)
                     self.say(f"  {line}")
+                if all(each.engine != "failed" for each in waiting):
+                    last_not_failed = time.monotonic()
+                elif time.monotonic() - last_not_failed >= READY_TIMEOUT:
+                    raise ControlError(f"the masters are not ready, because Kubernetes keeps failing. {advice}")
 
     def _describe_unready(self) -> str:
         cluster = self.cluster

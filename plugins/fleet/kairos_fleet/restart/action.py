@@ -16,7 +16,7 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.fleet import Fleet
 from kairos_fleet.restart.machine import current_boot, reboot_command, start_time
-from kairos_fleet.rollout.health import READY_TIMEOUT, has_pod_network, require_accepted_arguments, wait_until_ready
+from kairos_fleet.rollout.health import CRASH_TIMEOUT, has_pod_network, require_accepted_arguments, wait_until_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
@@ -32,7 +32,7 @@ ERROR_DELAY = 15.0
 """Seconds to wait before an error of the restart counts. The shutdown itself may have caused it."""
 
 BOOT_TIMEOUT = 300.0
-"""Seconds that Kubernetes may take to become ready after a reboot."""
+"""Seconds after a reboot in which Kubernetes may keep exiting, as while its network or its disks are missing."""
 
 
 class Restart(Action):
@@ -73,8 +73,11 @@ class Restart(Action):
         elif is_due:
             await _end_this_agent(what)
         if await self._service():
-            timeout = BOOT_TIMEOUT if what == "machine" else READY_TIMEOUT
-            await wait_until_ready(self._host, timeout, needs_pod_network=saved.get("had_pod_network", True))
+            await wait_until_ready(
+                self._host,
+                crash_timeout=BOOT_TIMEOUT if what == "machine" else CRASH_TIMEOUT,
+                needs_pod_network=saved.get("had_pod_network", True),
+            )
             require_accepted_arguments(self._host, saved.get("arguments_error"))
 
     async def revert(self, order: Order) -> None:

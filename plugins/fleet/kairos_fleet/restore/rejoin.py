@@ -7,11 +7,13 @@ import logging
 import time
 
 from kairos_core import EngineError, EngineState, JobHost, Role
+from kairos_core.model import READY_TIMEOUT
 
 logger = logging.getLogger(__name__)
 
-REJOIN_WINDOW = 900.0
-"""Seconds after a restore in which a failed worker restarts. Later, an administrator may have deleted its Node."""
+REJOIN_WINDOW = 3 * READY_TIMEOUT
+"""Seconds after a restore in which a failed worker restarts: as long as the master may need to start. Later, an
+administrator may have deleted its Node."""
 
 REJOIN_CHECK = 1.0
 """Seconds between two checks in that time."""

@@ -7,10 +7,14 @@ import math
 import time
 
 from kairos_core import EngineState, EngineStatus, JobHost
+from kairos_core.model import READY_TIMEOUT
 from kairos_fleet.errors import FleetError
 
-READY_TIMEOUT = 120.0
-"""Seconds that Kubernetes may take to become ready after a change."""
+CRASH_TIMEOUT = 120.0
+"""Seconds after a change in which a Kubernetes that keeps exiting, or is stopped, may still recover."""
+
+SINGLE_EXIT = 20.0
+"""Seconds in which the supervisor starts Kubernetes again after one exit."""
 
 STABLE = 3.0
 """Seconds for which Kubernetes must stay ready."""
@@ -35,17 +39,54 @@ def why_not_ready(status: EngineStatus, *, needs_pod_network: bool) -> str:
     return ""
 
 
+class StartWatch:
+    """Tells a slow start of Kubernetes from a failed one. No I/O.
+
+    A start has failed after `longest_failure` seconds of failure without a break. Once `crash_timeout` seconds have
+    passed, a repeated failure is enough, since a process that keeps exiting is `starting` most of the time.
+    """
+
+    def __init__(self, now: float, *, longest_failure: float = math.inf, crash_timeout: float = CRASH_TIMEOUT) -> None:
+        self._longest_failure = longest_failure
+        self._crash_deadline = now + crash_timeout
+        self._last_not_failed = now
+        self._first_down = math.inf
+
+    def has_failed(self, state: EngineState, now: float) -> bool:
+        """Record the engine's state, and return True if waiting any longer is useless."""
+        if state is not EngineState.FAILED:
+            self._last_not_failed = now
+        if state not in (EngineState.FAILED, EngineState.STOPPED):
+            return False
+        self._first_down = min(self._first_down, now)
+        is_repeated = now - self._first_down >= SINGLE_EXIT
+        return now - self._last_not_failed >= self._longest_failure or (is_repeated and now >= self._crash_deadline)
+
+
+def too_slow(problem: str, timeout: float = READY_TIMEOUT) -> FleetError:
+    """Return the error for a Kubernetes that runs, but has not become ready in time."""
+    return FleetError(
+        f"Kubernetes is not ready after {timeout:.0f} s: {problem.rstrip('.')}. "
+        "To see why, run on that machine: kairos engine logs"
+    )
+
+
 async def wait_until_ready(
-    host: JobHost, timeout: float = READY_TIMEOUT, *, longest_failure: float = math.inf, needs_pod_network: bool = False
+    host: JobHost,
+    timeout: float = READY_TIMEOUT,
+    *,
+    longest_failure: float = math.inf,
+    crash_timeout: float = CRASH_TIMEOUT,
+    needs_pod_network: bool = False,
 ) -> None:
     """Wait until Kubernetes is ready on this machine, and stays ready. Raises FleetError with the engine's message.
 
-    Gives up early if the engine reports a failure for `longest_failure` seconds without a break.
+    Only a Kubernetes that is starting gets the whole `timeout`. See `StartWatch` for one that fails.
     """
     assert host.engine is not None
-    deadline = time.monotonic() + timeout
+    began = time.monotonic()
     since = None
-    failing_since = time.monotonic()
+    watch = StartWatch(began, longest_failure=longest_failure, crash_timeout=crash_timeout)
     while True:
         status = await host.engine.status()
         now = time.monotonic()
@@ -56,12 +97,10 @@ async def wait_until_ready(
                 return
         else:
             since = None
-        if status.state is not EngineState.FAILED:
-            failing_since = now
-        elif now - failing_since >= longest_failure:
+        if watch.has_failed(status.state, now):
             raise FleetError(f"Kubernetes has failed: {status.message}")
-        if now >= deadline + (STABLE + 10 if since else 0):
-            raise FleetError(f"Kubernetes is not ready after {timeout:.0f} s: {problem or status.message}")
+        if now - began >= timeout + (STABLE + 10 if since else 0):
+            raise too_slow(problem or status.message, timeout)
         await asyncio.sleep(POLL)
 
 

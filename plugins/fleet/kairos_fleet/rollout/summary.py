@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from kairos_core import Finding, PeerId, Severity
-from kairos_core.model import Cause, Command, FindingKind, Remedy
+from kairos_core.model import READY_TIMEOUT, Cause, Command, FindingKind, Remedy
 from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import Phase, Progress, Step, Turn
 from kairos_fleet.rollout.view import (
@@ -174,7 +174,7 @@ _ACTIVITY = {
     Phase.BACKUP: "taking a backup",
     Phase.DRAIN: "draining {}",
     Phase.CHECK: "changing {}",
-    Phase.APPLY: "changing {}",
+    Phase.APPLY: f"changing {{}}, and waiting at most {READY_TIMEOUT / 60:.0f} min for Kubernetes to be ready there",
     Phase.UNCORDON: "uncordoning {}",
     Phase.LOCAL: "restarting {}",
 }

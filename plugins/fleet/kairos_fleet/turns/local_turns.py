@@ -38,7 +38,7 @@ ONLY_MASTER_DOWN_TIMEOUT = 5.0
 """The same for the only master with new arguments. It has no quorum to protect, and may need them to become ready."""
 
 LONG_WAIT = 900.0
-"""Seconds of waiting after which the status shows a warning."""
+"""Seconds of waiting after which the status shows a warning. They start again with the turn of each other master."""
 
 MAX_ERROR = 400
 """Characters of a machine's error in the ledger."""
@@ -122,7 +122,8 @@ class LocalTurns:
 
         Afterwards, closing `lock` releases the masters' lock, or cancels the pending request for that lock.
         """
-        began = last_ready = time.monotonic()
+        began = last_ready = last_progress = time.monotonic()
+        had_turns: set[PeerId] = set()
         first = self._host.cluster
         granted = None
         while first and (cluster := self._host.cluster or first).generation == first.generation:
@@ -142,7 +143,10 @@ class LocalTurns:
             elif granted is None:
                 granted = asyncio.Event()
                 lock.push_async_callback(_cancel, asyncio.create_task(self._hold_lock(granted)))
-            self._report(purpose, began, self._obstacle(view, failed, ignored))
+            if (active := _active_master(view)) is not None and active not in had_turns:
+                had_turns.add(active)
+                last_progress = now
+            self._report(purpose, last_progress, self._obstacle(view, failed, ignored))
             await asyncio.sleep(POLL)
 
     def facts(self) -> Mapping[str, str]:
