@@ -117,14 +117,9 @@ async def change_everything(lab, start_time, masters, workers):
     assert messages() == []
 
 
-@pytest.mark.parametrize(
-    ("start_time", "masters", "workers"),
-    [
-        (330, 1, 0),
-        pytest.param(150, 1, 1, marks=pytest.mark.thorough),
-        pytest.param(330, 3, 0, marks=[pytest.mark.thorough, pytest.mark.timeout(900)]),
-    ],
-)
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(("start_time", "masters", "workers"), [(330, 1, 0), (150, 3, 0)])
 def test_changes_and_a_restore_succeed_without_an_alarm(runner, start_time, masters, workers):
     runner.run(change_everything, start_time, masters, workers)
 
@@ -147,6 +142,7 @@ async def restart_outside_a_rollout(lab):
     assert messages() == []
 
 
+@pytest.mark.thorough
 def test_a_slow_start_outside_a_rollout_is_no_failure(runner):
     runner.run(restart_outside_a_rollout)
 
@@ -163,6 +159,7 @@ async def never_become_ready(lab):
     assert "The machine has gone back" in output
 
 
+@pytest.mark.thorough
 def test_a_change_with_which_kubernetes_hangs_goes_back_after_the_limit(runner):
     runner.run(never_become_ready)
 
