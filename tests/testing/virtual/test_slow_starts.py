@@ -1,6 +1,7 @@
 """Clusters whose Kubernetes starts slowly, as on a Raspberry Pi. Slow is not failed, but a failure is still quick."""
 
 import asyncio
+import json
 import os
 import signal
 import time
@@ -111,8 +112,14 @@ async def change_everything(lab, start_time, masters, workers):
     assert cluster.versions() == {NEW}
     await cluster.kairos("rollout", "undo", "kubernetes", "--yes")
     assert cluster.versions() == {OLD}
-    await cluster.kairos("backup", "create")
-    await cluster.kairos("restore", "--yes")
+    assert messages() == []
+
+
+async def restore(lab, start_time, masters, workers):
+    cluster = await Cluster.form(lab, start_time, masters=masters, workers=workers)
+    messages = await cluster.add_phone()
+    backup = json.loads(await cluster.kairos("backup", "list", "--json"))[0]["id"]
+    assert "The cluster is restored" in await cluster.kairos("restore", backup, "--yes")
     await cluster.until_ready()
     assert messages() == []
 
@@ -120,8 +127,9 @@ async def change_everything(lab, start_time, masters, workers):
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("start_time", "masters", "workers"), [(330, 1, 0), (150, 3, 0)])
-def test_changes_and_a_restore_succeed_without_an_alarm(runner, start_time, masters, workers):
-    runner.run(change_everything, start_time, masters, workers)
+@pytest.mark.parametrize("scenario", [change_everything, restore])
+def test_changes_and_a_restore_succeed_without_an_alarm(runner, scenario, start_time, masters, workers):
+    runner.run(scenario, start_time, masters, workers)
 
 
 async def restart_outside_a_rollout(lab):
