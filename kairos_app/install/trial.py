@@ -28,6 +28,7 @@ from typing import Any
 
 from kairos_app.install.this_agent import is_service, restart_agent, run_command_again
 from kairos_core.errors import KairosError, ServiceError
+from kairos_core.host.damaged_files import keep_copy, read_intact, read_json
 from kairos_core.host.files import sync_to_disk, write_whole
 from kairos_core.host.fingerprint import boot_id
 from kairos_core.model import READY_TIMEOUT
@@ -94,7 +95,7 @@ class Trial:
     def reason(self) -> str:
         """The last problem that the agent has reported."""
         with suppress(OSError):
-            return (self._directory / "reason").read_text(errors="replace")
+            return read_intact(self._directory / "reason").decode()
         return _SILENT
 
     def begin(self, paths: Sequence[Path], notes: Mapping[str, Any]) -> None:
@@ -103,7 +104,9 @@ class Trial:
         self._directory.mkdir(0o700, exist_ok=True)
         saved = {str(path): _save(path) for path in paths}
         record = {"saved": saved, "notes": notes, "can_extend": True}
-        write_whole(self._directory / "record", json.dumps(record).encode())
+        content = json.dumps(record).encode()
+        write_whole(self._directory / "record", content)
+        keep_copy(self._directory / "record", content)
         write_whole(self._directory / "reason", _SILENT.encode())
         for path in paths:
             _prepare_copy(path, saved[str(path)])
@@ -201,6 +204,14 @@ class Trial:
                 file.unlink(missing_ok=True)
         remove_if_empty(self._directory)
 
+    def close_if_lost(self) -> None:
+        """Keep the change if a power cut has destroyed both copies of its record, because nothing can undo it then."""
+        if self.step is not None:
+            try:
+                self._record()
+            except FileNotFoundError:
+                self.close()
+
     def _files(self) -> list[Path]:
         """Return the trial's files and their drafts. With --state, the directory may have files of the user too."""
         names = ("record", "reason", *map(str, TrialStep))
@@ -212,7 +223,7 @@ class Trial:
         trial_service.install(self.state)
 
     def _record(self) -> Any:
-        return json.loads((self._directory / "record").read_bytes())
+        return read_json(self._directory / "record")
 
     def _advance(self, old: TrialStep, new: TrialStep) -> bool:
         try:
@@ -248,6 +259,7 @@ def watched(state: Path) -> Iterator[None]:
     If the agent does not run as a service, it also enforces the time limit itself, in place of the watchdog.
     """
     trial = Trial(state)
+    trial.close_if_lost()
     is_own_watchdog = trial.is_open and not is_service()
     if is_own_watchdog and trial.step is TrialStep.FAILED:
         trial.restore()

@@ -12,6 +12,7 @@ from kairos_app.install.definition import ServiceFile
 from kairos_app.install.deployed_files import repair_deployed_files
 from kairos_app.install.installed_files import ServiceFiles
 from kairos_app.install.network_files import enter_network, files_network, with_applied
+from kairos_app.install.trial import Trial, TrialStep, watched
 from kairos_core import APPLIED_SETTINGS, ConfigError, EngineError, Identity, StoreError
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.state_files import agent_files
@@ -310,3 +311,18 @@ def test_installing_again_repairs_the_unit_of_the_agent_and_keeps_the_backup_of_
     assert Path(tmp_path, "unit").read_text() == unit.content
     files.remove(unit, also_yours=False)
     assert Path(tmp_path, "unit").read_text() == "the user's"
+
+
+@pytest.mark.parametrize(("has_copy", "text", "step"), [(True, "old", TrialStep.UNDONE), (False, "new", None)])
+def test_the_agent_starts_with_a_damaged_record_of_a_failed_change(state, damage, has_copy, text, step):
+    applied = state.path / APPLIED_SETTINGS
+    applied.write_text("old")
+    trial = Trial(state.path)
+    trial.begin([applied], {})
+    applied.write_text("new")
+    trial.reject()
+    if not has_copy:
+        lose_copies(state.path)
+    damage(state.path / "trial/record")
+    with watched(state.path):
+        assert (applied.read_text(), trial.step) == (text, step)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import EngineError, EngineState, KairosError, Upgrader
+from kairos_core.host.damaged_files import read_intact
 from kairos_core.model import READY_TIMEOUT
 from kairos_fleet.definition.differences import version_remedy
 from kairos_fleet.definition.kubernetes_target import (
@@ -278,7 +279,7 @@ class KubernetesUpgrade(Action):
     def _version_before(self, order: Order) -> str:
         """Return the Kubernetes version that this machine had before it first attempted this upgrade, or ""."""
         with suppress(OSError, ValueError):
-            saved, _, version = self._file.read_text().partition(" ")
+            saved, _, version = read_intact(self._file).decode().partition(" ")
             return version if saved == order.id else ""
         return ""
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from kairos_app.install.this_agent import restart_agent
 from kairos_core import EngineService, KairosError
+from kairos_core.host.damaged_files import read_json
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.fleet import Fleet
@@ -99,7 +100,7 @@ class Restart(Action):
 
     def _saved(self, order: Order) -> dict[str, Any]:
         try:
-            saved = json.loads(self._file.read_bytes())
+            saved = read_json(self._file)
             return dict(saved) if saved["id"] == order.id else {}
         except (OSError, KeyError, TypeError, ValueError):
             return {}
