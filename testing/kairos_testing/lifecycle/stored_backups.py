@@ -26,7 +26,7 @@ def read_backups(machine: Machine) -> frozenset[StoredBackup]:
     """Return the backups that a machine holds. Raises LabError if it is off."""
     found = set()
     for file in machine.path(_RECORDS).glob("*/[0-9]*.json"):
-        with suppress(FileNotFoundError):  # it has expired meanwhile
+        with suppress(FileNotFoundError, ValueError):  # it has expired meanwhile, or a power cut has damaged it
             found.add(parse_backup(json.loads(file.read_bytes())["record"]["text"]))
     return frozenset(found)
 
