@@ -180,8 +180,13 @@ class Trial:
             self.report(problem)
         return self._advance(TrialStep.PENDING, TrialStep.FAILED)
 
+    def expire(self) -> bool:
+        """Like `reject`, but without waiting for the disk, which may be why the agent hangs. `restore` does that."""
+        return self._rename(TrialStep.PENDING, TrialStep.FAILED)
+
     def restore(self) -> None:
         """Put the saved files and links back. Safe to repeat."""
+        sync_to_disk(self._directory)  # after a power cut, a half-restored change must not be pending again
         for name, saved in self._record()["saved"].items():
             _restore(Path(name), saved)
 
@@ -226,11 +231,15 @@ class Trial:
         return read_json(self._directory / "record")
 
     def _advance(self, old: TrialStep, new: TrialStep) -> bool:
+        if is_renamed := self._rename(old, new):
+            sync_to_disk(self._directory)
+        return is_renamed
+
+    def _rename(self, old: TrialStep, new: TrialStep) -> bool:
         try:
             (self._directory / old).rename(self._directory / new)
         except FileNotFoundError:
             return False
-        sync_to_disk(self._directory)
         return True
 
 
@@ -285,7 +294,7 @@ def _watch_with_alarms(trial: Trial) -> None:
             return
         if not countdown.is_over():
             signal.alarm(ALARM_INTERVAL)
-        elif trial.reject():
+        elif trial.expire():
             run_command_again()
 
     signal.signal(signal.SIGALRM, check)

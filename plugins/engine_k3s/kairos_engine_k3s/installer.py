@@ -36,7 +36,7 @@ from kairos_engine_k3s.release import (
 )
 from kairos_engine_k3s.settings import Install
 from kairos_sdk.datastore.compatibility import version_numbers
-from kairos_sdk.host.blocking import in_thread
+from kairos_sdk.host.blocking import finish_in_thread, in_thread
 from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -86,7 +86,7 @@ class Installer:
         program = await self._find_or_install()
         if self._disk.read(VERSION_SETTING) != self._install.version:
             with suppress(EngineError):  # a full disk must not stop k3s
-                await asyncio.to_thread(self._disk.write, File(VERSION_SETTING, self._install.version))
+                await finish_in_thread(self._disk.write, File(VERSION_SETTING, self._install.version))
         return program
 
     async def _find_or_install(self) -> str:
@@ -127,7 +127,7 @@ class Installer:
 
         disk = self._disk
         assets = self._assets
-        has_upgrade_images = await asyncio.to_thread(self.upgrader.provide_images, f"{data_directory}/agent/images")
+        has_upgrade_images = await finish_in_thread(self.upgrader.provide_images, f"{data_directory}/agent/images")
         archive = await asyncio.to_thread(images_in, self._install.source, assets)
         if archive is not None:
             with self._with_backoff(await asyncio.to_thread(_signature, archive)):
@@ -220,7 +220,7 @@ class Installer:
         except InvalidReleaseError:
             await asyncio.to_thread(draft.unlink, missing_ok=True)
             raise
-        return await asyncio.to_thread(put_program, draft, self._disk)
+        return await finish_in_thread(put_program, draft, self._disk)
 
     async def _version_of(self, draft: Path, origin: str) -> str:
         try:

@@ -156,7 +156,7 @@ class Renewal:
         logger.info("renewing the certificates of Kubernetes")
         self._retry_at = time.monotonic() + self._part_of_remaining(DAY, SHORTEST_PAUSE)
         with disk_errors(f"write {self._unfinished}"):
-            await asyncio.to_thread(write_file, self._unfinished, b"")
+            await finish_in_thread(write_file, self._unfinished, b"")
             await certificates.renew()
             self._retry_at = max(self._retry_at, time.monotonic() + 2 * READY_TIMEOUT)  # Kubernetes was restarted
             self._unfinished.unlink()
