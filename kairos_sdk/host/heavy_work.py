@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import time
 from asyncio.subprocess import Process
 from collections.abc import AsyncIterator
@@ -30,6 +29,9 @@ MEMORY_TIMEOUT = 300.0
 
 POLL_INTERVAL = 2.0
 """Seconds between two measurements during a wait. The kernel has no event for free memory."""
+
+_KILLED = -9
+"""The exit status after SIGKILL. Windows has no name for it, and a laptop runs such programs too."""
 
 _ADVICE = "Stop or move a pod there, or add memory"
 
@@ -74,7 +76,7 @@ class HeavyWork:
         async with child_process(*command, **options) as process:
             self.add(process)
             yield process
-            if process.returncode == -signal.SIGKILL and oom_kills() > earlier_kills:
+            if process.returncode == _KILLED and oom_kills() > earlier_kills:
                 raise self._killed()
 
     def add(self, process: Process) -> None:

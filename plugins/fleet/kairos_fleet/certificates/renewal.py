@@ -21,6 +21,7 @@ from kairos_fleet.inventory.certificate_expiry import Expiry
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.rollout.health import wait_until_ready
 from kairos_fleet.turns.local_turns import LocalTurns
+from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
 

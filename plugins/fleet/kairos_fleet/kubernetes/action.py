@@ -34,6 +34,7 @@ from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
 from kairos_fleet.rollout.state import Step
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -96,7 +97,7 @@ class KubernetesUpgrade(Action):
         upgrader = self._upgrader(target)
         if not self._version_before(order) and (installed := await upgrader.installed()):
             with disk_errors(f"write {self._file}"):
-                await asyncio.to_thread(write_file, self._file, f"{order.id} {installed}".encode())
+                await finish_in_thread(write_file, self._file, f"{order.id} {installed}".encode())
         await self._change(order, target.version, migrates=True)
 
     async def revert(self, order: Order) -> None:

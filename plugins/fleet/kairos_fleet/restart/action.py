@@ -21,6 +21,7 @@ from kairos_fleet.rollout.health import CRASH_TIMEOUT, has_pod_network, require_
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.supervisor import run_program
 
 NOTICE = 3.0
@@ -110,7 +111,7 @@ class Restart(Action):
         before |= self._saved(order)  # the state before the first attempt counts
         text = json.dumps({**before, "id": order.id, "attempt": order.attempt, "mark": mark})
         with disk_errors(f"write {self._file}"):
-            await asyncio.to_thread(write_file, self._file, text.encode())
+            await finish_in_thread(write_file, self._file, text.encode())
 
     async def _service(self) -> EngineService | None:
         return await self._host.engine.service() if self._host.engine else None
