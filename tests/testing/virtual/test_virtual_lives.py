@@ -1,12 +1,15 @@
 """Lives of a cluster in virtual time. `./run lifecycle --virtual` plays more."""
 
+import asyncio
 from unittest import mock
 
 import pytest
 
 from kairos_testing.lifecycle import Move, foreign_files, generate, lasting_faults
+from kairos_testing.lifecycle.conditions import draw_conditions
 from kairos_testing.lifecycle.runner import play_in
 from kairos_testing.lifecycle.sequence import without
+from kairos_testing.lifecycle.steps import STEPS
 from kairos_testing.lifecycle.virtual import NEEDS_A_KERNEL, new_world, play_virtual
 from kairos_testing.virtual import VirtualRunner
 
@@ -32,7 +35,8 @@ def test_a_seed_gives_the_same_trace_in_another_interpreter_and_another_timing_d
 
 @pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(3, 13))])
 def test_a_life_keeps_the_invariants(runner, seed):
-    result = play_virtual(runner, seed, without(generate(seed, 12), NEEDS_A_KERNEL), has_neighbour=seed > 2)
+    life = without(generate(seed, 12), NEEDS_A_KERNEL)
+    result = play_virtual(runner, seed, life, has_neighbour=seed > 2, conditions=draw_conditions(seed))
     assert not result.failure, result.describe()
 
 
@@ -59,13 +63,13 @@ def test_a_life_that_once_failed_keeps_the_invariants(runner, seed, life):
     assert not result.failure, result.describe()
 
 
-def test_machines_leave_and_change_their_roles(runner):
-    result = play_virtual(runner, 1, moves("set-role:1 leave:1 set-role:0 leave:4"))
+def test_small_machines_leave_and_change_their_roles(runner):
+    result = play_virtual(runner, 1, moves("set-role:1 leave:1 power-cut:1 set-role:0 leave:4"), conditions=["small"])
     assert not result.failure, result.describe()
 
 
 def test_an_outside_copy_and_a_removal_leave_a_neighbour_unchanged(runner):
-    result = play_virtual(runner, 1, moves("mirror:0 remove:1"), has_neighbour=True)
+    result = play_virtual(runner, 1, moves("mirror:0 remove:1"), has_neighbour=True, conditions=["small"])
     assert not result.failure, result.describe()
 
 
@@ -94,6 +98,25 @@ async def a_life_in_which_a_removal_takes_too_much(lab):
 def test_a_deleted_file_of_a_removed_machine_fails_a_life(runner):
     failure = runner.run(a_life_in_which_a_removal_takes_too_much).result.failure
     assert failure.startswith("foreign_files_are_unchanged: "), failure
+
+
+async def a_small_life_whose_worker_stalls(lab):
+    async def stall(world):
+        [worker] = await world.workers()
+        await asyncio.sleep(5)
+        await worker.machine.freeze()
+        await asyncio.sleep(15)
+        await worker.machine.resume()
+        await asyncio.sleep(10)
+
+    world = await new_world(lab, 1, is_verbose=False)
+    with mock.patch.dict(STEPS, stall=stall):
+        return await play_in(world, 1, moves("stall"), conditions=["small"])
+
+
+def test_a_small_machine_that_seems_offline_without_a_fault_fails_a_life(runner):
+    failure = runner.run(a_small_life_whose_worker_stalls).result.failure
+    assert failure.startswith("live_machines_stay_online: node-02 "), failure
 
 
 async def a_life_with_a_logged_traceback(lab):
