@@ -18,7 +18,7 @@ from kairos_core.errors import EngineError
 from kairos_core.model import Command, Finding, Remedy, Severity
 from kairos_core.settings import Settings, setting
 from kairos_sdk.engine.kubelet_memory import KubeletOptions
-from kairos_sdk.service.definition import File, Home
+from kairos_sdk.service.definition import MARK, File, Home
 from kairos_sdk.service.installed_files import Disk, DiskState
 
 __all__ = ["MemoryReserve", "ReserveSettings"]
@@ -70,7 +70,7 @@ class MemoryReserve:
     def __init__(self, disk: Disk, home: Home, settings: ReserveSettings | None = None) -> None:
         self._disk = disk
         self._enabled = settings.enabled if settings else None
-        self._marker = File(f"{home.state}/reserves-memory", "")
+        self._marker = File(f"{home.state}/reserves-memory", f"{MARK}\n", restarts=False)
 
     def flag(self, kubelet: KubeletOptions, kubeconfig: str, *, has_control_plane: bool) -> str | None:
         """Return the kubelet's flag as `name=value`, or None if this node gets no reserve from Kairos.

@@ -108,6 +108,15 @@ async def test_a_lost_or_damaged_file_changes_nothing(disk, is_older, name, is_l
     assert flag_of(disk) == before
 
 
+async def test_a_removal_after_a_lost_record_leaves_no_marker(disk):
+    await run_kubernetes(disk)
+    for record in disk.path("/state").glob("*state.json*"):
+        record.unlink()
+    await run_kubernetes(disk)
+    disk.remove_installed()
+    assert not list(disk.path("/state").glob("reserves-memory*"))
+
+
 def test_a_kubernetes_that_kairos_has_not_installed_gets_no_reserve(disk):
     disk.write(File(KUBECONFIG, ""))
     assert flag_of(disk) is None
