@@ -86,8 +86,8 @@ class CloneDetection:
                 await self._search()
             if not self.is_copy.is_set():
                 self._is_searching = False
+                self.is_certain.set()  # first, because a lost record only repeats the search at the next start
                 await finish_in_thread(self._record.settle)
-                self.is_certain.set()
 
     async def _search(self) -> None:
         logger.info(
