@@ -56,9 +56,9 @@ SIGNS = {
     "discovery_portmap": Signs(words="portmap KAIROS_PORTMAP"),
     "discovery_relay": Signs(commands="relay", words="relay relays"),
     "each": Signs(commands="each", words="kairos-each"),
-    "engine_k0s": Signs(words="k0s"),
-    "engine_k3s": Signs(commands="k3s", words="k3s", is_default=True),
-    "engine_kubeadm": Signs(words="kubeadm"),
+    "engine_k0s": Signs(words="k0s memory_reserve"),
+    "engine_k3s": Signs(commands="k3s", words="k3s memory_reserve", is_default=True),
+    "engine_kubeadm": Signs(words="kubeadm memory_reserve"),
     "failover": Signs(words="failover v1/loss-risks #losses kairos.io/replicas kairos.io/lost"),
     "fleet": Signs(
         commands="apply backup upgrade rollout restart logs restore move-master definition defragment grow "

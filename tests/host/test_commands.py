@@ -32,7 +32,8 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
             Systemd(),
             "daemon-reload; enable a.service; start --no-block a.service; "
             "daemon-reload; enable a.service; reset-failed a.service; restart --no-block a.service; "
-            "show -p ActiveState,SubState,UnitFileState,MainPID,Job a.service; stop a.service; disable a.service; ",
+            "show -p ActiveState,SubState,UnitFileState,MainPID,Job,NRestarts,ExecMainCode,ExecMainStatus a.service; "
+            "stop a.service; disable a.service; ",
         ),
         (
             OpenRc(Home("/state", "/settings")),

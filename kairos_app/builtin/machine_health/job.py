@@ -70,7 +70,7 @@ class MachineHealthJob(Job):
                 tasks.create_task(self._watch_exits(host, host.engine))
 
     def _restore(self, host: JobHost) -> None:
-        entry = host.published(TOPIC).get(host.me.peer, {})
+        entry = host.cluster_entries(TOPIC).get(host.me.peer, {})
         now = self._follow_clock(host)
         exits = entry.get("exits")
         self._exits = self._exits.restored(exits, self._origin, now)
@@ -150,7 +150,7 @@ async def _wait_for_change(host: JobHost, state: EngineState) -> None:
 def _note_masters(host: JobHost, detector: ExitDetector) -> None:
     masters = host.cluster.masters if host.cluster else frozenset()
     others = masters - {host.me.peer}
-    reports = host.published("reports") if others else {}
+    reports = host.cluster_entries("reports") if others else {}
     serving = {peer for peer in others if host.is_alive(peer) and reports.get(peer, {}).get("engine") == "ready"}
     detector.note_masters(others - serving, len(masters), time.monotonic())
 

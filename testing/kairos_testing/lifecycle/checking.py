@@ -83,7 +83,7 @@ async def check(world: World) -> None:
             began = time.monotonic()
         elif problems and (now - progressed > _patience(world, seen) or now - began > world.longest_wait):
             raise Violation("\n".join(problems))
-        await asyncio.sleep(min(max(POLL, REST * (now - asked)), 5 * POLL))  # less often on a busy host
+        await asyncio.sleep(min(max(world.pause, REST * (now - asked)), 5 * POLL))  # less often on a busy host
     confirm_volumes(world, seen)
     await confirm_images(world, seen)
     await create_pods(world)

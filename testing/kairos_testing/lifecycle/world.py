@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -40,7 +41,7 @@ from kairos_testing.lifecycle.observation import (
 from kairos_testing.lifecycle.terminal import Terminal
 
 POLL = 1.0
-"""Seconds between two looks at the cluster. A lower value ends steps sooner, and costs CPU time."""
+"""Seconds between two looks at a fast cluster. A lower value ends steps sooner, and costs CPU time."""
 
 LOST_AFTER = 20.0
 """The default of `p2p.failover.after`."""
@@ -98,6 +99,11 @@ class World:
     def longest_wait(self) -> float:
         """Seconds for a command to end, or for the cluster to settle."""
         return self.engine.longest_wait * self.slowdown
+
+    @property
+    def pause(self) -> float:
+        """Seconds between two looks at the cluster."""
+        return POLL * math.sqrt(self.slowdown)
 
     def cloud_config(self, **settings: Any) -> str:
         """Return a file for this cluster, as `Network.cloud_config` does."""
@@ -206,7 +212,7 @@ class World:
         while not (result := await look()):
             if time.monotonic() > deadline:
                 raise Violation(f"waited {self.patience:.0f} s in vain until {what}")
-            await asyncio.sleep(POLL)
+            await asyncio.sleep(self.pause)
         return result
 
     async def refuse(self, *words: str, on: Host | None = None) -> None:

@@ -37,8 +37,8 @@ FSYNC_TIME = 3.0
 START_TIME = 200.0
 """Seconds that k3s needs to start in virtual time, where a slow CPU cannot be simulated."""
 
-SLOWDOWN = 5.0
-"""How many times longer a step takes."""
+SLOWDOWN = 8.0
+"""How many times longer a step takes. A new worker is ready only after two starts: its master's, and its own."""
 
 UNSAVED_FOR = 30.0
 """Seconds for which a card that lies about flushes may keep a write in its cache."""
