@@ -360,6 +360,18 @@ async def a_directory_is_listed_by_its_descriptor(directory):
     os.close(descriptor)
 
 
+@check
+async def a_task_that_blocks_does_not_disturb_the_tasks_of_another_loop(directory):
+    async def block():
+        task = asyncio.current_task()
+        time.sleep(0.1)
+        return asyncio.current_task() is task
+
+    async with asyncio.timeout(5):
+        results = await asyncio.gather(asyncio.to_thread(asyncio.run, block()), asyncio.sleep(0.05, "woken"))
+    assert results == [True, "woken"]
+
+
 async def on_a_machine(lab, name):
     machine = await lab.add("node-1")
     await machine.call(lambda: asyncio.run(CHECKS[name](Path("/root"))))

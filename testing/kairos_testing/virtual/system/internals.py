@@ -15,7 +15,7 @@ import sys
 import tempfile
 import threading
 import uuid
-from asyncio import events, selector_events, unix_events
+from asyncio import events, selector_events, tasks, unix_events
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -38,15 +38,26 @@ def use_process(environment: dict[bytes, bytes], log_handlers: list[logging.Hand
 
 
 def leave_loop() -> Any:
-    """Forget the running event loop, and return it. Python knows one for each real thread, not for each greenlet."""
+    """Forget the running event loop and its task, and return them for `enter_loop`.
+
+    Python knows one loop for each real thread, not for each greenlet. From 3.14 on, that goes for the task too.
+    """
     loop = events._get_running_loop()
+    if loop is None:
+        return None
+    task = tasks.current_task(loop)
+    if task is not None:
+        tasks._leave_task(loop, task)
     events._set_running_loop(None)
-    return loop
+    return loop, task
 
 
-def enter_loop(loop: Any) -> None:
-    if loop is not None:
+def enter_loop(left: Any) -> None:
+    if left is not None:
+        loop, task = left
         events._set_running_loop(loop)
+        if task is not None:
+            tasks._enter_task(loop, task)
         sys.set_asyncgen_hooks(loop._asyncgen_firstiter_hook, loop._asyncgen_finalizer_hook)
 
 

@@ -330,9 +330,9 @@ def wait(seconds: float | None) -> None:
     thread = current_thread()
     if seconds is not None:
         kernel.at(max(seconds, TICK), thread.resume, thread.turn)
-    loop = internals.leave_loop()
+    left = internals.leave_loop()
     kernel.scheduler.switch()
-    internals.enter_loop(loop)
+    internals.enter_loop(left)
     while thread.interrupts:
         handler, number = thread.interrupts.pop(0)
         handler(number, None)
