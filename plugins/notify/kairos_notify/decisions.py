@@ -65,7 +65,8 @@ def decide(tracks: Mapping[Key, Track], known: Knowledge) -> Update | None:
     if not ongoing and (not (opening or closing) or _should_gather(overdue)):
         return None
     newly_lost = {each.problem.peer for each in opening if each.problem.is_loss}
-    opening += [each for each in new if each.cause in newly_lost and each not in opening]
+    # Maintenance explains a problem better than a loss does, such as a slow start during a rollout.
+    opening += [each for each in new if each.cause in newly_lost and not each.is_excused and each not in opening]
     missed = frozenset(each.problem.key for each in closing if each.problem.key not in known.told)
     return Update(opened=_rows(opening), resolved=_rows(closing), ongoing=_rows(ongoing), missed=missed)
 

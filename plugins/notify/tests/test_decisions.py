@@ -193,6 +193,11 @@ def test_maintenance_is_quiet_until_it_overruns():
     assert sender.watch(30, FULL_ETCD, is_busy=True) == [(2, "+etcd-full")]
 
 
+def test_the_message_about_a_lost_machine_does_not_name_one_that_starts_slowly_in_a_rollout():
+    sender = Sender()
+    assert sender.watch(8, states=B_OFF | {"c": "starting"}, is_busy=True) == [(2, "+machine-offline")]
+
+
 def test_a_problem_with_short_gaps_is_sent_once():
     sender = Sender()
     messages = [each for _ in range(50) for each in sender.watch(1, states=B_OFF) + sender.watch(0.5)]
