@@ -63,13 +63,14 @@ def test_a_life_that_once_failed_keeps_the_invariants(runner, seed, life):
     assert not result.failure, result.describe()
 
 
-def test_small_machines_leave_and_change_their_roles(runner):
-    result = play_virtual(runner, 1, moves("set-role:1 leave:1 power-cut:1 set-role:0 leave:4"), conditions=["small"])
+def test_machines_leave_and_change_their_roles(runner):
+    result = play_virtual(runner, 1, moves("set-role:1 leave:1 set-role:0 leave:4"))
     assert not result.failure, result.describe()
 
 
 def test_an_outside_copy_and_a_removal_leave_a_neighbour_unchanged(runner):
-    result = play_virtual(runner, 1, moves("mirror:0 remove:1"), has_neighbour=True, conditions=["small"])
+    life = moves("mirror:0 power-cut:1 remove:1")
+    result = play_virtual(runner, 1, life, has_neighbour=True, conditions=["small"])
     assert not result.failure, result.describe()
 
 

@@ -64,11 +64,11 @@ async def small(world: World) -> AsyncIterator[Callable[[Move], AbstractAsyncCon
         return
     hosts: list[Host] = []  # also those of drills
     world.preparations.append(partial(_simulate_limits, world, hosts))
-    skipping = asyncio.create_task(_skip_slow_starts(world, hosts))
+    following = asyncio.create_task(_follow_slow_starts(world, hosts))
     try:
         yield watcher
     finally:
-        skipping.cancel()
+        following.cancel()
 
 
 async def _limit(host: Host) -> None:
@@ -87,17 +87,33 @@ async def _simulate_limits(world: World, hosts: list[Host], host: Host) -> None:
     hosts.append(host)
 
 
-async def _skip_slow_starts(world: World, hosts: Sequence[Host]) -> None:
+async def _follow_slow_starts(world: World, hosts: Sequence[Host]) -> None:
     """Let the time jump while a k3s only waits. Every deadline still passes, but for a fraction of the CPU time."""
-    began: dict[tuple[str, int], float] = {}  # by disk and number of the start
-    while True:
-        now = time.monotonic()
-        running = [host for host in hosts if host.is_on and world.engine.running(host.machine)]
-        starts = [(host.disk, len(world.engine.starts(host.machine))) for host in running]
-        left = [began.setdefault(each, now) + START_TIME - now for each in starts]
-        if any(each > 0 for each in left) and all(abs(each) > JUMP for each in left):
-            await cast("VirtualLab", world.lab).skip(JUMP)
-        await asyncio.sleep(AWAKE)
+    ends: dict[tuple[str, int], float] = {}  # by disk and number of the start
+    async with asyncio.TaskGroup() as tasks:
+        while True:
+            now = time.monotonic()
+            left = []
+            for host in [each for each in hosts if each.is_on and world.engine.running(each.machine)]:
+                start = host.disk, len(world.engine.starts(host.machine))
+                if start not in ends:
+                    ends[start] = now + START_TIME
+                    tasks.create_task(_record_kubelet_outage(world, host))
+                left.append(ends[start] - now)
+            if any(each > 0 for each in left) and all(abs(each) > JUMP for each in left):
+                await cast("VirtualLab", world.lab).skip(JUMP)
+            await asyncio.sleep(AWAKE)
+
+
+async def _record_kubelet_outage(world: World, host: Host) -> None:
+    """Allow failover to replace the pods of a machine whose k3s is starting, unless a rollout has restarted it."""
+    answer = await world.laptop.get("rollouts") or {"rollouts": []}
+    is_in_rollout = any(each["status"] == "running" for each in answer["rollouts"])
+    has_just_booted = any(time.time() - each.end < START_TIME for each in host.outages.spans())
+    if has_just_booted or not is_in_rollout:
+        host.kubelet_outages.begin()
+        await asyncio.sleep(START_TIME)
+        host.kubelet_outages.end()
 
 
 async def _damage_a_recent_file(world: World, host: Host, random: Random, machine: Machine) -> None:
