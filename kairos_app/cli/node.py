@@ -22,7 +22,6 @@ from kairos_app.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
 from kairos_core.errors import ControlError
 from kairos_core.interfaces.loss import Loss, Recovery
-from kairos_core.model import READY_TIMEOUT
 from kairos_core.trust.signed_orders import ROLE
 
 _EXAMPLES = examples(
@@ -188,7 +187,7 @@ def _outcome(removal: Removal) -> str:
 @yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @ignore_budgets_option()
-@timeout_option(2 * READY_TIMEOUT, "How long to wait. The replacement continues afterwards.", parameter="wait")
+@timeout_option("10m", "How long to wait. The replacement continues afterwards.", parameter="wait")
 @no_wait_option("Return when the replacement is requested, and restore no volume.")
 @api_option
 @json_option

@@ -15,6 +15,7 @@ from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.durations import has_time_unit, parse_duration
 from kairos_app.cli.output import printable, say
 from kairos_core.errors import ControlError
+from kairos_core.model import READY_TIMEOUT
 
 __all__ = [
     "Progress",
@@ -26,6 +27,7 @@ __all__ = [
     "has_time_unit",
     "ignore_budgets_option",
     "no_wait_option",
+    "time_for_starts",
     "timeout_option",
     "wait_option",
     "yes_option",
@@ -127,6 +129,16 @@ def timeout_option(default: str | float | None, help: str, *, parameter: str = "
     if isinstance(default, int | float):
         default = f"{default:g}s"
     return duration_option("--timeout", "--wait", parameter, cls=_TimeoutOption, default=default, help=help)
+
+
+def time_for_starts() -> float:
+    """Return the seconds that the running command may exceed its `--timeout` while Kubernetes is starting.
+
+    This allows for two more starts in a row, as when masters join the first one. A limit that the user gave is exact.
+    """
+    context = click.get_current_context(silent=True)
+    is_default = context is not None and context.get_parameter_source("timeout") is click.core.ParameterSource.DEFAULT
+    return 2 * READY_TIMEOUT if is_default else 0.0
 
 
 def no_wait_option(help: str = "Return when the work has started.") -> Callable[[_F], _F]:

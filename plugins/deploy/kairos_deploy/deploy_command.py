@@ -14,7 +14,6 @@ import click
 from kairos_app.cli.examples import examples
 from kairos_app.cli.progress import WholeSeconds, yes_option
 from kairos_core import ConfigError
-from kairos_core.model import READY_TIMEOUT
 from kairos_deploy.build_command import without_option
 from kairos_deploy.config_file import default_path
 from kairos_deploy.deployment import Deployment, Options
@@ -84,7 +83,7 @@ _EXAMPLES = examples(
 @click.option(
     "--timeout",
     type=WholeSeconds(1),
-    default=f"{2.5 * READY_TIMEOUT / 60:.0f}m",  # the other machines start after the first master
+    default="15m",
     show_default=True,
     metavar="DURATION",
     help="How long to wait for Kubernetes, or for a reboot.",

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 import click
 
 from kairos_app.cli.output import printable
-from kairos_app.cli.progress import Reminder, ask
+from kairos_app.cli.progress import Reminder, ask, time_for_starts
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.machine import Machine, on_each, raise_for
 from kairos_deploy.processes import KAIROS, DeployError, interruptible, run, run_kairos
@@ -70,7 +70,8 @@ async def wait_until_ready(
             obstacles[machine] = kind, now
         if kind == "alone" and now > obstacles[machine][1] + patience / 3:  # its status does not suggest a cause
             machine.say(explanation)
-        if now > start + timeout or now > obstacles[machine][1] + patience:
+        deadline = start + timeout + (time_for_starts() if status.engine == "starting" else 0)
+        if now > deadline or now > obstacles[machine][1] + patience:
             details = f"{str(status).rstrip('.')}{finding}. For details: {machine.doctor_command}"
             raise DeployError(explanation or details)
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_app.api.client import ApiClient, NotFoundError
-from kairos_app.cli.progress import Reminder
+from kairos_app.cli.progress import Reminder, time_for_starts
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
 from kairos_core.model import READY_TIMEOUT
@@ -31,9 +31,8 @@ POLL = 0.25
 SILENCE = 60.0
 """Seconds that a node may be offline, or may ignore a request, before a command gives up."""
 
-START = 3 * READY_TIMEOUT
-"""Seconds that a command waits for new masters. They continue without the command. A restore starts Kubernetes up to
-three times, and further masters start after the first."""
+START = READY_TIMEOUT
+"""Seconds that a command waits for new masters, unless they are still starting. They continue without the command."""
 
 _ROLE_ORDER = "role"
 """The kind of the signed orders of `kairos role set`."""
@@ -219,10 +218,11 @@ class Session:
     def wait_for_masters(self, timeout: float = START) -> None:
         """Wait until all masters are ready, and report their progress."""
         said: set[str] = set()
-        last_not_failed = time.monotonic()
-        advice = "They keep trying; watch them with: kairos status --watch"
-        with self.waiting(lambda: f"{self._describe_unready()}, for at most {timeout:.0f} s"):
-            for _ in self._polls(timeout, f"the masters are not ready after {timeout:.0f} s. {advice}"):
+        began = time.monotonic()
+        longest = timeout + time_for_starts()
+        failure = "the masters are not ready after {:.0f} s. They keep trying; watch them with: kairos status --watch"
+        with self.waiting(lambda: f"{self._describe_unready()}, for at most {longest:.0f} s"):
+            for _ in self._polls(longest, failure.format(longest)):
                 waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
                 if self.cluster.masters and not waiting:
                     return
@@ -230,10 +230,10 @@ class Session:
                 for line in sorted(each for each in news - said if not each.endswith(": ready")):
                     said.add(line)
                     self.say(f"  {line}")
-                if all(each.engine != "failed" for each in waiting):
-                    last_not_failed = time.monotonic()
-                elif time.monotonic() - last_not_failed >= READY_TIMEOUT:
-                    raise ControlError(f"the masters are not ready, because Kubernetes keeps failing. {advice}")
+                states = {each.engine for each in waiting if each.alive}
+                waited = time.monotonic() - began
+                if waited >= timeout and (not states or "failed" in states):
+                    raise ControlError(failure.format(waited))
 
     def _describe_unready(self) -> str:
         cluster = self.cluster
