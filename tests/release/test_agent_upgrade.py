@@ -13,12 +13,15 @@ import pytest
 
 from kairos_testing.agents import Agent
 from kairos_testing.fleets import LabFleet
+from kairos_testing.k3s import set_start_time
 from kairos_testing.lab import Lab
+from tests.system.conftest import build_released_archive, libraries  # noqa: F401 - a fixture
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1500)]
 
 INSTALL = Path(__file__).parents[2] / "plugins/deploy/kairos_deploy/builder/files/install.sh"
 CRASHES = "import os, sys\nif 'start' in sys.argv: os.abort()\n"
+RESTARTS_K3S = "import os, sys\nif 'start' in sys.argv: os.system('systemctl restart --no-block k3s')\n"
 SEES_NO_PEERS = "Node._receive = lambda *_: None\nSessions.accept = Sessions.found = lambda *_: None\n"
 
 
@@ -53,20 +56,18 @@ async def running_build(agent: Agent) -> str:
     return Path(done.stdout).parent.parent.name
 
 
+async def install(agent: Agent, archive: Path) -> None:
+    await agent.machine.run("sh", str(INSTALL), "--archive", str(archive), "--sha256", checksum(archive), timeout=400)
+    await agent.machine.run("/opt/kairos/current/bin/kairos", "install", timeout=300)
+
+
 @pytest.fixture
 async def fleet(archive: Path) -> AsyncIterator[LabFleet]:
     """A master that pip has installed, and two workers that run the archive."""
     async with Lab(systemd=True) as lab:
         fleet = await LabFleet.create(lab)
         await (await fleet.add("master")).machine.run("kairos", "install", timeout=300)
-
-        async def install(agent: Agent) -> None:
-            await agent.machine.run(
-                "sh", str(INSTALL), "--archive", str(archive), "--sha256", checksum(archive), timeout=400
-            )
-            await agent.machine.run("/opt/kairos/current/bin/kairos", "install", timeout=300)
-
-        await asyncio.gather(*[install(await fleet.add(name)) for name in ("first", "second")])
+        await asyncio.gather(*[install(await fleet.add(name), archive) for name in ("first", "second")])
         await fleet.wait_until_ready()
         yield fleet
 
@@ -135,3 +136,22 @@ async def test_a_crashing_new_agent_is_rolled_back_even_after_a_power_cut(
     await first.machine.power_on()
     assert "The machine has gone back" in await fleet.kairos("rollout", "status", "--watch", code=1)
     assert await running_build(first) == old
+
+
+async def test_an_upgrade_from_0_6_0_outlasts_its_watchdog_while_kubernetes_starts(archive, libraries, tmp_path):  # noqa: F811
+    released = await asyncio.to_thread(build_released_archive, "747f0d93", tmp_path / "release", libraries)
+    newer = await asyncio.to_thread(variant, archive, tmp_path / "newer", "99.0.0-newer", RESTARTS_K3S)
+    async with Lab(systemd=True) as lab:
+        fleet = await LabFleet.create(lab)
+        master = await fleet.add("master")
+        await install(master, released)
+        await fleet.wait_until_ready()
+        old = await running_build(master)
+        set_start_time(master.machine, 140)
+        output = await fleet.kairos("upgrade", "agent", *newer, "--yes")
+        assert int(re.findall(r"(\d+) s  master: done", output)[-1]) > 140, output
+        assert await running_build(master) == "99.0.0-newer"
+        set_start_time(master.machine, 0)
+        await fleet.kairos("rollout", "undo", "--yes")
+        assert await running_build(master) == old
+        await fleet.wait_until_ready()
