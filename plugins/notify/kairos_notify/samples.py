@@ -69,7 +69,10 @@ class Sample:
         if not problem.peer:  # masters publish most of the cluster's findings
             return self.lacks_master or problem.digest in self.seen_elsewhere
         machine = self.machines.get(problem.peer)
-        return machine is not None and not machine.is_online
+        if machine is None:
+            return False
+        is_restarting = machine.is_in_maintenance and machine.state != "ready"
+        return not machine.is_online or (problem.code == _NOT_READY.code and is_restarting)
 
 
 def sample_of(view: View) -> Sample:
@@ -113,7 +116,8 @@ def _of_machines(view: View) -> Iterator[Problem]:
     for each in view.machines.values():
         if each.state == "silent":
             yield _offline(each, view.summary)
-        if each.state in ("waiting", "starting"):
+        # A rollout limits each start itself, and reports a failure. Several slow starts in a row must not add up.
+        if each.state in ("waiting", "starting") and not each.is_in_maintenance:
             remedy = Remedy(f"on {each.name}: ", Command("kairos doctor"))
             yield _of_machine(each, _NOT_READY, f"Kubernetes is not ready on {each.name}: {each.message}", remedy)
 

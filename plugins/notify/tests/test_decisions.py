@@ -198,6 +198,15 @@ def test_the_message_about_a_lost_machine_does_not_name_one_that_starts_slowly_i
     assert sender.watch(8, states=B_OFF | {"c": "starting"}, is_busy=True) == [(2, "+machine-offline")]
 
 
+def test_slow_starts_in_several_turns_of_rollouts_neither_open_nor_close_a_problem():
+    sender = Sender()
+    starting = {"b": "starting"}
+    assert sender.watch(30, states=starting, planned="b") == []
+    assert sender.watch(30, states=starting) == [(15, "+machine-not-ready")]
+    assert sender.watch(30, states=starting, planned="b") == []
+    assert [words for _, words in sender.watch(30)] == ["-machine-not-ready"]
+
+
 def test_a_problem_with_short_gaps_is_sent_once():
     sender = Sender()
     messages = [each for _ in range(50) for each in sender.watch(1, states=B_OFF) + sender.watch(0.5)]
