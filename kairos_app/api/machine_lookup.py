@@ -24,7 +24,7 @@ def resolve_peer(control: Control, text: str, machines: Iterable[MachineNames] |
     Raises Refusal if no machine matches, or several, or one of another cluster.
     """
     if machines is None:
-        machines = [each.names(preference=each.alive) for each in control.status().machines]
+        machines = [each.names(preference=each.alive) for each in control.machines()]
     absent = [MachineNames(peer=str(peer)) for peer in control.absent_machines()]  # no name may imitate their ids
     known = {each.peer: each for each in (*absent, *machines, *control.machines_of_other_clusters().values())}
     try:

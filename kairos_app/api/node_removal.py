@@ -79,7 +79,7 @@ def _find(call: Call) -> PeerId:
     the others, one whose removal is finished comes last.
     """
     text = call.parameters["node"]
-    listed = listed_machines(call.control.status().machines)
+    listed = listed_machines(call.control.machines())
     names = call.control.absent_machines()
     absent = [MachineNames(peer=str(peer), name=name, preference=-1) for peer, name in names.items()]
     if len(namesakes := match_machines(text, absent, lambda each: each)) > 1:

@@ -38,7 +38,7 @@ async def _status(call: Call) -> Response:
 
 
 async def _machines(call: Call) -> Response:
-    return json_response([machine_document(machine) for machine in call.control.status().machines])
+    return json_response([machine_document(machine) for machine in call.control.machines()])
 
 
 async def _plugins(call: Call) -> Response:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_app.control.generations import request_adoption, request_generation
 from kairos_app.control.guests import await_inheritance, guests_of
-from kairos_app.control.interface import NO_KEY, Control, NodeStatus
+from kairos_app.control.interface import NO_KEY, Control, MachineStatus, NodeStatus
 from kairos_app.control.kubeconfig import admin_kubeconfig
 from kairos_app.control.node_report import NodeReport
 from kairos_app.control.other_clusters import machines_of_other_clusters
@@ -71,6 +71,9 @@ class AgentControl(Control):
 
     def status(self) -> NodeStatus:
         return self._report.status()
+
+    def machines(self) -> Sequence[MachineStatus]:
+        return self._report.machines()
 
     def doctor(self) -> tuple[Finding, ...]:
         return self._report.doctor()

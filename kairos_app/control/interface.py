@@ -110,6 +110,10 @@ class Control(ABC):
     def status(self) -> NodeStatus:
         """Return the state of this node and its network."""
 
+    def machines(self) -> Sequence[MachineStatus]:
+        """Return the `machines` of the status. The agent skips the health checks for this, so it suits polling."""
+        return self.status().machines
+
     @abstractmethod
     def ledger(self, bucket: str | None = None) -> Mapping[str, Mapping[str, Any]]:
         """Return the ledger's visible values as JSON types, by bucket and key. Bytes appear as base64."""

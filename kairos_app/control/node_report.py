@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kairos_app.control.interface import NodeStatus
+from kairos_app.control.interface import MachineStatus, NodeStatus
 from kairos_app.control.machine_table import MachineTable
 from kairos_app.control.peer_paths import find_paths
 from kairos_app.control.port_forwarding import find_forward
@@ -81,8 +81,7 @@ class NodeReport:
         states = {name: self.state(name) for name in self.networks}
         of_machines = self._of_machines()
         findings = tuple(map(self._named, self._warnings(facts.situation, of_machines)))
-        details = list(self._ask_jobs(lambda job: job.machine_details()))
-        table = MachineTable(self._node, facts.situation, find_paths(self._node, states.values()), details)
+        table = self._table(facts.situation, states.values())
         return NodeStatus(
             me=table.row(view.me),
             network_id=self._reconciler.spec.rules.network_id,
@@ -109,6 +108,13 @@ class NodeReport:
             activities=self._activities(facts.situation),
             searching=self._reconciler.search_reason,
         )
+
+    def machines(self) -> Sequence[MachineStatus]:
+        return self._table(self.cluster_facts().situation, map(self.state, self.networks)).rows()
+
+    def _table(self, situation: Situation, states: Iterable[Mapping[str, Any]]) -> MachineTable:
+        details = list(self._ask_jobs(lambda job: job.machine_details()))
+        return MachineTable(self._node, situation, find_paths(self._node, states), details)
 
     def _summary(self, facts: ClusterFacts, findings: Sequence[Finding]) -> Finding:
         node = self._node

@@ -71,6 +71,7 @@ async def test_the_status_of_a_new_node_lists_the_node_itself(control, node):
     status = control.status()
     assert (status.me.name, status.me.peer, status.me.role) == ("edge-1", node.driver.me, None)
     assert [machine.name for machine in status.machines] == ["edge-1"]
+    assert control.machines() == status.machines
     assert status.warnings == ()
     assert {row["chosen"] for row in status.plugins} == {"", "yes"}
 

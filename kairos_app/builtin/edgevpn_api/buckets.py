@@ -47,7 +47,7 @@ def entries_of(control: Control, bucket: str) -> Iterator[Row]:
     """Yield the ledger entries of one bucket, with the bucket name and keys that EdgeVPN clients expect."""
     if bucket == HEALTHCHECK:
         now = datetime.now(UTC).isoformat(timespec="seconds")
-        return ((bucket, str(machine.peer), now) for machine in control.status().machines if machine.alive)
+        return ((bucket, str(machine.peer), now) for machine in control.machines() if machine.alive)
     rows = (_shown(*row) for row in control.entries(place_of(control, bucket)[0]))
     return (row for row in rows if row[0] == bucket)
 

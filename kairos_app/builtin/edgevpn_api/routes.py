@@ -66,7 +66,7 @@ async def _summary(call: Call) -> Response:
 
 
 async def _machines(call: Call) -> Response:
-    return json_response([asdict(_machine_row(machine)) for machine in call.control.status().machines])
+    return json_response([asdict(_machine_row(machine)) for machine in call.control.machines()])
 
 
 def _machine_row(machine: MachineStatus) -> MachineRow:
@@ -84,12 +84,12 @@ def _machine_row(machine: MachineStatus) -> MachineRow:
 
 
 async def _nodes(call: Call) -> Response:
-    machines = call.control.status().machines
+    machines = call.control.machines()
     return json_response([{"ID": str(machine.peer), "Online": True} for machine in machines if machine.alive])
 
 
 async def _peerstore(call: Call) -> Response:
-    machines = call.control.status().machines
+    machines = call.control.machines()
     return json_response([{"ID": str(machine.peer), "Online": machine.alive} for machine in machines])
 
 

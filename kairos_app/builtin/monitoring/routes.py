@@ -20,7 +20,7 @@ async def _scrape_settings(call: Call) -> Response:
     if job.host is None:
         raise ControlError("the agent is still starting. Try again in a few seconds")
     published = job.host.cluster_entries(NAME)
-    nodes = [each for each in call.control.status().machines if each.kind == "node"]
+    nodes = [each for each in call.control.machines() if each.kind == "node"]
     names = unique_names({each.peer: each.name for each in nodes})  # the same names as in kairos_machine_state
     nodes = [each for each in nodes if each.state != "removed"]
     targets = {each.peer: target for each in nodes if (target := _target(published.get(each.peer, {})))}

@@ -245,7 +245,7 @@ async def _masters(call: Call) -> Response:
             "message": each.message,
             "progress": asdict(Progress.from_json(published.get(each.peer, {}))),
         }
-        for each in call.control.status().machines
+        for each in call.control.machines()
         if each.kind == "node"
     ]
     head = {"id": cluster.id, "generation": cluster.generation, "is_paused": cluster.is_paused}
