@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from kairos_core.model import Command
-from kairos_notify.problems import MINUTE, MORE, OFFLINE, Key, Problem
+from kairos_notify.problems import MINUTE, MORE, NOT_READY, OFFLINE, Key, Problem
 from kairos_notify.records import Told
 from kairos_notify.reports import MAX_REPORTED
 from kairos_notify.samples import Sample
@@ -32,6 +32,10 @@ FLAPPING = 3
 
 SETTLE = 15 * MINUTE
 """Seconds that Kubernetes may need to recover from the loss of a machine, from its return, or from maintenance."""
+
+SLOW_RESTORE = 45 * MINUTE
+"""Seconds for which maintenance may keep a machine from being ready. On small machines, a restore may wait 30 minutes
+for the master, and the other machines start only after it."""
 
 EFFECT_DELAY = 5 * MINUTE
 """Seconds that a possible effect of a loss must last. A probe may need 13 minutes, and a message is due after 20."""
@@ -75,6 +79,8 @@ class Track:
     @property
     def open_after(self) -> float:
         """The seconds for which it must last."""
+        if self.is_excused and self.problem.code == NOT_READY:
+            return SLOW_RESTORE
         if self.is_excused:
             return max(self.problem.delay, SETTLE)
         if self.cause:

@@ -202,9 +202,15 @@ def test_slow_starts_in_several_turns_of_rollouts_neither_open_nor_close_a_probl
     sender = Sender()
     starting = {"b": "starting"}
     assert sender.watch(30, states=starting, planned="b") == []
-    assert sender.watch(30, states=starting) == [(15, "+machine-not-ready")]
+    assert sender.watch(60, states=starting) == [(45, "+machine-not-ready")]
     assert sender.watch(30, states=starting, planned="b") == []
     assert [words for _, words in sender.watch(30)] == ["-machine-not-ready"]
+
+
+def test_machines_may_wait_for_a_slow_restore_but_not_for_ever():
+    starting = {"b": "starting", "c": "starting"}
+    assert Sender().watch(30, states=starting)[0][0] == 15
+    assert Sender().watch(60, states=starting, is_busy=True)[0][0] == 45
 
 
 def test_a_problem_with_short_gaps_is_sent_once():
