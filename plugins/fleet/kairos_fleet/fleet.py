@@ -17,6 +17,7 @@ from kairos_fleet.backup.mirror import keep_mirror, mirror_findings
 from kairos_fleet.certificates.renewal import Renewal
 from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.definition.keeper import Definitions
+from kairos_fleet.definition.record import KUBERNETES
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
@@ -132,7 +133,8 @@ class Fleet:
         """Return the findings of all parts."""
         backups = (*self.backups.health().findings(), *mirror_findings(self.host), *offsite_findings(self.backups))
         parts = (self.backups, self.key_holders, self.etcd, self.rollouts, self.definitions, self.turns, self.renewal)
-        return (*self.inventory.examine(), *backups, *(finding for part in parts for finding in part.examine()))
+        versions = self.inventory.examine(is_upgrading=self.rollouts.is_running(KUBERNETES))
+        return (*versions, *backups, *(finding for part in parts for finding in part.examine()))
 
     def outside_copy(self) -> State:
         """Return the state of the copy outside the cluster."""

@@ -117,13 +117,14 @@ class Inventory:
         lines = {"versions": summarize(machines), "reboot": summarize_reboots(machines)} if machines else {}
         return {label: line for label, line in lines.items() if line}
 
-    def examine(self) -> Sequence[Finding]:
-        """Return a finding for an unsupported version, and for each unsupported version skew."""
+    def examine(self, *, is_upgrading: bool = False) -> Sequence[Finding]:
+        """Return a finding for an unsupported version, and for each version skew unless a rollout is removing it."""
         cluster = self._host.cluster
         if cluster is None:
             return ()
         machines = self.machines()
-        return *examine_age(machines, cluster.masters), *examine_skew(machines, cluster.masters)
+        skew = () if is_upgrading else examine_skew(machines, cluster.masters)
+        return *examine_age(machines, cluster.masters), *skew
 
     def _is_ready(self) -> bool:
         return self._host.engine_state is EngineState.READY

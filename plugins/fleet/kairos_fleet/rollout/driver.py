@@ -158,6 +158,12 @@ class Rollouts:
         view = self.view()
         return [summarize(view, order) for order in view.orders.values()]
 
+    def is_running(self, kind: str) -> bool:
+        """Return True if a rollout of this kind has not ended, and is neither paused nor halted."""
+        return kind in self.orders() and any(
+            each.kind == kind and each.status is Status.RUNNING for each in self.summaries()
+        )
+
     def examine(self) -> Sequence[Finding]:
         """Return a finding for each rollout that needs the operator."""
         remedy = "free space on that disk, or repair the disk. Until then, this machine takes no part in rollouts"

@@ -31,6 +31,20 @@ async def test_a_machine_that_joins_after_a_rollout_is_undone_gets_the_previous_
     await cluster.until(lambda: cluster.versions() == [1] * 5)
 
 
+async def test_a_rollout_counts_as_running_only_until_it_halts(cluster):
+    rollouts = cluster.nodes[0].fleet.rollouts
+    assert not rollouts.is_running("settings")
+    worker = cluster.nodes[2].action
+    worker.gate.clear()
+    worker.error = FleetError("no room")
+    command = asyncio.create_task(cluster.start())
+    await cluster.until(lambda: "w1" in cluster.log)
+    assert (rollouts.is_running("settings"), rollouts.is_running("kubernetes")) == (True, False)
+    worker.gate.set()
+    assert "halted" in await command
+    assert not rollouts.is_running("settings")
+
+
 @pytest.mark.parametrize(
     ("command", "changes", "versions"),
     [("resume", {}, [2, 2, 2, 2]), ("undo", {}, [1, 1, 1, 1]), ("abort", {"previous": None}, [2, 2, 1, 1])],
