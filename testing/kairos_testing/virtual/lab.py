@@ -132,6 +132,10 @@ class SimulatedMachine(Machine):
         """Let each fsync take that long, as on a slow SD card. This survives a power cut and a new disk."""
         self._computer.fsync_time = seconds
 
+    def written_at(self, file: Path) -> float:
+        """Return when a file's content was last changed, or 0. Its modification time may have been set since then."""
+        return files.disks.written.get(file.stat().st_ino, 0.0)
+
     def file_system(self, directory: str) -> FileSystem:
         return _SimulatedFileSystem(self._computer, directory)
 

@@ -120,15 +120,16 @@ async def _damage_a_recent_file(world: World, host: Host, random: Random, machin
     """At the boot after a power cut, fill one of the state files that were written just before it with NUL bytes."""
     since = host.outages.spans()[-1].start - UNSAVED_FOR
     state = machine.path("/var/lib/kairos")
-    if recent := [each for each in sorted(state.rglob("*")) if _was_written(each, since)]:
+    written_at = cast("SimulatedMachine", machine).written_at
+    if recent := [each for each in sorted(state.rglob("*")) if _holds_state(each) and written_at(each) >= since]:
         file = random.choice(recent)
         file.write_bytes(bytes(file.stat().st_size))
         world.terminal.note(f"  {host.name}: {file.relative_to(state)} has only NUL bytes")
 
 
-def _was_written(file: Path, since: float) -> bool:
+def _holds_state(file: Path) -> bool:
     is_draft = file.name.startswith(".")  # nothing reads it
-    return file.is_file() and not is_draft and file.stat().st_size > 0 and file.stat().st_mtime >= since
+    return file.is_file() and not is_draft and file.stat().st_size > 0
 
 
 @asynccontextmanager

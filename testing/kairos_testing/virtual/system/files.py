@@ -41,7 +41,8 @@ class _Disks:
     directory: str = "\0"
     shared: tuple[str, ...] = ()
     modified: dict[int, int] = field(default_factory=dict)  # nanoseconds, by inode
-    created: dict[int, int] = field(default_factory=dict)  # the same, for directories
+    written: dict[int, float] = field(default_factory=dict)  # Unix times that `utime` does not change, by inode
+    created: dict[int, int] = field(default_factory=dict)  # nanoseconds, by the inode of a directory
     withheld: dict[int, int] = field(default_factory=dict)  # permissions that only the real file has, by inode
     on_close: dict[int, Callable[[], None]] = field(default_factory=dict)  # by descriptor
 
@@ -106,6 +107,7 @@ def _touch(status: os.stat_result) -> None:
     now = int(wall() * 1e9)
     last = disks.modified.get(status.st_ino, 0)
     disks.modified[status.st_ino] = last + 1 if 0 <= last - now < 1000 else now
+    disks.written[status.st_ino] = wall()
 
 
 def _touch_parent(path: str) -> None:
