@@ -18,6 +18,7 @@ from typing import Any
 from kairos_app.api.clusters import Cluster, cache_directory, cluster_of
 from kairos_app.api.status import StatusDocument
 from kairos_core.errors import ConfigError
+from kairos_sdk.system.variables import variables_to_save
 
 API_VERSION = "client.authentication.k8s.io/v1beta1"
 """Every kubectl knows this version; v1 needs 1.22."""
@@ -46,7 +47,7 @@ def with_exec_entry(kubeconfig: str, status: StatusDocument) -> str:
         "apiVersion": API_VERSION,
         "command": program,  # absolute, because graphical programs have another PATH
         "args": [*arguments, "credential", f"--cluster={cluster.name}"],
-        "env": [{"name": name, "value": os.environ[name]} for name in _INHERITED if os.environ.get(name)],
+        "env": [{"name": name, "value": value} for name, value in variables_to_save(_INHERITED).items()],
         "interactiveMode": "Never",
     }
     with of_the_engine():

@@ -1,7 +1,7 @@
 """Stores the private operator key on the administrator's machine, and converts it to and from a recovery phrase.
 
 The phrase is the key itself: base32 (RFC 4648) of the 32-byte seed and three bytes of its SHA-256, in groups of four.
-The key file contains the phrase.
+The key file contains the phrase. $KAIROS_OPERATOR_KEY has the name of that file, or the phrase itself.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError
 from kairos_core.yaml.encoding import decode_text
 from kairos_sdk.host.files import create_file
+from kairos_sdk.system.variables import is_content
 
 __all__ = ["read_operator_keys"]
 
@@ -66,11 +67,18 @@ def _checksum(seed: bytes) -> bytes:
     return hashlib.sha256(seed).digest()[:3]
 
 
+def _phrase_in_variable() -> str | None:
+    value = os.environ.get(VARIABLE, "")
+    return value if is_content(value) else None
+
+
 def key_files() -> list[Path]:
     """Return the paths that may hold an operator key, the path for a new key first. Raises ConfigError.
 
     The selected cluster's own key, if it has one, comes before the shared one. Under sudo, the caller's keys follow.
     """
+    if _phrase_in_variable():
+        raise ConfigError(f"${VARIABLE} has a recovery phrase, so there is no key file to write. Unset it first.")
     if named := os.environ.get(VARIABLE):
         return [Path(named)]
     selected = selected_name()
@@ -81,7 +89,12 @@ def key_files() -> list[Path]:
 
 
 def read_keys() -> dict[Path, Identity]:
-    """Return the operator keys on this machine, by file. Raises ConfigError if a key file is unreadable."""
+    """Return the operator keys on this machine, by file. Raises ConfigError if a key is unreadable.
+
+    A key that is in the variable has the variable's name in place of a file.
+    """
+    if phrase := _phrase_in_variable():
+        return {Path(f"${VARIABLE}"): Identity(parse_phrase(phrase, f"${VARIABLE}"))}
     return {file: _read(file) for file in key_files() if os.path.exists(file)}
 
 

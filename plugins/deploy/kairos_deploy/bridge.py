@@ -22,6 +22,7 @@ from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.processes import KAIROS, DeployError, own_command, run
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.system.directories import runtime_directory
+from kairos_sdk.system.variables import variables_to_save
 
 START_TIMEOUT = 90.0
 DASHBOARD = ("127.0.0.1", 8080)
@@ -152,7 +153,7 @@ class Bridge:
         is_taken = self._unit_file(_DEFAULT_UNIT).exists() or self._is_default_socket_taken()
         self.unit = self._own_unit if is_taken else _DEFAULT_UNIT
         file = self._unit_file(self.unit)
-        variables = [f"{name}={os.environ[name]}" for name in _INHERITED if name in os.environ]
+        variables = [f"{name}={value}" for name, value in variables_to_save(_INHERITED).items()]
         variables.append(f"KAIROS_CLUSTER={self._bridge.cluster.name}")  # selects the cluster's operator key
         text = _UNIT.format(
             environment="".join(f"Environment={_quoted(variable)}\n" for variable in variables),

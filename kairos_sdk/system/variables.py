@@ -1,0 +1,34 @@
+"""Tells a file's name from its content in an environment variable. Pipelines pass secrets in both ways."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+
+__all__ = ["is_content", "variables_to_save"]
+
+_CONTENT = re.compile(
+    r"""
+    \S\s*[\r\n]\s*\S          # several lines
+    | ^\s*\{ | :\s            # JSON or YAML on one line
+    | (?:\b\w{3,5}\s+){5}     # groups of characters, as in a recovery phrase
+    | ^[^/\\.]{40,}$          # one long word, such as a key or a token
+    | ^(?!/)[\w+/=\s]{80,}$   # base64
+    """,
+    re.VERBOSE,
+)
+
+
+def is_content(value: str) -> bool:
+    """Return True if a variable that may name a file has the content instead, even a damaged one.
+
+    Such a value may be secret, so never print it, and never create a file of that name.
+    """
+    return bool(_CONTENT.search(value)) and not os.path.exists(value)
+
+
+def variables_to_save(names: Iterable[str]) -> dict[str, str]:
+    """Return those of the named variables that are set and may be written to a file: all but a secret's content."""
+    values = {name: os.environ.get(name, "") for name in names}
+    return {name: value for name, value in values.items() if value and not is_content(value)}
