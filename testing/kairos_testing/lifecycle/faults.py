@@ -29,7 +29,7 @@ async def power_cut(world: World, command: Process | None, bystanders: list[Host
 
 async def partition(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """One machine, or the laptop, is cut off from the others."""
-    await _hold(world, cut_off, world.random.choice([world.laptop, *world.live]))
+    await _hold(world, cut_off, world.random.choice([world.working_laptop, *world.live]))
 
 
 async def full_disk(world: World, command: Process | None, bystanders: list[Host]) -> None:

@@ -28,6 +28,8 @@ CLUSTER = "lab"
 CONFIG_HOME = "/var/lib/kairos/config"
 """The operator's ~/.config."""
 
+CLUSTER_FILE = f"{CONFIG_HOME}/kairos/{CLUSTER}.yaml"
+
 ENVIRONMENT = {"KAIROS_OPERATOR_KEY": KEY_FILE, "XDG_CONFIG_HOME": CONFIG_HOME, "XDG_CACHE_HOME": "/run/cache"}
 
 RESTART_DELAY = 2.0

@@ -41,7 +41,7 @@ async def without_power(world: World, host: Host) -> AsyncIterator[Expected]:
 @asynccontextmanager
 async def cut_off(world: World, host: Host) -> AsyncIterator[Expected]:
     """Both sides still reach the webhook."""
-    hosts = [world.laptop, *world.live, *world.neighbours]
+    hosts = [*world.laptops, *world.live, *world.neighbours]
     await world.lab.partition([host.machine], [each.machine for each in hosts if each is not host])
     outages = [host.outages]
     if len(world.live) == 2 and host in world.live:  # to a master, this is the loss of its only worker

@@ -7,7 +7,7 @@ import re
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
-from kairos_testing.lifecycle.hosts import CLUSTER, CONFIG_HOME, Host, ServiceHost
+from kairos_testing.lifecycle.hosts import CLUSTER_FILE, Host, ServiceHost
 from kairos_testing.lifecycle.observation import ApiView
 from kairos_testing.lifecycle.terminal import Outcome
 from kairos_testing.lifecycle.volume_recovery import make_room, require_recovered
@@ -47,7 +47,7 @@ async def blank_laptop(world: World) -> None:
 
 async def start_bridge(world: World) -> None:
     """Give the laptop the cluster's first file, and start its bridge."""
-    file = world.laptop.machine.path(f"{CONFIG_HOME}/kairos/{CLUSTER}.yaml")
+    file = world.laptop.machine.path(CLUSTER_FILE)
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text(world.cloud_config())
     await world.laptop.install(world.cloud_config())

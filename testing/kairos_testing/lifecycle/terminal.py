@@ -47,11 +47,27 @@ class Outcome:
         return self.text
 
 
+class Laptops:
+    """Provides the laptop for each command. This one has only the laptop from which the test observes the cluster."""
+
+    def __init__(self, observer: Host) -> None:
+        self.in_use = observer
+        """The laptop of the commands that run now. Between commands it is the observer."""
+
+    async def open(self) -> Host:
+        """Return the laptop for a command. Several commands may run at once."""
+        return self.in_use
+
+    async def close(self) -> None:
+        """Record that a command has ended. May raise Violation."""
+
+
 class Terminal:
     """The operator's terminal. `report` gets each line of the transcript."""
 
     def __init__(self, laptop: Host, timeout: float, report: Callable[[str], None]) -> None:
         self._laptop = laptop
+        self.laptops = Laptops(laptop)
         self.timeout = timeout
         self._report = report
         self._began = time.monotonic()
@@ -82,10 +98,11 @@ class Terminal:
         self.note(f"  {on.name}$ {line}" if on else f"  $ {line}")
         log = f"command-{next(self._numbers):03}"
         if on is None:
-            process = await self._laptop.machine.start("kairos", *words, env=self.environment, log=log)
+            laptop = await self.laptops.open()
+            process = await laptop.machine.start("kairos", *words, env=self.environment, log=log)
         else:
             process = await on.machine.start("kairos", *words, log=log)
-        return process, asyncio.create_task(self._see_through(line, process))
+        return process, asyncio.create_task(self._see_through(line, process, is_on_laptop=on is None))
 
     async def attempt(self, *words: str, on: Host | None = None) -> Outcome:
         """Run a command that may fail."""
@@ -102,12 +119,14 @@ class Terminal:
             return (await self._laptop.machine.run("kairos", *words, env=ENVIRONMENT, check=False, timeout=60)).stdout
         return ""
 
-    async def _see_through(self, line: str, process: Process) -> Outcome:
+    async def _see_through(self, line: str, process: Process, *, is_on_laptop: bool) -> Outcome:
         """Follow a command. If it has given up a machine and finds only older backups of a volume, do as it advises.
 
         Only the operator can accept older data. The invariants then fail if a live machine has had newer data.
         """
         outcome = await self._follow(line, process)
+        if is_on_laptop:
+            await self.laptops.close()
         if _ONLY_OUTSIDE.search(outcome.text):  # the machine is removed, and `repair_volumes` restores the volume
             return Outcome(outcome.line, 0, outcome.text)
         found = _ONLY_OLDER_BACKUPS.search(outcome.text)

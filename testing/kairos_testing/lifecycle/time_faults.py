@@ -78,7 +78,7 @@ async def _held_backups(world: World) -> list[str]:
 @_keeps_backups
 async def freeze(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """All processes of one machine, or of all, stand still, as under `docker pause`. The clocks go on."""
-    hosts, seconds = _choose_stop(world, command, [world.laptop, *world.live])
+    hosts, seconds = _choose_stop(world, command, [world.working_laptop, *world.live])
     world.terminal.note(f"  {_names(hosts)}: frozen for {_span(seconds)}")
     for host in hosts:
         await host.machine.freeze()
@@ -88,7 +88,7 @@ async def freeze(world: World, command: Process | None, bystanders: list[Host]) 
 @_keeps_backups
 async def suspend(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """One machine, or all, sleep, and only their wall clocks go on. Most often it is the laptop."""
-    hosts, seconds = _choose_stop(world, command, [world.laptop, world.random.choice(world.live)])
+    hosts, seconds = _choose_stop(world, command, [world.working_laptop, world.random.choice(world.live)])
     world.terminal.note(f"  {_names(hosts)}: suspended for {_span(seconds)}")
     for host in hosts:
         await _simulated(host).suspend()
@@ -125,7 +125,7 @@ async def blackout(world: World, command: Process | None, bystanders: list[Host]
 async def wrong_clock(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """The clock of one machine is set wrong, or those of all nodes by a bad time server. Then they are corrected."""
     random = world.random
-    hosts = world.live if random.random() < 0.2 else [random.choice([world.laptop, *world.live])]
+    hosts = world.live if random.random() < 0.2 else [random.choice([world.working_laptop, *world.live])]
     error = random.choice(CLOCK_ERRORS) * random.choice([1, -1])
     if command is not None and len(world.live) < len(world.hosts):
         error = min(error, 3 * HOUR)  # after a day, the command would not know the machines that are off
@@ -147,7 +147,7 @@ def _choose_stop(world: World, command: Process | None, candidates: Sequence[Hos
     """Return the machines to stop, and for how many seconds. Time can be skipped only if no machine runs."""
     random = world.random
     is_everyone = random.random() < 0.4
-    hosts = [world.laptop, *world.live] if is_everyone else [random.choice(candidates)]
+    hosts = [*world.laptops, *world.live] if is_everyone else [random.choice(candidates)]
     if command is not None or not world.lab.is_virtual:
         return hosts, random.uniform(*OUTAGE)
     if is_everyone:
@@ -158,7 +158,7 @@ def _choose_stop(world: World, command: Process | None, candidates: Sequence[Hos
 async def _resume_after(world: World, hosts: Sequence[Host], seconds: float) -> None:
     for host in hosts:
         host.outages.begin()
-    with world.terminal.unattended(world.laptop in hosts):
+    with world.terminal.unattended(world.working_laptop in hosts):
         await _pass(world, seconds)
         for host in world.random.sample(hosts, len(hosts)):
             await host.machine.resume()

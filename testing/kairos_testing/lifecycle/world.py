@@ -143,6 +143,16 @@ class World:
         return [host for host in self.hosts.values() if host.is_on]
 
     @property
+    def working_laptop(self) -> Host:
+        """The laptop that a fault strikes: that of the running command, or else `laptop`."""
+        return self.terminal.laptops.in_use
+
+    @property
+    def laptops(self) -> list[Host]:
+        """The laptops that are in the network now."""
+        return list(dict.fromkeys((self.laptop, self.working_laptop)))
+
+    @property
     def shares_token(self) -> bool:
         """True if a neighbour has a copy of the ledger. A rebuild ends that."""
         return bool(self.neighbours) and self.network.token == self._first_token

@@ -11,6 +11,7 @@ from contextlib import AbstractAsyncContextManager
 from random import Random
 
 from kairos_testing.lifecycle.conditions.small import small
+from kairos_testing.lifecycle.conditions.team import team
 from kairos_testing.lifecycle.sequence import Move
 from kairos_testing.lifecycle.world import World
 
@@ -19,7 +20,7 @@ Watcher = Callable[[Move], AbstractAsyncContextManager[None]]
 
 Condition = Callable[[World], AbstractAsyncContextManager[Watcher]]
 
-CONDITIONS: dict[str, Condition] = {"small": small}
+CONDITIONS: dict[str, Condition] = {"small": small, "team": team}
 
 SHARE = 1 / 3
 """The share of seeds that draw each condition."""

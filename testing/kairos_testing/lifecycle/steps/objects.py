@@ -48,7 +48,7 @@ async def access(world: World) -> None:
     """A new colleague gets a kubeconfig, and one may lose it. The operator selects the cluster by its name."""
     model = world.model
     name = f"colleague-{world.number()}"
-    listed = json.loads(await world.terminal.run("cluster", "list", "--json"))
+    listed = json.loads(await world.terminal.read("cluster", "list", "--json") or "[]")
     if [(row["name"], row["bridge"]) for row in listed] != [(CLUSTER, "running")]:
         raise Violation(f"`kairos cluster list` does not show the laptop's bridge: {listed}")
     if world.random.random() < 0.3:

@@ -209,6 +209,29 @@ def _run(command: Sequence[Any], **options: Any) -> subprocess.CompletedProcess[
     return done
 
 
+class _Detached:
+    """The `subprocess.Popen` of a program that outlives its parent, such as a bridge. All others are refused."""
+
+    def __init__(self, command: Sequence[Any], **options: Any) -> None:
+        if not options.get("start_new_session") or subprocess.PIPE in map(options.get, ("stdin", "stdout", "stderr")):
+            raise FileNotFoundError(errno.ENOENT, "subprocess.Popen is not simulated")
+        output = _Redirection(options.get("stdout"))
+        self._process = _spawn_child(command, options.get("env"), output, output)
+        self._waiters: list[Thread] = []
+        self._process.on_exit += [output.close, lambda: wake_all(self._waiters)]
+        self.pid = self._process.pid
+
+    def poll(self) -> int | None:
+        return self._process.code
+
+    def wait(self) -> int | None:
+        wait_for(lambda: self._process.code is not None, self._waiters, None)
+        return self._process.code
+
+    def kill(self) -> None:
+        self._process.kill(signal.SIGKILL)
+
+
 def _posix_spawn(path: str, command: Sequence[str], environment: Mapping[str, str], **options: Any) -> int:
     copies = {each[2]: each[1] for each in options.get("file_actions", ()) if each[0] == os.POSIX_SPAWN_DUP2}
     output = _Redirection(copies.get(1))
@@ -304,7 +327,7 @@ def _forbid_escapes(event: str, arguments: object) -> None:
 
 def install() -> None:
     replace(asyncio, create_subprocess_exec=_start_child)
-    replace(subprocess, run=_run)
+    replace(subprocess, run=_run, Popen=_Detached)
     replace(signal, signal=_set_handler, getsignal=_handler, alarm=_set_alarm)
     replace(
         os,
