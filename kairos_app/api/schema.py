@@ -119,6 +119,7 @@ class StatusShape:
     findings: list[FindingShape] = field(default_factory=list, kw_only=True)
     activities: list[ActivityShape] = field(default_factory=list, kw_only=True)
     searching: str = field(default="", kw_only=True)
+    has_external_datastore: bool = field(default=False, kw_only=True)
 
 
 @shape(title="Entry")

@@ -86,3 +86,4 @@ class StatusDocument(TypedDict):
     findings: NotRequired[list[FindingDocument]]
     activities: NotRequired[list[ActivityDocument]]
     searching: NotRequired[str]
+    has_external_datastore: NotRequired[bool]

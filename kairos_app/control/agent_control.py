@@ -21,7 +21,7 @@ from kairos_app.control.tunnel_meter import TunnelMeter
 from kairos_app.load_balancer.failover import PortReadiness, failover_of
 from kairos_core.agent.agent import Node
 from kairos_core.agent.traffic import Traffic, total
-from kairos_core.cluster import leave_requests, roles
+from kairos_core.cluster import datastore, leave_requests, roles
 from kairos_core.cluster.continuation import Change
 from kairos_core.cluster.leases import held_by
 from kairos_core.cluster.machine_lookup import MachineNames
@@ -307,7 +307,7 @@ class AgentControl(Control):
         return {**plan, "guests": guests, "set_aside": paths}
 
     def _has_etcd(self, it: Situation) -> bool:
-        return not (self._reconciler.spec.datastore or read_master_reports(self._driver, it).has_external_datastore)
+        return not datastore.is_external(it.view, it.decision, self._reconciler.spec)
 
     def replacement(self, name: str, successor: str = "") -> Mapping[str, Any]:
         from kairos_app.control import replacement  # noqa: PLC0415 - few agents need it

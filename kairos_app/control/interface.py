@@ -97,6 +97,7 @@ class NodeStatus:
     findings: tuple[Finding, ...] = field(default=(), kw_only=True)  # the problems that the status shows
     activities: tuple[Activity, ...] = field(default=(), kw_only=True)  # the work in progress in the cluster
     searching: str = field(default="", kw_only=True)  # why this machine expects to reach a cluster soon, or ""
+    has_external_datastore: bool = field(default=False, kw_only=True)  # the cluster's objects are in a database
 
 
 class NotGrantedError(ControlError):

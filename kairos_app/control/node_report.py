@@ -25,6 +25,7 @@ from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, judge_f
 from kairos_app.health.unnamed_sites import examine_sites
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
+from kairos_core.cluster import datastore
 from kairos_core.cluster.address_pool import UNKNOWN_SUBNET
 from kairos_core.cluster.election import guarantee, largest_needed_to_start
 from kairos_core.cluster.machine_names import safe_name
@@ -107,6 +108,7 @@ class NodeReport:
             facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},
             activities=self._activities(facts.situation),
             searching=self._reconciler.search_reason,
+            has_external_datastore=facts.situation.has_external_datastore,
         )
 
     def machines(self) -> Sequence[MachineStatus]:
@@ -201,11 +203,11 @@ class NodeReport:
         members = self._driver.gossip.membership.members.values()
         decision = self._reconciler.actions.decision
         round_trips = {member.peer: member.round_trip for member in members if member.round_trip is not None}
-        among = (*examine_copies(view), *examine_addresses(view), *examine_distance(view, decision, round_trips))
+        among = (*examine_copies(view), *examine_addresses(view))
         situation = Situation(view, decision)
         reported = read_master_reports(self._driver, situation)
-        if not (self._reconciler.spec.datastore or reported.has_external_datastore):
-            among += tuple(examine_etcd_size(situation))
+        if not datastore.is_external(view, decision, self._reconciler.spec):
+            among += (*examine_distance(view, decision, round_trips), *examine_etcd_size(situation))
         among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
         among += tuple(examine_cordons(reported))
         if node.listed.describe() and (unreached := examine_listed(node.listed, time.monotonic(), self._forward())):

@@ -216,6 +216,7 @@ class View:
     verdicts: Mapping[PeerId, tuple[Verdict, ...]] = field(default_factory=dict, kw_only=True)  # that each node knows
     ahead: int = field(default=0, kw_only=True)  # a later generation that only another cluster has reached, or 0
     position: Position | None = field(default=None, kw_only=True)  # None until a generation is signed
+    database_users: frozenset[PeerId] = field(default=frozenset(), kw_only=True)  # ask `datastore.is_external`
 
     @property
     def revoked(self) -> Mapping[PeerId, str]:

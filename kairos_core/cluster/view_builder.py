@@ -317,6 +317,7 @@ class ViewBuilder:
             farewells=tables[buckets.FAREWELLS],
             continued=continued,
             ahead=self._ahead,
+            database_users=frozenset(tables[buckets.MASTER_REPORTS]),
         )
 
 
@@ -378,6 +379,11 @@ def _read_report(entry: Entry, _: str) -> Row | None:
     is_valid = type(needed) is int and 0 < needed <= MAX_NEEDED
     lacks_pod_network = entry.content.get("lacks_pod_network") is True
     return entry.author, Report(**texts, needed=needed if is_valid else 0, lacks_pod_network=lacks_pod_network)
+
+
+def _read_database_user(entry: Entry, _: str) -> Row | None:
+    uses_database = entry.key == str(entry.author) and entry.content.get("external_datastore") is True
+    return (entry.author, True) if uses_database else None
 
 
 def _read_prepare(entry: Entry, election: str) -> Row | None:
@@ -459,6 +465,7 @@ _READERS: Mapping[str, Callable[[Entry, str], Row | None]] = {
     buckets.CONTINUATIONS: _read_continuation,
     buckets.PEERS: _read_node,
     buckets.REPORTS: _read_report,
+    buckets.MASTER_REPORTS: _read_database_user,
     buckets.PREPARES: _read_prepare,
     buckets.REGISTERS: _read_register,
     buckets.PROPOSALS: _read_proposal,

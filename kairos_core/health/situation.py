@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import datastore, roles
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Report, View
@@ -112,6 +112,11 @@ class Situation:
         reports = self.view.reports
         alive = self.masters & self.view.alive
         return frozenset(peer for peer in alive if reports.get(peer, Report()).engine == EngineState.READY)
+
+    @property
+    def has_external_datastore(self) -> bool:
+        """True if the cluster's data is in an external database. Its masters then need no quorum."""
+        return datastore.is_external(self.view, self.decision)
 
     @property
     def lacks_master(self) -> bool:

@@ -460,6 +460,14 @@ class Engine(ABC):
         """Return the object that takes and restores snapshots, or None if the engine cannot. Works on any node."""
         return None
 
+    @property
+    def has_external_datastore(self) -> bool:
+        """True if the last `apply` has set up a master with an external database, however that was configured. No I/O.
+
+        An engine whose only such setting is `NodePlan.datastore` need not implement this.
+        """
+        return False
+
     def backup_test(self) -> BackupTest | None:
         """Return the object that starts an API server on a backup, or None if the engine cannot."""
         return None

@@ -83,6 +83,14 @@ class EngineRunner:
         return self._plan is not None or self._restore is not None or (self._was_installed and not self._is_dismissing)
 
     @property
+    def has_external_datastore(self) -> bool:
+        """True if this machine is meant to run as a master with an external database."""
+        plan = self._plan
+        if plan is None or not plan.role.is_master:
+            return False
+        return plan.datastore is not None or self._engine.has_external_datastore
+
+    @property
     def is_pending(self) -> bool:
         """True while there is no plan, or the engine has not finished its attempt to apply the latest one."""
         return self._plan is None or self._new_plan.is_set() or self._changing.locked()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 
 from kairos_core.cluster.continuation import has_current_data
 from kairos_core.health.master_reports import DeletedNodes, MasterReport
@@ -26,28 +27,35 @@ async def publish_master_report(
     stale_cordons: Callable[[], frozenset[str]] = frozenset,
     expired: Callable[[], Mapping[PeerId, str]] = dict,
 ) -> None:
-    """Keep this node's entry in the ledger bucket `master-reports` up to date while it is a ready master."""
+    """Keep this node's entry in the ledger bucket `master-reports` up to date while it is a master."""
     deleted: DeletedNodes | None = None
     while True:
         await asyncio.sleep(REPORT_INTERVAL)
         local = reconciler.actions.local
         decision = reconciler.actions.decision
         status = local.engine
+        is_external = reconciler.engine is not None and reconciler.engine.has_external_datastore
         if status.state is not EngineState.READY or not status.nodes:
+            if is_external:  # the advice for a master that fails to start depends on it
+                _publish(driver, replace(_report_of(driver, driver.me), has_external_datastore=True))
             continue
         if decision and not has_current_data(decision, local.durable):  # the names are from before a restore
             continue
         deleted = deleted or DeletedNodes(_report_of(driver, driver.me).deleted)
         report = MasterReport(
             deleted=deleted.find(reconciler.look(), status.nodes, decision),
-            has_external_datastore=reconciler.spec.datastore is not None,
+            has_external_datastore=is_external,
             stale_cordons=stale_cordons(),
             expired=expired(),
         )
-        try:
-            driver.publish(MASTER_REPORTS, str(driver.me), report.encode())
-        except ValueError:  # a full ledger, which the status shows
-            logger.debug("cannot publish this master's report", exc_info=True)
+        _publish(driver, report)
+
+
+def _publish(driver: GossipDriver, report: MasterReport) -> None:
+    try:
+        driver.publish(MASTER_REPORTS, str(driver.me), report.encode())
+    except ValueError:  # a full ledger, which the status shows
+        logger.debug("cannot publish this master's report", exc_info=True)
 
 
 def read_master_reports(driver: GossipDriver, it: Situation) -> MasterReport:
@@ -55,7 +63,7 @@ def read_master_reports(driver: GossipDriver, it: Situation) -> MasterReport:
     reports = [_report_of(driver, peer) for peer in it.serving or it.masters]
     return MasterReport(
         deleted=frozenset().union(*(each.deleted for each in reports)),
-        has_external_datastore=any(each.has_external_datastore for each in reports),
+        has_external_datastore=it.has_external_datastore,
         stale_cordons=frozenset().union(*(each.stale_cordons for each in reports)),
         expired={peer: name for each in reports for peer, name in each.expired.items()},
     )

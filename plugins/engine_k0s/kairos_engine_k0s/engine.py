@@ -288,6 +288,12 @@ class K0sEngine(Engine):
 
         return K0sDatastore(self._disk, self._supervisor, self._changing, prepare)
 
+    @property
+    def has_external_datastore(self) -> bool:
+        if self._applied is None or not (launch := self._applied[1]).is_controller:
+            return False
+        return not (launch.spec.has_etcd or launch.spec.has_sqlite)
+
     def upgrader(self) -> K0sUpgrader:
         return K0sUpgrader(self._disk, HOME)
 

@@ -333,6 +333,10 @@ class K3sEngine(Engine):
             )
         )
 
+    @property
+    def has_external_datastore(self) -> bool:
+        return self._launch is not None and self._launch.is_server and self._launch.has_external_database
+
     def backup_test(self) -> BackupTest:
         from kairos_engine_k3s.backup_test import K3sBackupTest  # noqa: PLC0415 - loads SQLite
 

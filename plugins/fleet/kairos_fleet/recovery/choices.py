@@ -45,6 +45,7 @@ class Cluster:
     master_peers: Collection[str]
     machines: Sequence[Machine]
     is_paused: bool = False
+    has_external_datastore: bool = field(default=False, kw_only=True)
 
     @property
     def masters(self) -> list[Machine]:

@@ -72,7 +72,9 @@ class Session:
         self.backups = BackupClient(client)
         self.say = say
         self.signer = Signer.find(client, purpose)
-        machines = client.status()["machines"]
+        status = client.status()
+        machines = status["machines"]
+        self._has_external_datastore = status.get("has_external_datastore") is True
         self._details = {each["peer"]: each.get("details", {}) for each in machines}
         self._addresses = {each["peer"]: each.get("address") for each in machines}
         self.cluster = self._read()
@@ -315,7 +317,8 @@ class Session:
 
     def _read(self) -> Cluster:
         answer = self.client.get("fleet", "masters")
-        return Cluster(**answer | {"machines": [self._machine(row) for row in answer["machines"]]})
+        machines = [self._machine(row) for row in answer["machines"]]
+        return Cluster(**answer | {"machines": machines}, has_external_datastore=self._has_external_datastore)
 
     def _machine(self, row: dict[str, Any]) -> Machine:
         details = self._details.get(row["peer"], {})
