@@ -51,7 +51,7 @@ WITHOUT_JSON = {
     """,
     "writes its JSON to a file": "demo",
     "makes a change, and prints only progress": """
-        install, uninstall, deploy, join, revoke, rotate, restore, apply, restart, upgrade agent, upgrade kubernetes,
+        install, uninstall, deploy, join, revoke, rotate, restore, restart, upgrade agent, upgrade kubernetes,
         role spare, cluster confirm, cluster grow, cluster move-master, operator adopt, operator recover,
         cluster defragment, https enable, https trust, https untrust, image remove, image prune, image update,
         notify add, notify remove, notify mute, notify unmute, engine start, engine stop, engine use-os-version,

@@ -12,6 +12,7 @@ from kairos_fleet.apply.action import ApplySettings
 from kairos_fleet.apply.layers import Layer, Selector, describe_difference, format_file, is_protected, merge, stack
 from kairos_fleet.apply.sealing import read_layers, seal_layers
 from kairos_fleet.cli.apply import _listing, _read
+from kairos_fleet.cli.apply_reset import kept_by_reset, layers_before_reset
 from kairos_fleet.client.settings import SettingsFile
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import ask
@@ -32,6 +33,28 @@ def layer(selector: Selector, *unset: str, **values: str) -> Layer:
 def settings(layers: list[Layer], *, is_master: bool = False, site: str = "") -> dict[str, str]:
     values = merge(each for each in layers if each.selector.matches("a", is_master=is_master, site=site))
     return {key[-1]: value.yaml for key, value in values.items()}
+
+
+def test_a_reset_keeps_the_outside_copy_only_on_the_machines_that_have_it() -> None:
+    copy = Layer(ALL, {("p2p", "offsite", "destination"): SettingText("/nas", "/nas")})
+    kept = kept_by_reset([layer(ALL, a="1"), copy, layer(SHOP, "p2p.offsite", "p2p.a", b="2")])
+    assert settings(kept) == {"destination": "/nas"}
+    assert settings(kept, site="shop") == {}
+    assert kept_by_reset([layer(ALL, a="1"), layer(SHOP, "p2p.a")]) == []
+
+
+def test_a_reset_that_cannot_fetch_the_settings_stops_the_outside_copy_only_on_request(capsys: Any) -> None:
+    offsite = {"destination": "/nas"}
+    failure = {"done": True, "result": "no machine has the file"}
+    signer: Any = SimpleNamespace(client=SimpleNamespace(post=lambda *_: failure, get=lambda _: {"offsite": offsite}))
+    target = {"sha256": "0" * 64, "size": 1}
+    with pytest.raises(FleetError, match=r"the outside copy would stop.* add: --unset p2p\.offsite"):
+        layers_before_reset(signer, target, ())
+    assert layers_before_reset(signer, target, ["p2p.offsite"]) is None
+    assert "The outside copy to /nas stops" in capsys.readouterr().err
+    offsite.clear()
+    assert layers_before_reset(signer, target, ()) is None
+    assert "The reset removes them all" in capsys.readouterr().err
 
 
 def test_later_settings_override_earlier_ones_on_the_selected_machines() -> None:

@@ -10,12 +10,13 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
-from kairos_app.cli.options import api_option, complete_nodes
-from kairos_app.cli.output import printable
+from kairos_app.cli.options import api_option, complete_nodes, json_option
+from kairos_app.cli.output import print_json, printable, text_beside_json
 from kairos_app.cli.progress import ignore_budgets_option
 from kairos_app.cli.signing import Signer
 from kairos_app.doctor.partial_config import check_partial_plugins, read_partial_config
 from kairos_fleet.apply.layers import (
+    Key,
     Layer,
     Selector,
     Values,
@@ -28,6 +29,7 @@ from kairos_fleet.apply.layers import (
 )
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply_effect import check_effect
+from kairos_fleet.cli.apply_reset import kept_by_reset, layers_before_reset
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
 from kairos_fleet.client.settings import SettingsFile, open_layers, selects
@@ -67,68 +69,111 @@ _EXAMPLES = examples(
     is_flag=True,
     help="Accept names of plugins that look misspelt. Each machine still checks them.",
 )
-@click.option("--reset", is_flag=True, help="First remove all applied settings from all machines.")
+@click.option("--reset", is_flag=True, help="First remove all applied settings, except those of the outside copy.")
 @ignore_budgets_option()
 @rollout_options
 @api_option
-def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | None, **options: Any) -> None:
+@json_option
+def apply(
+    file: Path | None, unset: tuple[str, ...], reset: bool, api: str | None, as_json: bool = False, **options: Any
+) -> None:
     """Change settings on all or selected machines, in turns.
 
     FILE is a cloud-config with the settings to change. They are added to those of earlier runs, and override each
     machine's own files. A machine that then loses its peers or Kubernetes goes back, and the rollout halts.
     Without arguments, lists the applied settings, and repairs the machines that differ from the cluster's definition.
+
+    With --json, the plan and the progress go to standard error. `has_changes` tells whether any machine has changed,
+    or would change without --dry-run.
     """
     refuse_ambiguous_wait("file", lambda word: Path(word).exists())
     client = RolloutClient(ApiClient(api))
     allow_missing_plugins = options.pop("allow_missing_plugins")
     values = _read(file, client.machines(), allow_missing_plugins=allow_missing_plugins) if file else {}
     selector = _selector(client, options.pop("nodes"), options.pop("role"), options.pop("sites"))
+    title = _title(file, is_removal=bool(unset or reset))
+    with text_beside_json(as_json):
+        rows = _roll_out(client, Layer(selector, values, unset), title, Options(**options), reset=reset)
+    if as_json:
+        print_json({"has_changes": any(row["has_changes"] for row in rows), "machines": rows})
+
+
+def _roll_out(
+    client: RolloutClient, layer: Layer, title: str, options: Options, *, reset: bool
+) -> list[dict[str, Any]]:
+    """Add a layer to the applied settings, and repair the machines. Return a row of --json for each machine."""
     signer = Signer.require(client.api, "read or change the applied settings")
     base = client.current_target(KIND) or {}
     last = client.orders().get(KIND)
-    old = with_successors(_layers(signer, base, is_optional=reset), client.successors)
-    for name in unset:
-        if not any(is_below(key, [name]) for layer in old for key in layer.values):
+    is_complete = last is None or last.target == base
+    stored = layers_before_reset(signer, base, layer.unset) if reset else _layers(signer, base)
+    old = with_successors(stored or [], client.successors)
+    if stored is not None:
+        _require_applied(layer.unset, old)
+    if last and not is_complete:
+        _warn_of_incomplete(last.title)
+    for warning in check_effect(layer, Definition.from_json(client.definition) or Definition(), client.machines()):
+        click.echo(f"Warning: {printable(warning)}.", err=True)
+    new = stack(kept_by_reset(old) if reset else old, layer)
+    changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
+    reinstalled = {}
+    if is_listing := not (layer.values or layer.unset or reset):
+        click.echo(_listing(new, client.machines()))
+        reinstalled = _repair_versions(client, options)
+    for machine, problem in _differing_machines(client, KIND).items():
+        changes[machine] = (*changes.get(machine, ()), f"! {problem}")
+    behind = _behind(client, is_complete=is_complete)
+    # A reset also removes what no difference shows, such as the settings for a machine that has left.
+    is_for_all = reset and (stored is None or not is_complete or _contents(old) != _contents(new))
+    if machines := [each for each, lines in changes.items() if lines or is_for_all or each.name in behind]:
+        sealed = SettingsFile(signer, new, list(changes))
+        client.start(_proposal(title, machines, sealed, base, _grouped(changes)), options)
+    elif not is_listing:
+        click.echo("No machine would change.")
+    for machine, problem in reinstalled.items():
+        changes[machine] = (f"! {problem}", *changes[machine])
+    return [
+        {
+            "name": machine.name,
+            "has_changes": machine in machines or machine in reinstalled,
+            "changes": lines,
+            "settings": {".".join(key): value.shown for key, value in _values(new, machine).items()},
+        }
+        for machine, lines in changes.items()
+    ]
+
+
+def _require_applied(names: Sequence[str], layers: Sequence[Layer]) -> None:
+    for name in names:
+        if not any(is_below(key, [name]) for layer in layers for key in layer.values):
             raise FleetError(
                 f"{name!a} has not been set by kairos apply. To list the applied settings, run: kairos apply"
             )
-    if last and last.target != base:
-        _warn_of_incomplete(last.title)
-    layer = Layer(selector, values, unset)
-    for warning in check_effect(layer, Definition.from_json(client.definition) or Definition(), client.machines()):
-        click.echo(f"Warning: {printable(warning)}.", err=True)
-    new = stack([] if reset else old, layer)
-    changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
-    if is_listing := not (file or unset or reset):
-        click.echo(_listing(new, client.machines()))
-        _repair_versions(client, Options(**options))
-    behind = _behind(client, is_complete=last is None or last.target == base)
-    differing = _differing_machines(client, KIND)
-    for machine, problem in differing.items():
-        changes[machine] = (*changes.get(machine, ()), f"! {problem}")
-    machines = [each for each, lines in changes.items() if lines or (reset and last) or each.name in behind]
-    if not machines:
-        if not is_listing:
-            click.echo("No machine would change.")
-        return
-    sealed = SettingsFile(signer, new, list(changes))
-    proposal = Proposal(
+
+
+def _contents(layers: Sequence[Layer]) -> set[tuple[Selector, Key, str]]:
+    return {(layer.selector, key, value.yaml) for layer in layers for key, value in layer.values.items()}
+
+
+def _proposal(
+    title: str, machines: Sequence[Machine], sealed: SettingsFile, base: Mapping[str, Any], details: Sequence[str]
+) -> Proposal:
+    return Proposal(
         kind=KIND,
-        title=_title(file, is_removal=bool(unset or reset)),
+        title=title,
         machines=machines,
         target=sealed.target,
         previous=base,
-        details=_grouped(changes),
+        details=details,
         upload=sealed.upload,
         canary=True,
         is_lasting=True,
     )
-    client.start(proposal, Options(**options))
 
 
 def applied_layers(client: RolloutClient, signer: Signer) -> list[Layer]:
     """Return the settings of the last complete rollout. Raises KairosError."""
-    return with_successors(_layers(signer, client.current_target(KIND) or {}, is_optional=False), client.successors)
+    return with_successors(_layers(signer, client.current_target(KIND) or {}), client.successors)
 
 
 def replace_layers(
@@ -144,18 +189,8 @@ def replace_layers(
     changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
     behind = _behind(client, is_complete=is_complete)
     sealed = SettingsFile(signer, new, list(changes))
-    proposal = Proposal(
-        kind=KIND,
-        title=title,
-        machines=[each for each, lines in changes.items() if lines or each.name in behind],
-        target=sealed.target,
-        previous=base,
-        details=_grouped(changes),
-        upload=sealed.upload,
-        canary=True,
-        is_lasting=True,
-    )
-    client.start(proposal, options)
+    machines = [each for each, lines in changes.items() if lines or each.name in behind]
+    client.start(_proposal(title, machines, sealed, base, _grouped(changes)), options)
     return sealed.target
 
 
@@ -217,13 +252,11 @@ def _selector(client: RolloutClient, nodes: Sequence[str], role: str | None, sit
     return selector
 
 
-def _layers(signer: Signer, target: Mapping[str, Any], *, is_optional: bool) -> list[Layer]:
-    """Fetch and decrypt the settings that `kairos apply` has set. With `is_optional`, return [] on failure."""
+def _layers(signer: Signer, target: Mapping[str, Any]) -> list[Layer]:
+    """Fetch and decrypt the settings that `kairos apply` has set. Raises FleetError."""
     try:
         return open_layers(signer, target)[0]
     except FleetError as error:
-        if is_optional:
-            return []
         raise FleetError(
             f"cannot read the settings applied so far: {error}. To replace them all, run: kairos apply --reset [FILE]"
         ) from None
@@ -270,10 +303,10 @@ def _differing_machines(client: RolloutClient, kind: str) -> dict[Machine, str]:
     return {each: problems[str(each.peer)] for each in client.machines() if str(each.peer) in problems}
 
 
-def _repair_versions(client: RolloutClient, options: Options) -> None:
-    """Give the cluster's version of Kubernetes to each machine that runs another one. Raises KairosError."""
+def _repair_versions(client: RolloutClient, options: Options) -> dict[Machine, str]:
+    """Give the cluster's version of Kubernetes to each machine that runs another one, and return their problems."""
     if not (machines := _differing_machines(client, KUBERNETES)):
-        return
+        return {}
     target = client.definition["targets"][KUBERNETES]
     last = client.orders()[KUBERNETES]
     proposal = Proposal(
@@ -288,3 +321,4 @@ def _repair_versions(client: RolloutClient, options: Options) -> None:
         masters_first=True,
     )
     client.start(proposal, options)
+    return machines

@@ -18,6 +18,10 @@ from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.blobs.store import Blob
 
 
+class FormerKeyError(FleetError):
+    """The applied settings are encrypted for an operator key that this computer lacks."""
+
+
 def selects(selector: Selector, machine: Machine) -> bool:
     """Return True if the settings with this selector are for a machine."""
     return selector.matches(machine.peer, is_master=machine.is_master, site=machine.site)
@@ -63,6 +67,6 @@ def open_layers(
         raise FleetError(answer["result"] or "the file does not match its hash")
     keys = [(each, each.key_for(signer.key)) for each in read_layers(content)]
     if not all(key for _, key in keys):
-        raise FleetError("the settings are encrypted for a former operator key")
+        raise FormerKeyError("the settings are encrypted for a former operator key")
     is_readable = all(any(str(each.peer) in layer.keys for each in machines) for layer, _ in keys)
     return [each.open(key) for each, key in keys if key], is_readable

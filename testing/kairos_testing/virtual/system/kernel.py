@@ -137,9 +137,10 @@ class Kernel:
 
     def enter(self, process: Process) -> None:
         """Exchange the state of the interpreter that a real process has for itself."""
+        self.process.prints_to_stderr = sys.stdout is self.process.stderr
         self.process = process
         sys.stdin = process.stdin
-        sys.stdout = process.stdout
+        sys.stdout = process.stderr if process.prints_to_stderr else process.stdout
         sys.stderr = process.stderr
         sys.argv = process.argv
         sys.orig_argv = process.command
@@ -167,6 +168,7 @@ class Process:
         self.stdin: IO[str] = io.TextIOWrapper(io.BytesIO(), "utf-8")
         self.stdout = io.TextIOWrapper(_Output(stdout), "utf-8", write_through=True)  # type: ignore[type-var]
         self.stderr = io.TextIOWrapper(_Output(stderr), "utf-8", write_through=True)  # type: ignore[type-var]
+        self.prints_to_stderr = False  # inside `redirect_stdout(sys.stderr)`
         self.code: int | None = None
         self.sees_skips = True  # False: its monotonic clock omits the skipped time
         self.stopped: list[Thread] | None = None  # after SIGSTOP: the threads that are due
