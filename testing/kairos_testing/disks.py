@@ -29,7 +29,7 @@ DAMAGES: Mapping[str, Callable[[bytes], bytes]] = {
     "cut": lambda content: content[: len(content) // 2],
     "nul-tail": lambda content: content[: len(content) // 2].ljust(len(content), b"\0"),
 }
-"""What a power cut makes of a file's content, if the disk has confirmed a flush too early."""
+"""The ways in which a power cut damages a file, if the disk has confirmed a flush too early."""
 
 _ONE = StoreBatch(put=(("role", "a", b"signed"),))
 _BIG = StoreBatch(put=(("b", "big", b"x" * 60_000),))

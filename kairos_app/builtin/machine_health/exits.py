@@ -17,7 +17,7 @@ AFTERMATH = 120.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
-    """What the job has read while Kubernetes was ready."""
+    """The counters at a moment when Kubernetes was ready."""
 
     service: str
     exits: Exits

@@ -48,7 +48,7 @@ _WORKER_MINIMUMS = {"k3s": Minimum(memory_mb=512), "k0s": Minimum(memory_mb=512)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hardware:
-    """What the step `measure` has found. A value that could not be measured is None."""
+    """The hardware of a machine. A value that could not be measured is None."""
 
     memory_kb: int | None = None
     cores: int | None = None

@@ -48,7 +48,7 @@ _CODE = "import json, os, sys; print(json.dumps([os.path.realpath(p) for p in (s
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """What happened on the worker. Times are in seconds."""
+    """The measurements of the worker. Times are in seconds."""
 
     longest_ping_wait: float  # from one answer through the VPN to the next, less the interval of the pings
     offline: float  # how long the master's agent took the worker for offline, or Kubernetes for not ready

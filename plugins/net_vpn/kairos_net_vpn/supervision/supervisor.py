@@ -35,7 +35,7 @@ ANSWER_TIMEOUT = 20.0
 an overloaded machine comes near this limit."""
 
 START_TIMEOUT = 120.0
-"""Seconds that the data plane has to start Python and import its modules. Each attempt begins anew, so a machine that
+"""Seconds that the data plane has to start Python and import its modules. Each attempt starts over, so a machine that
 needs longer never gets a VPN. A crash is noticed at once."""
 EXIT_TIMEOUT = 2.0
 """Seconds that the data plane has to exit after a Leave message; then the agent kills it."""
