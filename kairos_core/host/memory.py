@@ -11,6 +11,7 @@ import ctypes
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 
 from kairos_core.system import IS_LINUX
 
@@ -30,10 +31,12 @@ async def keep_small() -> None:
         pause = TRIM_INTERVAL
 
 
+@cache
 def expect_large_buffers() -> None:
     """Make glibc reuse buffers of a few hundred kB. By default it unmaps each one, which causes page faults.
 
     Freeing one mapped block raises the thresholds for mapping and trimming to its size (mallopt(3), M_MMAP_THRESHOLD).
+    They never fall again, so only the first call does anything.
     """
     bytes(4 << 20)
 
