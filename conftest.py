@@ -51,6 +51,7 @@ def no_clusters(config_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(config_home))
     monkeypatch.setenv("KAIROS_AUTOSTART", "off")
     monkeypatch.delenv("KAIROS_CLUSTER", raising=False)
+    monkeypatch.delenv("KAIROS_CLUSTER_CONFIG", raising=False)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -5,6 +5,8 @@ A cluster called NAME has these files in ~/.config/kairos:
     NAME.yaml   its cloud-config
     NAME.path   instead of NAME.yaml: the path of a cloud-config that is kept elsewhere
     NAME.key    its operator key, if that is not the shared operator.key
+
+In a pipeline, $KAIROS_CLUSTER_CONFIG takes the place of kairos.yaml. It has the path of a cloud-config, or its text.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from typing import TYPE_CHECKING
 
 from kairos_core.errors import ConfigError, KairosError
 from kairos_sdk.system import directories
+from kairos_sdk.system.variables import is_content
 
 if TYPE_CHECKING:
     from kairos_app.api.status import StatusDocument
@@ -31,6 +34,7 @@ if TYPE_CHECKING:
 __all__ = ["Cluster", "known_clusters", "new_cluster_file", "remember_cluster", "selected_cluster", "selected_name"]
 
 VARIABLE = "KAIROS_CLUSTER"
+CONFIG_VARIABLE = "KAIROS_CLUSTER_CONFIG"
 DEFAULT = "kairos"
 """The name of the cluster that commands use if none is selected."""
 
@@ -95,8 +99,10 @@ def file_digest(file: Path) -> str:
 
 
 def known_clusters() -> dict[str, Cluster]:
-    """Return the clusters whose files exist, by name."""
+    """Return the clusters whose files exist, by name. Raises ConfigError."""
     found: dict[str, Cluster] = {}
+    if value := os.environ.get(CONFIG_VARIABLE):
+        found[DEFAULT] = Cluster(DEFAULT, _file_with(value) if is_content(value) else Path(value).absolute())
     for directory in config_directories():
         with suppress(OSError):
             for entry in (*directory.glob("*.yaml"), *directory.glob("*.path")):
@@ -104,6 +110,24 @@ def known_clusters() -> dict[str, Cluster]:
                 if _NAME.fullmatch(entry.stem) and os.path.isfile(file):
                     found.setdefault(entry.stem, Cluster(entry.stem, file))
     return dict(sorted(found.items()))
+
+
+def _file_with(text: str) -> Path:
+    """Return a private file with a cloud-config, which the bridge reads. Raises ConfigError."""
+    from kairos_core.host.files import write_whole  # noqa: PLC0415
+    from kairos_core.system.files import make_private_directory  # noqa: PLC0415
+
+    content = os.fsencode(text)
+    digest = hashlib.sha256(content).hexdigest()
+    file = directories.runtime_directory() / f"{CONFIG_VARIABLE}-{digest[:12]}.yaml"  # jobs may share a machine
+    try:
+        make_private_directory(file.parent)
+        if file_digest(file) != digest:
+            write_whole(file, content)
+    except OSError as error:
+        problem = f"cannot save ${CONFIG_VARIABLE} in {file.parent}: {error.strerror}"
+        raise ConfigError(f"{problem}. Set XDG_RUNTIME_DIR to a directory that you can write.") from None
+    return file
 
 
 def cluster_of(status: StatusDocument) -> Cluster | None:
@@ -119,6 +143,9 @@ def selected_name() -> str | None:
     """Return the name in --cluster or $KAIROS_CLUSTER, if there is one. Raises ConfigError."""
     name = os.environ.get(VARIABLE)
     if name and not _NAME.fullmatch(name):
+        if is_content(name):
+            advice = f"For the text of the cluster's file, use ${CONFIG_VARIABLE}."
+            raise ConfigError(f"--cluster or ${VARIABLE} is not a valid cluster name (example: prod). {advice}")
         raise ConfigError(f"{name!r} is not a valid cluster name (example: prod). See: kairos cluster list")
     return name or None
 

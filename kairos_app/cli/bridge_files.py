@@ -44,7 +44,7 @@ def _cache() -> Path:
 
 
 def _create(parent: Path, stack: ExitStack) -> Path:
-    if not parent.is_absolute():  # a user without a home directory, as in some containers
+    if not parent.is_absolute():  # a relative $XDG_CACHE_HOME
         raise FileNotFoundError(errno.ENOENT, "it is not an absolute path")
     make_private_directory(parent)
     with (parent / "start.lock").open("a") as turn:

@@ -26,7 +26,14 @@ API_VERSION = "client.authentication.k8s.io/v1beta1"
 RETRY_RENEWAL = 3600.0
 """Seconds between two attempts to replace a certificate that is in the last third of its life."""
 
-_INHERITED = ("KAIROS_OPERATOR_KEY", "XDG_CONFIG_HOME", "XDG_CACHE_HOME", "KAIROS_PUBLIC_DHT", "KAIROS_PORTMAP")
+_INHERITED = (
+    "KAIROS_CLUSTER_CONFIG",
+    "KAIROS_OPERATOR_KEY",
+    "XDG_CONFIG_HOME",
+    "XDG_CACHE_HOME",
+    "KAIROS_PUBLIC_DHT",
+    "KAIROS_PORTMAP",
+)
 """Variables that are saved in the kubeconfig, because a graphical program does not get them from the shell."""
 
 

@@ -17,6 +17,8 @@ from kairos_app.cli.output import print_json
 from kairos_app.cli.progress import Progress, duration_option, timeout_option
 from kairos_app.kubeconfig.errors import NOT_SHARED_YET, UnusableFileError, error_code
 from kairos_core.errors import ConfigError, ControlError
+from kairos_sdk.system.directories import home_directory
+from kairos_sdk.system.variables import is_content
 
 __all__ = ["fetch_kubeconfig"]
 
@@ -186,12 +188,15 @@ def _fetch(client: ApiClient, query: Mapping[str, str], progress: Progress | Non
 
 
 def _named_files() -> list[Path]:
-    return [Path(name) for name in os.environ.get("KUBECONFIG", "").split(os.pathsep) if name]
+    names = os.environ.get("KUBECONFIG", "")
+    if is_content(names):
+        raise UnusableFileError("$KUBECONFIG has the content of a file. Set it to the name of a file instead.")
+    return [Path(name) for name in names.split(os.pathsep) if name]
 
 
 def default_file() -> Path:
     """Return the kubeconfig file that kubectl writes to: the first path in $KUBECONFIG, or else ~/.kube/config."""
-    return next(iter(_named_files()), None) or Path.home() / ".kube" / "config"
+    return next(iter(_named_files()), None) or home_directory() / ".kube" / "config"
 
 
 def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False) -> Path:

@@ -11,11 +11,12 @@ import click
 
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.errors import ControlError, KairosError
+from kairos_sdk.system.variables import is_content
 
 if TYPE_CHECKING:
     from kairos_app.api.client import ApiClient
 
-__all__ = ["api_option", "cluster_option", "complete_nodes", "json_option", "watch_option"]
+__all__ = ["SecretFile", "api_option", "cluster_option", "complete_nodes", "json_option", "watch_option"]
 
 PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 """The default directories of configuration files (`host.files.DEFAULT_DIRECTORIES`), for help texts."""
@@ -154,12 +155,25 @@ def complete_nodes(context: click.Context, _: click.Parameter, incomplete: str) 
     return sorted(name for name in names if name.startswith(incomplete))
 
 
+class SecretFile(click.Path):
+    """Like `click.Path`, but a file's content in place of its name gets an error that does not quote it."""
+
+    def split_envvar_value(self, rv: str) -> Sequence[str]:
+        return [rv] if is_content(rv) else super().split_envvar_value(rv)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if is_content(str(value)):
+            variable = f" or ${param.envvar}" if param and param.envvar else ""
+            self.fail(f"this option{variable} needs the name of a file, but seems to have its content.", param, ctx)
+        return super().convert(value, param, ctx)
+
+
 def config_option(help: str, envvar: str | None = None) -> Callable[[_F], _F]:
     """Return the `--config` option. It sets the parameter `paths` to a tuple, which is empty if no file is given.
 
     `help` should say what the files are used for, and which files are read by default.
     """
-    path = click.Path(path_type=Path)
+    path = SecretFile(path_type=Path)
     return click.option("--config", "-c", "paths", multiple=True, type=path, envvar=envvar, help=help)
 
 

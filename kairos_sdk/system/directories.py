@@ -9,11 +9,18 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from kairos_core.system import IS_WINDOWS, is_root, user_id
 
-__all__ = ["cache_directory", "config_directory", "runtime_directory", "state_directory"]
+__all__ = ["cache_directory", "config_directory", "home_directory", "runtime_directory", "state_directory"]
+
+
+def home_directory() -> Path:
+    """Return the home directory, or /nonexistent for a user who has none, as in some containers."""
+    home = Path(os.path.expanduser("~"))
+    return home if home.parts[:1] != ("~",) else Path("/nonexistent")
 
 
 def config_directory(environment: Mapping[str, str] = os.environ) -> Path:
@@ -22,8 +29,22 @@ def config_directory(environment: Mapping[str, str] = os.environ) -> Path:
 
 
 def cache_directory(environment: Mapping[str, str] = os.environ) -> Path:
-    """Return the directory for files that can be downloaded or built again: ~/.cache/kairos."""
-    return _named(environment, "XDG_CACHE_HOME") or _default(environment, "~/.cache/kairos", "cache")
+    """Return the directory for files that can be downloaded or built again: ~/.cache/kairos.
+
+    If the home directory is missing or read-only, create a private one in $TMPDIR, /var/tmp or /tmp instead.
+    """
+    if named := _named(environment, "XDG_CACHE_HOME"):
+        return named
+    usual = _default(environment, "~/.cache/kairos", "cache")
+    if IS_WINDOWS or _is_writable(usual):
+        return usual
+    for parent in filter(os.path.isabs, (environment.get("TMPDIR", ""), "/var/tmp", "/tmp")):  # noqa: S108
+        spare = Path(parent, f"kairos-cache-{user_id()}")
+        with suppress(OSError):
+            spare.mkdir(mode=0o700, exist_ok=True)
+            if _is_private(spare):
+                return spare
+    return usual
 
 
 def state_directory(environment: Mapping[str, str] = os.environ) -> Path:
@@ -53,6 +74,12 @@ def runtime_directory(environment: Mapping[str, str] = os.environ) -> Path:
     return usual if is_usable or not spare.is_absolute() else spare
 
 
+def _is_writable(directory: Path) -> bool:
+    """Return True if this user can write to a directory, or create it."""
+    existing = next((each for each in (directory, *directory.parents) if os.path.exists(each)), directory)
+    return os.path.isdir(existing) and os.access(existing, os.W_OK)
+
+
 def _is_private(directory: Path) -> bool:
     """Return True if a directory is this user's, and not open to all. Raises OSError."""
     status = directory.lstat()
@@ -69,4 +96,4 @@ def _named(environment: Mapping[str, str], variable: str) -> Path | None:
 def _default(environment: Mapping[str, str], on_unix: str, on_windows: str) -> Path:
     if IS_WINDOWS:
         return Path(environment.get("LOCALAPPDATA") or Path.home() / "AppData/Local", "kairos", on_windows)
-    return Path(os.path.expanduser(on_unix))
+    return home_directory() / on_unix.removeprefix("~/")  # an absolute path stays as it is

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
+from kairos_app.cli.options import SecretFile
 from kairos_sdk.text import decode_text
 
 KEY_VARIABLE = "KAIROS_MEMBER_KEY_FILE"
@@ -30,7 +31,7 @@ def key_option(envvar: str | None = None) -> Callable[[_F], _F]:
     """Return the option `--key`, which gives the command the key's 32 bytes, or None."""
     return click.option(
         "--key",
-        type=click.Path(path_type=Path, exists=True, dir_okay=False),
+        type=SecretFile(path_type=Path, exists=True, dir_okay=False),
         envvar=envvar,
         callback=_key,
         help="File with a private key, to be the same member after a restart.  [default: a new key]",
