@@ -68,7 +68,7 @@ class ApiServerUnavailableError(EngineError):
 
 
 class ExternalDatastoreError(EngineError):
-    """The cluster's data is in an external database, which Kairos neither backs up nor restores."""
+    """The cluster's data is in an external database, whose objects Kairos neither backs up nor restores."""
 
     def __init__(self, setting: str = "p2p.auto.ha.external_db") -> None:
         super().__init__(

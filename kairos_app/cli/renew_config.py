@@ -21,10 +21,11 @@ from kairos_core.registry.registry import load_plugins
 __all__ = ["config_for_rebuild"]
 
 
-def config_for_rebuild(text: str, rebuilds: str) -> str:
+def config_for_rebuild(text: str, rebuilds: str, *, is_external: bool = False) -> str:
     """Return a cloud-config for a new network, with the same settings, comments and operator key. Raises KairosError.
 
-    `rebuilds` names the old cluster; see `ConfigSummary.rebuilds`.
+    `rebuilds` names the old cluster; see `ConfigSummary.rebuilds`. With `is_external`, its objects are known to be in
+    an external database.
     """
     p2p = network_block(parse_with_plugins([("the cluster's file", text)], load_plugins(), allow_missing=True))
     written = compact(p2p.network_token.get_secret_value())
@@ -32,6 +33,7 @@ def config_for_rebuild(text: str, rebuilds: str) -> str:
     terms = old.kairos or Terms()
     version = VERSION_WITH_SECRETS if terms.approve else 1
     terms = replace(terms, version=version, operator=operator_of(p2p), secrets=(), rebuilds=rebuilds)
+    terms = replace(terms, awaits_restore=is_external or bool(p2p.auto.ha.external_db))
     new = format_token(replace(new_token(secrets.choice, old.otp.crypto.interval), kairos=terms))
     if written in text:
         return text.replace(written, new)

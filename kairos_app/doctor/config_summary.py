@@ -37,6 +37,7 @@ class ConfigSummary:
     operator: PeerId | None = None  # the public operator key
     rebuilds: str = ""  # names the cluster whose outside copy this file was made from
     peers: tuple[str, ...] = ()  # the addresses in p2p.peers
+    awaits_restore: bool = False  # Kubernetes starts only when that copy is restored
 
 
 def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
@@ -66,4 +67,5 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         operator=operator_of(p2p),
         peers=tuple(map(str, p2p.peers)),
         rebuilds=terms.rebuilds,
+        awaits_restore=terms.awaits_restore,
     )

@@ -357,6 +357,7 @@ def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str
         is_metered=p2p.metered,
         outage=p2p.auto.ha.replace_after,
         patience=p2p.auto.ha.replace_after,
+        awaits_restore=token.kairos is not None and token.kairos.awaits_restore,
     )
 
 

@@ -40,6 +40,8 @@ class Spec:
     patience: float = 300.0
     """Seconds of silence after which a master counts as lost and is replaced. A higher value leaves the control plane
     degraded for longer; a lower one may replace a master that is only rebooting."""
+    awaits_restore: bool = field(default=False, kw_only=True)
+    """Whether the first generation has no cluster of its own. See `Terms.awaits_restore`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,6 +39,10 @@ needs this time to learn whether its own cluster was restored or replaced."""
 
 WAITING = "restoring the cluster's data from a backup. If this never ends, run again: kairos restore"
 NO_DATA = "this master does not have the cluster's data, and will not start an empty cluster. Run: kairos restore"
+AWAITS_RESTORE = (
+    "Kubernetes starts with the old cluster's token, because its objects are in an external database. Run: "
+    "kairos restore DESTINATION"
+)
 FENCED = "the cluster was restored on another master. This one keeps its old data, and joins again as a worker"
 PAUSED = (
     "the API server is paused for a move or a restore. To continue, run that command again. To cancel it: "

@@ -269,6 +269,8 @@ def _start(base: Actions, view: View, spec: Spec, decision: Decision, moment: Mo
     role = base.role
     assert role is not None
     initialises = role in (Role.MASTER, Role.CLUSTER_INIT)
+    if initialises and spec.awaits_restore and decision.generation == 1 and not base.local.durable.served:
+        return replace(base, phase=Phase.WAITING, message=continuation.AWAITS_RESTORE)
     if (base.local.durable.runs, base.local.durable.serves) != (decision.cluster_id, role is not Role.WORKER):
         # If Kubernetes is ready here, it still runs the old plan: as a worker, or in an earlier generation's cluster.
         base = replace(base, local=replace(base.local, engine=EngineStatus(EngineState.STARTING)))

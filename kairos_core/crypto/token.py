@@ -91,6 +91,8 @@ class Terms:
     """The VPN's address pool, for a bridge that has only the token. Nodes and the checksum ignore it."""
     rebuilds: str = field(default="", kw_only=True)
     """Names the cluster that this network was made to rebuild, for `kairos restore`. They ignore it too."""
+    awaits_restore: bool = field(default=False, kw_only=True)
+    """Keeps that network from starting an empty cluster, which would connect to the old cluster's external database."""
 
     @property
     def expected(self) -> int | None:
@@ -226,6 +228,7 @@ def _terms(part: _Part) -> Terms:
         approve=part.has("approve"),
         subnet=part.text("subnet", most=18) if part.has("subnet") else "",
         rebuilds=part.text("rebuilds", most=64) if part.has("rebuilds") else "",
+        awaits_restore=part.has("awaits_restore"),
     )
 
 

@@ -13,6 +13,9 @@ from kairos_core.model import NodePlan
 _MAX_TEXT = 253
 """Characters in a field of a snapshot's description. The longest one is a node name (RFC 1123)."""
 
+EXTERNAL = "external"
+"""The kind of a snapshot without objects."""
+
 _WITH_COMMIT = re.compile(r"(v\d\S*\+(\w+?)\d+) \(\S*\)")
 """How Kairos 0.4.0 and earlier recorded a version that names its engine: `v1.33.4+k3s1 (8dac81b2)`."""
 
@@ -21,9 +24,9 @@ _WITH_COMMIT = re.compile(r"(v\d\S*\+(\w+?)\d+) \(\S*\)")
 class Snapshot:
     """Describes a snapshot of a cluster's datastore. Contains no secret.
 
-    `engine` and `version` name the Kubernetes that wrote it, and `node_name` the master. `kind` is "sqlite" or "etcd".
-    `cluster_uid` is the UID of the namespace kube-system, which identifies a cluster. A restore may download the
-    release `version`, so spell it as `Upgrader.installed` does.
+    `engine` and `version` name the Kubernetes that wrote it, and `node_name` the master. `kind` is "sqlite", "etcd" or
+    "external". `cluster_uid` is the UID of the namespace kube-system, which identifies a cluster. A restore may
+    download the release `version`, so spell it as `Upgrader.installed` does.
     """
 
     engine: str
@@ -31,6 +34,11 @@ class Snapshot:
     kind: str
     cluster_uid: str
     node_name: str
+
+    @property
+    def is_external(self) -> bool:
+        """True if the objects are in an external database. The snapshot then has only the tokens and the keys."""
+        return self.kind == EXTERNAL
 
     def to_json(self) -> dict[str, str]:
         """Return the description in JSON types."""
@@ -55,10 +63,12 @@ class Snapshot:
 class Datastore(ABC):
     """The cluster's datastore, as seen from this machine. `Engine.datastore` returns it.
 
-    All methods raise EngineError, and those that need the data raise ExternalDatastoreError if an external database
-    has it. They also work in a process that has applied no plan. A snapshot is a directory of regular files, without
-    subdirectories; a name has at most 91 characters. The files contain the cluster's keys, so they have the mode 0600,
-    and the directory 0700.
+    All methods raise EngineError. They also work in a process that has applied no plan. A snapshot is a directory of
+    regular files, without subdirectories; a name has at most 91 characters. The files contain the cluster's keys, so
+    they have the mode 0600, and the directory 0700.
+
+    With an external database, take a snapshot of the kind "external", with all that a new master needs to use that
+    database. Raise ExternalDatastoreError if the engine cannot, or for the restore of objects into such a database.
     """
 
     @abstractmethod
@@ -104,6 +114,13 @@ class Datastore(ABC):
         modified. Existing data is moved aside, never deleted. After an interruption, call this again. Never call it
         again after `Engine.apply`, since that would discard the writes in between.
         """
+
+    async def token_digest(self) -> str:
+        """Return a hash of the token that unlocks an external database, or "" if there is none.
+
+        After a change, earlier snapshots no longer fit the database, so the master takes a new one at once.
+        """
+        return ""
 
     async def check_growth(self) -> None:  # noqa: B027 - etcd accepts more members as it is
         """Raise EngineError if no other master could join this one, even after `prepare_growth`. Changes nothing."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
-from kairos_core.errors import EngineError
+from kairos_core.errors import EngineError, ExternalDatastoreError
 from kairos_core.interfaces.datastore import Snapshot
 
-__all__ = ["check_restorable", "version_numbers"]
+__all__ = ["check_datastore", "check_restorable", "version_numbers"]
 
 _VERSION = re.compile(r"v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})(?:\+k[03]s\.?(\d{1,6}))?")
 
@@ -20,6 +20,17 @@ def version_numbers(version: str, *, with_build: bool = False) -> tuple[int, ...
     match = _VERSION.match(version)
     length = 4 if with_build else 3
     return tuple(map(int, match.groups("0")[:length])) if match else None
+
+
+def check_datastore(snapshot: Snapshot, *, has_external_database: bool) -> None:
+    """Raise EngineError unless a master with or without an external database can serve this snapshot's cluster."""
+    if has_external_database and not snapshot.is_external:
+        raise ExternalDatastoreError
+    if snapshot.is_external and not has_external_database:
+        raise EngineError(
+            "the objects of this backup's cluster are in an external database, and this machine has no setting for "
+            "it. Set p2p.auto.ha.external_db here, and restart the agent."
+        )
 
 
 def check_restorable(snapshot: Snapshot, engine: str, installed: str | None) -> None:

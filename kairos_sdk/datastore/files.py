@@ -12,8 +12,8 @@ from pathlib import Path
 
 from kairos_core.errors import EngineError
 from kairos_core.host.files import sync_to_disk
-from kairos_core.interfaces.datastore import Snapshot
-from kairos_sdk.datastore import etcd, sqlite
+from kairos_core.interfaces.datastore import EXTERNAL, Snapshot
+from kairos_sdk.datastore import etcd, external, sqlite
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.host.files import file_digest
 from kairos_sdk.host.trees import delete_trees
@@ -26,6 +26,7 @@ SPARE_SPACE = 200 << 20
 _PARALLEL_SYNCS = 16
 _CHECKSUMS = "sha256sums"
 _FORMATS = {"etcd": etcd, "sqlite": sqlite}
+_UID_READERS = {"etcd": etcd.cluster_uid, "sqlite": sqlite.cluster_uid, EXTERNAL: external.cluster_uid}
 
 
 class SnapshotFiles:
@@ -61,7 +62,7 @@ class SnapshotFiles:
         """Open a snapshot, and verify that its files are complete and match its description. Raises EngineError."""
         try:
             with datastore_errors("restore this backup"):
-                if snapshot.kind not in _FORMATS:
+                if snapshot.kind not in _UID_READERS:
                     raise ValueError(f"the backup's kind of datastore, {snapshot.kind!r}, is unknown")
                 files = cls(directory, snapshot.kind)
                 await finish_in_thread(files._verify, snapshot.cluster_uid)
@@ -79,6 +80,14 @@ class SnapshotFiles:
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Kubernetes' authorities lack extensions that it demands
         context.load_cert_chain(certificate, key)
         await finish_in_thread(etcd.download, context, self._data)
+
+    async def add_cluster_uid(self, keys: Path, kubeconfig: Path | None) -> None:
+        """Add the only data of a snapshot of the kind "external". Raises EngineError too.
+
+        The API server of `kubeconfig` is asked. Without one, its last answer is used, which the directory `keys` keeps.
+        """
+        uid = await external.served_uid(kubeconfig, keys) if kubeconfig else external.saved_uid(keys)
+        _write_private(self._data, uid.encode())
 
     def add_etcd_snapshot(self, file: Path) -> None:
         """Move an etcd snapshot file into the snapshot directory. Both must be on the same file system."""
@@ -99,7 +108,7 @@ class SnapshotFiles:
 
     async def finish(self, engine: str, version: str, node_name: str) -> Snapshot:
         """Verify the data, write the checksums, and return the snapshot's description."""
-        uid = await finish_in_thread(_FORMATS[self.kind].cluster_uid, self._data)
+        uid = await finish_in_thread(_UID_READERS[self.kind], self._data)
         await finish_in_thread(self._seal)
         return Snapshot(engine=engine, version=version, kind=self.kind, cluster_uid=uid, node_name=node_name)
 
@@ -166,7 +175,7 @@ class SnapshotFiles:
         for name in sorted({self._data.name, *listed}):
             if name not in present or listed.get(name) != file_digest(present[name]):
                 raise ValueError(f"the backup's file {name[:80]!r} is missing, truncated or altered")
-        if (found := _FORMATS[self.kind].cluster_uid(self._data)) != cluster_uid:
+        if (found := _UID_READERS[self.kind](self._data)) != cluster_uid:
             raise ValueError(f"the backup contains the cluster {found}, but its description names {cluster_uid}")
 
 

@@ -145,6 +145,10 @@ class Deployment:
         cluster_id = self._cluster_id()
         await wait_for_bridge(bridge, cluster_id)
         await self._masters.name_spares(bridge)
+        if config.summary.awaits_restore and all(each.status.is_in_first_generation for each in self._machines):
+            restore = bridge.shell_command("restore DESTINATION")
+            click.echo(f"The cluster has an external database, so Kubernetes starts only with: {restore}")
+            return
         await self._offer_growth(config, bridge)
         await set_up_kubectl(bridge, cluster_id, self._options.bridge)
         self._print_next_steps(bridge)
@@ -152,9 +156,10 @@ class Deployment:
     async def _wait_for_cluster(self, config: ConfigFile, bridge: Bridge) -> None:
         election = self._masters.election
         on_failure = partial(election.continue_without, nodes_to_start=config.summary.nodes_to_start)
+        wait = partial(wait_until_ready, awaits_restore=config.summary.awaits_restore)
         restic = asyncio.create_task(bring_restic(self._machines, config, always=self._options.bring_k3s))
         try:
-            await wait_until_ready(self._machines, bridge, self._options.timeout, on_failure=on_failure)
+            await wait(self._machines, bridge, self._options.timeout, on_failure=on_failure)
             await restic
         except DeployError:
             await election.finish()  # the advice may be to start a new cluster without the elected master
@@ -162,7 +167,7 @@ class Deployment:
         finally:
             restic.cancel()
             await asyncio.wait({restic})
-        await wait_until_ready(await election.finish(), bridge, self._options.timeout)
+        await wait(await election.finish(), bridge, self._options.timeout)
 
     def _print_next_steps(self, bridge: Bridge) -> None:
         if any(machine.status.lacks_pod_network for machine in self._machines):

@@ -57,6 +57,7 @@ class AgentStatus:
     lost_masters: tuple[str, ...] = field(default=(), kw_only=True)  # not answering, if too few others are online
     has_master: bool = field(default=True, kw_only=True)  # online or not
     lacks_pod_network: bool = field(default=False, kw_only=True)
+    generation: int = field(default=0, kw_only=True)
 
     @classmethod
     def parse(cls, text: str) -> AgentStatus:
@@ -81,6 +82,7 @@ class AgentStatus:
                 lost_masters=lost if 2 * len(lost) >= len(masters) else (),
                 has_master=bool(masters),
                 lacks_pod_network=me.get("lacks_pod_network") is True,
+                generation=int(status.get("generation") or 0),
             )
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             return cls()
@@ -88,6 +90,11 @@ class AgentStatus:
     @property
     def is_ready(self) -> bool:
         return self.engine == "ready" or self.role == "none"
+
+    @property
+    def is_in_first_generation(self) -> bool:
+        """True if a master was elected, and the cluster was neither restored nor replaced since."""
+        return bool(self.cluster_id) and self.generation == 1
 
     def __str__(self) -> str:
         if self.is_ready:

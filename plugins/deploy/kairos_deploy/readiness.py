@@ -15,7 +15,7 @@ import click
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Reminder, ask, time_for_starts
 from kairos_deploy.bridge import Bridge
-from kairos_deploy.machine import Machine, on_each, raise_for
+from kairos_deploy.machine import AgentStatus, Machine, on_each, raise_for
 from kairos_deploy.processes import KAIROS, DeployError, interruptible, run, run_kairos
 
 POLL = 2.0
@@ -37,11 +37,17 @@ async def wait_until_ready(
     timeout: float,
     *,
     on_failure: Callable[[Collection[Machine]], Awaitable[None]] | None = None,
+    awaits_restore: bool = False,
 ) -> None:
     """Print each machine's progress until it is ready. Raises DeployError with a line for each one that is not.
 
-    `on_failure` gets all failed machines, each time that one more has failed.
+    `on_failure` gets all failed machines, each time that one more has failed. With `awaits_restore`, a machine has
+    nothing more to do after the first election.
     """
+
+    def is_done(status: AgentStatus) -> bool:
+        return status.is_ready or (awaits_restore and status.is_in_first_generation)
+
     start = time.monotonic()
     obstacles = dict.fromkeys(machines, ("", start))  # the kind of each machine's obstacle, and since when
     shown = dict.fromkeys(machines, "")
@@ -63,7 +69,7 @@ async def wait_until_ready(
             reminders[machine].remind(f"{status}{finding}")
         if status.peer and not status.cluster_id and status.peer not in admitted and await admit(machine, bridge):
             admitted.add(status.peer)
-        if status.is_ready:
+        if is_done(status):
             return
         kind, patience, explanation = _obstacle(machine, bridge)
         if kind != obstacles[machine][0]:
@@ -81,7 +87,7 @@ async def wait_until_ready(
         errors |= failed
         if failed and on_failure:
             await on_failure(errors)
-        waiting = [machine for machine in waiting if machine not in errors and not machine.status.is_ready]
+        waiting = [machine for machine in waiting if machine not in errors and not is_done(machine.status)]
         # Workers wait for a master, so they cannot become ready after it has failed.
         if not waiting or any(machine.status.role.startswith("master") for machine in errors):
             break

@@ -18,10 +18,12 @@ _FOR_WORKERS = ("spec.workerProfiles", "spec.featureGates", "spec.network.nodeLo
 
 def controller_facts(launch: Launch, plan: NodePlan) -> File:
     """Return the file that describes a controller to a later process."""
+    has_own_sqlite = launch.spec.has_sqlite and plan.datastore is None
     facts = {
         "node_name": launch.node_name,
         "has_etcd": launch.spec.has_etcd,
-        "is_alone": not launch.is_joinable or (launch.spec.has_sqlite and plan.datastore is None),
+        "has_external_database": not launch.spec.has_etcd and not has_own_sqlite,
+        "is_alone": not launch.is_joinable or has_own_sqlite,
         "arguments": launch.arguments,
     }
     return File(CONTROLLER, json.dumps(facts))

@@ -1,5 +1,7 @@
 """The datastore of a k0s cluster: snapshots of its own etcd with the cluster's keys, and restores.
 
+An external database does not contain those keys, so its snapshot has them and nothing else.
+
 `k0s backup` is not used: it needs a running k0s, and copies all container images. `k0s restore` creates etcd's data
 from an archive that is built here. Source: pkg/backup of k0sproject/k0s.
 """
@@ -19,9 +21,9 @@ from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan
 from kairos_engine_k0s.binary import MISSING, find_program, program_version
 from kairos_engine_k0s.following import RESTORED, kubeconfig_for
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS
-from kairos_engine_k0s.launch import CONFIG, CONTROLLER, HOME, KUBELET_CONFIG, Launch
+from kairos_engine_k0s.launch import ADMIN, CONFIG, CONTROLLER, HOME, KUBELET_CONFIG, Launch
 from kairos_engine_k0s.tokens import authority_in, format_tokens
-from kairos_sdk.datastore.compatibility import check_restorable
+from kairos_sdk.datastore.compatibility import check_datastore, check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.host.trees import delete_tree
@@ -40,7 +42,7 @@ OTHER_KEYS = ("sa.key", "sa.pub", "front-proxy-ca.crt", "front-proxy-ca.key", "e
 _STATE = ("tokens.json", "revocations")
 _COPIES = 4  # of the data, on the disk at the same time during a restore
 _SERVICE = "k0scontroller"
-_STORAGE = "p2p.auto.ha.external_db, or a spec.storage other than k0s' own etcd"
+_STORAGE = "k0s' SQLite"
 _log = logging.getLogger(__name__)
 
 
@@ -56,17 +58,23 @@ class K0sDatastore(Datastore):
         self._prepare = prepare
 
     async def snapshot(self, directory: Path) -> Snapshot:
-        data, name = self._controller()
-        async with SnapshotFiles.create(directory, "etcd") as files:
-            client = ("etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key")
-            await files.add_running_etcd(*(data / "pki" / each for each in client))
+        data, name, kind = self._controller()
+        async with SnapshotFiles.create(directory, kind) as files:
+            if kind == "etcd":
+                client = ("etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key")
+                await files.add_running_etcd(*(data / "pki" / each for each in client))
+            else:
+                await files.add_cluster_uid(data / "pki", data / ADMIN)
             return await self._finish(files, data, name)
 
     async def final_snapshot(self, directory: Path) -> Snapshot:
-        data, name = self._controller()
+        data, name, kind = self._controller()
         await self.stop_api()  # k0s stops the API server before etcd
-        async with SnapshotFiles.create(directory, "etcd") as files:
-            await files.add_database(data / "etcd/member/snap/db")
+        async with SnapshotFiles.create(directory, kind) as files:
+            if kind == "etcd":
+                await files.add_database(data / "etcd/member/snap/db")
+            else:
+                await files.add_cluster_uid(data / "pki", None)
             return await self._finish(files, data, name)
 
     async def stop_api(self) -> None:
@@ -78,14 +86,15 @@ class K0sDatastore(Datastore):
         check_restorable(snapshot, "k0s", None)
         check_restorable(snapshot, "k0s", await program_version(self._program()))
         launch = await finish_in_thread(self._prepare, plan)  # k0s was found, so this installs nothing
-        if not launch.spec.has_etcd:
-            raise ExternalDatastoreError(_STORAGE)
+        if not snapshot.is_external:  # the setting of an external database may come with the backup
+            check_datastore(snapshot, has_external_database=not launch.spec.has_etcd)
         check_restore_space(self._disk.path(launch.data_directory), _COPIES * size)
 
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
         check_restorable(snapshot, "k0s", None)
         launch = await finish_in_thread(self._prepare, plan)
         await self.check(snapshot, plan)
+        check_datastore(snapshot, has_external_database=not launch.spec.has_etcd)
         files = await SnapshotFiles.verified(directory, snapshot)
         work = self._disk.path(f"{launch.data_directory}/kairos-restore")
         async with self._changing:
@@ -93,7 +102,10 @@ class K0sDatastore(Datastore):
                 with datastore_errors("restore this backup"):
                     files.require(KEYS)
                     tokens = json.loads(files.read(_STATE[0]) or b"{}")
-                    await self._create_data(files, launch, work)
+                    if not snapshot.is_external:
+                        await self._create_data(files, launch, work)
+                    elif service := self._disk.state().service:
+                        await self._supervisor.stop(service)
                     await finish_in_thread(self._move_into_place, files, launch.data_directory, work / "data")
                     if own := kubeconfig_for(self._disk, launch.data_directory, plan.attachment.node_ip or "localhost"):
                         await finish_in_thread(self._disk.write, own)
@@ -152,25 +164,27 @@ class K0sDatastore(Datastore):
         for path in files.export_keys(self._disk.path(f"{data}/pki"), (*KEYS, *OTHER_KEYS)):
             if path.suffix != ".key":
                 path.chmod(0o644)  # k0s runs each component as a user of its own
-        sync_to_disk(*(new / "etcd").rglob("*"), new / "etcd")
-        (new / "etcd").rename(self._disk.path(f"{data}/etcd"))
+        if files.kind == "etcd":
+            sync_to_disk(*(new / "etcd").rglob("*"), new / "etcd")
+            (new / "etcd").rename(self._disk.path(f"{data}/etcd"))
         sync_to_disk(self._disk.path(data))
 
     def _retire(self, name: str) -> None:
         if kept := self._disk.retire(name):
             _log.warning("the previous k0s data %s is kept in %s", name, kept)
 
-    def _controller(self) -> tuple[Path, str]:
-        """Return this controller's data directory and node name. Raises EngineError."""
+    def _controller(self) -> tuple[Path, str, str]:
+        """Return this controller's data directory, its node name and the kind of its snapshots. Raises EngineError."""
         state = self._disk.state()
         text = self._disk.read(CONTROLLER)
         if state.service != _SERVICE or text is None:
             raise EngineError("only a k0s controller has the cluster's data, and none is set up on this machine.")
         with datastore_errors(f"read {CONTROLLER}"):
             saved = json.loads(text)
-        if not saved["has_etcd"]:
+        if not (saved["has_etcd"] or saved.get("has_external_database")):
             raise ExternalDatastoreError(_STORAGE)
-        return self._disk.path(state.data_directory), saved["node_name"] or socket.gethostname().lower()
+        name = saved["node_name"] or socket.gethostname().lower()
+        return self._disk.path(state.data_directory), name, "etcd" if saved["has_etcd"] else "external"
 
     async def _finish(self, files: SnapshotFiles, data: Path, node_name: str) -> Snapshot:
         files.add_keys(data / "pki", KEYS, OTHER_KEYS)

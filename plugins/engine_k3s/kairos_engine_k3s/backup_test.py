@@ -42,6 +42,8 @@ class K3sBackupTest(BackupTest):
     ) -> str:
         if (found := find_program(self._disk.root)) is None:
             raise EngineError(MISSING)
+        if backup[1].is_external:
+            raise EngineError("the backup has no objects, and a test must not connect to the external database.")
         files = await SnapshotFiles.verified(*backup)
         program = Path(found)
         files.require(REQUIRED)

@@ -1,8 +1,13 @@
-"""The datastore of k3s, SQLite or etcd: snapshots, restores, and the conversion from SQLite to etcd."""
+"""The datastore of k3s: snapshots, restores, and the conversion from SQLite to etcd.
+
+k3s encrypts the cluster's keys in an external database with the server token, so that token is what its snapshot saves.
+Source: docs.k3s.io, datastore/backup-restore.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import logging
 import shlex
@@ -11,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, SecretStr, Snapshot
+from kairos_core import Datastore, EngineError, NodePlan, SecretStr, Snapshot
 from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.binary import MISSING, find_program, program_version
 from kairos_engine_k3s.cluster_settings import files_of
@@ -33,7 +38,7 @@ from kairos_engine_k3s.snapshots import (
     save_etcd,
 )
 from kairos_engine_k3s.tokens import TokenState, password, shared_token
-from kairos_sdk.datastore.compatibility import check_restorable, version_numbers
+from kairos_sdk.datastore.compatibility import check_datastore, check_restorable, version_numbers
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.host.trees import delete_tree
@@ -80,8 +85,10 @@ class K3sDatastore(Datastore):
 
     async def snapshot(self, directory: Path) -> Snapshot:
         launch, server = self._installed_server()
-        async with SnapshotFiles.create(directory, server.kind or "") as files:
-            if files.kind == "sqlite":
+        async with SnapshotFiles.create(directory, _kind(launch, server)) as files:
+            if launch.has_external_database:
+                await files.add_cluster_uid(server.path, self._disk.path(launch.kubeconfig))
+            elif files.kind == "sqlite":
                 await files.add_database(server.path / SQLITE)
             else:
                 given = argument_value(launch.effective, "etcd-snapshot-dir")
@@ -94,7 +101,7 @@ class K3sDatastore(Datastore):
             await self._recover()
             launch, server = self._installed_server()
             await self._parts.supervisor.stop(launch.service)
-            if server.kind == "etcd":
+            if _kind(launch, server) == "etcd":
                 # k3s may exit before etcd has written its last changes from its log to its database file.
                 with datastore_errors("take a snapshot"):
                     if not await self._isolated(launch).run_until_ready(timeout=REPLAY_TIMEOUT, port=launch.port):
@@ -110,7 +117,8 @@ class K3sDatastore(Datastore):
 
     async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
         launch = self._parts.launch_of(plan)
-        _check_is_ours(launch)
+        if not snapshot.is_external:  # the setting of an external database may come with the backup
+            check_datastore(snapshot, has_external_database=launch.has_external_database)
         program = find_program(self._disk.root)
         install = self._parts.settings.install
         installed = await program_version(program) if program else None
@@ -130,6 +138,7 @@ class K3sDatastore(Datastore):
                 token, agents = (files.read(name).decode().strip() for name in ("token", _AGENT_PASSWORD))
                 plan = replace(plan, cluster_token=SecretStr(token), worker_token=SecretStr(agents) if agents else None)
                 launch = self._parts.launch_of(plan)
+                check_datastore(snapshot, has_external_database=launch.has_external_database)
                 if files.kind == "sqlite" and launch.has_etcd:
                     _check_converts(version)
                 files.check_space(self._disk.path(launch.data_directory), _COPIES)
@@ -139,12 +148,17 @@ class K3sDatastore(Datastore):
             self._disk.remove(MEMORY)
         return plan
 
+    async def token_digest(self) -> str:
+        launch, _server = await asyncio.to_thread(self._installed_server)
+        if not launch.has_external_database:
+            return ""
+        found = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/server/token") or ""
+        token = await asyncio.to_thread(self._current_token, found)
+        return hashlib.sha256(password(token).encode()).hexdigest()
+
     async def check_growth(self) -> None:
-        try:
-            if self._installed_server()[1].kind == "sqlite":
-                _check_converts(await program_version(self._program()))
-        except ExternalDatastoreError:
-            return  # more masters can share that database
+        if _kind(*self._installed_server()) == "sqlite":
+            _check_converts(await program_version(self._program()))
 
     async def prepare_growth(self, plan: NodePlan) -> None:
         async with self._parts.changing:
@@ -208,19 +222,25 @@ class K3sDatastore(Datastore):
         await finish_in_thread(delete_tree, scratch)
 
     async def _stopped_snapshot(self, directory: Path, launch: Launch, server: ServerDirectory) -> Snapshot:
-        async with SnapshotFiles.create(directory, server.kind or "") as files:
-            await files.add_database(server.path / (SQLITE if files.kind == "sqlite" else ETCD))
+        async with SnapshotFiles.create(directory, _kind(launch, server)) as files:
+            if launch.has_external_database:
+                await files.add_cluster_uid(server.path, None)
+            else:
+                await files.add_database(server.path / (SQLITE if files.kind == "sqlite" else ETCD))
             return await self._finish(files, launch, server)
 
     async def _finish(self, files: SnapshotFiles, launch: Launch, server: ServerDirectory) -> Snapshot:
         files.add_keys(server.path, REQUIRED, OPTIONAL)
-        # Another master may have rotated the token, which this server's file shows only after its next start.
-        token = shared_token(files.read("token").decode().strip(), TokenState.decode(self._disk.read(MEMORY)))
+        token = self._current_token(files.read("token").decode())
         files.write("token", f"{token}\n".encode())
         files.add_keys(self._disk.root, (), [_NODE_PASSWORD])
         if agents := launch.environment.get(AGENT_TOKEN):
             files.write(_AGENT_PASSWORD, password(agents.get_secret_value()).encode())
         return await files.finish("k3s", await program_version(self._program()), _node_name(launch))
+
+    def _current_token(self, found: str) -> str:
+        """Another master may have rotated the token, which this server's file shows only after its next start."""
+        return shared_token(found.strip(), TokenState.decode(self._disk.read(MEMORY)))
 
     async def _recover(self) -> None:
         await recover(self._disk, self._parts.supervisor)
@@ -236,9 +256,8 @@ class K3sDatastore(Datastore):
         configured = read_configuration(self._disk, self._parts.settings.in_force)
         with datastore_errors(f"read {ARGUMENTS}"):
             launch = replace(launch, arguments=tuple(json.loads(arguments)), configured=tuple(map(str, configured)))
-        _check_is_ours(launch)
         server = ServerDirectory(self._disk, launch.data_directory)
-        if server.kind is None:
+        if not _kind(launch, server):
             raise EngineError(f"this k3s server has no datastore in {server.path}/db. Use a master that is ready.")
         return launch, server
 
@@ -259,9 +278,9 @@ class K3sDatastore(Datastore):
         return program
 
 
-def _check_is_ours(launch: Launch) -> None:
-    if launch.has_external_database:
-        raise ExternalDatastoreError("p2p.auto.ha.external_db or --datastore-endpoint")
+def _kind(launch: Launch, server: ServerDirectory) -> str:
+    """Return the kind of this server's snapshots, or "" if it has no datastore."""
+    return "external" if launch.has_external_database else server.kind or ""
 
 
 def _check_converts(version: str) -> None:

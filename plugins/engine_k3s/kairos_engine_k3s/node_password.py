@@ -42,5 +42,7 @@ def _may_have_lost_password(server: Path, secret: str) -> bool:
     if read_or_empty(server.parent / "agent/server-ca.crt") == read_or_empty(server / "tls/server-ca.crt"):
         return False  # this machine is a node of that cluster, so the password is its own
     database = server / ETCD if (server / ETCD).exists() else server / SQLITE
+    if not database.exists():
+        return True  # only k3s can look into an external database
     with database.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         return data.find(f"/secrets/kube-system/{secret}".encode()) >= 0

@@ -66,7 +66,7 @@ async def fill_server(files: SnapshotFiles, server: Path, k3s: IsolatedServer) -
         os.utime(path, (0, 0))  # k3s exits if a file differs from its copy in the datastore and is newer (k3s#4910)
     if files.kind == "sqlite":
         await files.export_data(server / SQLITE)
-    else:
+    elif files.kind == "etcd":
         await reset_etcd(files, server, k3s)
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from kairos_engine_k3s.snapshots import delete_expiring_keys
 
-from kairos_core import EngineError, EngineState, ExternalDatastoreError, Role, SecretStr
+from kairos_core import EngineError, EngineState, Role, SecretStr
 from kairos_sdk.service.supervisor import run_program
 from kairos_testing.database_files import read_leases, write_database
 from kairos_testing.datastores import check_datastore, check_move, datastore_of
@@ -134,15 +134,25 @@ async def test_a_conversion_to_etcd_is_undone_after_a_power_cut(machine: Make, t
     assert await cluster_uid(engine, tmp_path) == before
 
 
-async def test_an_external_database_is_not_backed_up(machine: Make, tmp_path: Path) -> None:
-    master = machine("master")
+async def test_the_snapshot_of_an_external_database_unlocks_it_for_another_master(
+    machine: Make, tmp_path: Path
+) -> None:
+    master, heir = machine("master"), machine("heir")
     engine, database = master.engine(), SecretStr(f"sqlite://{tmp_path}/external")
     await engine.apply(replace(master.plan(Role.MASTER), datastore=database))
     await reached(engine, EngineState.READY)
-    with pytest.raises(ExternalDatastoreError, match="database's own tools"):
-        await datastore_of(engine).final_snapshot(tmp_path / "backup")
     await datastore_of(engine).check_growth()
-    assert (await engine.status()).state is EngineState.READY
+    snapshot = await datastore_of(engine).snapshot(tmp_path / "backup")
+    assert snapshot.is_external
+    assert await datastore_of(engine).final_snapshot(tmp_path / "final") == snapshot
+
+    other = heir.engine()
+    with pytest.raises(EngineError, match="this machine has no setting for it"):
+        await datastore_of(other).restore(tmp_path / "backup", snapshot, heir.plan(Role.MASTER))
+    plan = replace(heir.plan(Role.MASTER), datastore=database, cluster_token=None)
+    await other.apply(await datastore_of(other).restore(tmp_path / "backup", snapshot, plan))
+    await reached(other, EngineState.READY)
+    assert await cluster_uid(other, tmp_path) == ("external", snapshot.cluster_uid)
 
 
 async def test_a_restore_keeps_the_files_that_flags_name_and_brings_the_encryption_keys(

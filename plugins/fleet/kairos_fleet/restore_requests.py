@@ -69,6 +69,7 @@ class Request:
     STAGE also has the backup's file (`digest`, `size`), the peers that hold it, and its key, encrypted for the node.
     The node also tries to get the Kubernetes `release`, and answers with the version that it will run.
     With `is_test`, it runs a backup test instead, deletes the backup, and answers with the result.
+    With `expects_no_objects`, the command has told the user that the objects are in an external database.
     """
 
     id: str
@@ -82,6 +83,7 @@ class Request:
     release: Mapping[str, Any] | None = field(default=None, hash=False)
     is_test: bool = False
     operation: Operation = Operation.RESTORE
+    expects_no_objects: bool = False
 
     def to_json(self) -> dict[str, Any]:
         names = {"task": self.task.value, "operation": self.operation.value}
@@ -115,6 +117,7 @@ class Request:
                     release=release if isinstance(release, dict) else None,
                     is_test=rest.get("is_test") is True,
                     operation=next((each for each in Operation if each == rest.get("operation")), Operation.RESTORE),
+                    expects_no_objects=rest.get("expects_no_objects") is True,
                 )
         return None
 

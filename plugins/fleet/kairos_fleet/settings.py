@@ -12,6 +12,9 @@ NAME = "fleet"
 Ability = Literal["kubernetes", "agent", "settings", "restart", "logs", "doctor", "certificates"]
 """The things that the operator, or the agent itself, can do on a machine from afar."""
 
+EXTERNAL_BACKUPS = "external-backups"
+"""In the `accepts` of an agent that can restore the backup of a cluster with an external database."""
+
 
 class FleetSettings(Settings):
     """The section `p2p.fleet`."""
@@ -25,9 +28,9 @@ class FleetSettings(Settings):
 
         Three names are always included. "turns" means that this agent coordinates its restarts with the masters,
         "definition" that it keeps the cluster's definition, and "offsite" that it can write the outside copy.
-        With "copy-owner", it follows `kairos_sdk.offsite_owner`.
+        With "copy-owner", it follows `kairos_sdk.offsite_owner`. See also `EXTERNAL_BACKUPS`.
         """
-        features = ("turns", "definition", "offsite", "copy-owner")
+        features = ("turns", "definition", "offsite", "copy-owner", EXTERNAL_BACKUPS)
         return (*features, *(each for each in get_args(Ability) if each not in self.refuse))
 
 

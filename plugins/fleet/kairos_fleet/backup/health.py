@@ -37,7 +37,7 @@ class Health:
     is_expected: bool = False  # a master takes backups
     is_enabled: bool = True
     is_starting: bool = False
-    is_external: bool = False  # the data is in an external database
+    is_external: bool = False  # a master takes no backups, because the data is in an external database
     tested: int = 0  # the Unix time of the last passed `kairos backup test`
     has_other_machines: bool = True  # that could hold a copy
 
@@ -51,7 +51,7 @@ class Health:
 
     def facts(self) -> Mapping[str, str]:
         """Return the line about backups for `kairos status`."""
-        if self.is_external:
+        if self.is_external and self.newest is None:
             return {CHECK: "none, because the cluster's data is in an external database"}
         if self.newest is None:
             return {CHECK: "none yet"} if self.is_expected else {}
@@ -60,6 +60,8 @@ class Health:
         if not self.is_reachable:
             where = "no holder answers"
         text = f"{age}, {where}; volumes are separate"
+        if self.newest.snapshot.is_external:
+            text += "; the objects are only in the external database"
         if self.newest.omitted:
             text += f"; it lacks {self.newest.omitted}"
         if 0 < self.tested < 1 << 35:

@@ -69,6 +69,8 @@ class MasterDuties:
         self._newest_since = -math.inf
         self._snapshot_size = 0
         self._is_external = False
+        self._token_digest = ""  # at the newest backup, or at this agent's first check
+        self._has_new_token = False
         self._tested = 0
         self._tested_file = holdings.work_directory.with_name("tested")
         with suppress(OSError, ValueError):
@@ -102,6 +104,7 @@ class MasterDuties:
 
     async def _schedule(self) -> None:
         while self._is_scheduled:
+            await self._watch_token()
             if self._is_due():
                 try:
                     await self.create()
@@ -117,6 +120,16 @@ class MasterDuties:
                     self._retry_at = time.monotonic() + min(RETRY * self._failures, LAST_RETRY)
                     self._announce()
             await asyncio.sleep(LOOK)
+
+    async def _watch_token(self) -> None:
+        """Notice a rotation of the token. An external database then refuses the token in all earlier backups."""
+        datastore = self._datastore()
+        if datastore is None or self._newest is None or not self._newest.snapshot.is_external:
+            return
+        with suppress(KairosError):  # a master that is not set up takes no backup either
+            digest = await datastore.token_digest()
+            self._token_digest = self._token_digest or digest
+            self._has_new_token = digest != self._token_digest
 
     async def _copy(self) -> None:
         while True:
@@ -191,6 +204,7 @@ class MasterDuties:
             await finish_in_thread(make_directory, files)
             if missing := holdings.catalogue.make_work_room(self._work_size()):
                 raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
+        token_digest = await datastore.token_digest()
         snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))
         targets = await holdings.definition.add_to(files)
         blob, key = await packing.pack(files, snapshot, now, recipient, packed, targets=targets)
@@ -213,6 +227,8 @@ class MasterDuties:
         holdings.catalogue.make_room(record)
         await holdings.blobs.store.add(blob, packed)
         await holdings.catalogue.add(record)
+        self._token_digest = token_digest
+        self._has_new_token = False
         return record, key
 
     def _work_size(self) -> int:
@@ -258,7 +274,7 @@ class MasterDuties:
             return False
         best = seen.best()  # the default of a restore must not be a backup that a former master has signed
         is_outranked = newest and best and best.rank > newest.rank and best.serial <= MAX_ADOPTED_SERIAL
-        if newest is None or newest.generation != seen.cluster.generation or is_outranked:
+        if newest is None or newest.generation != seen.cluster.generation or is_outranked or self._has_new_token:
             return True
         if newest.master == me and newest.recipient != self._holdings.recipient:  # the operator key has changed
             return True

@@ -19,6 +19,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.fleet import Fleet
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.datastore.compatibility import check_restorable
+from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.host.heavy_work import HeavyWork
 from kairos_sdk.host.memory_usage import available_memory
@@ -40,23 +41,28 @@ MAX_KINDS = 100
 """The kinds of objects whose counts fit into the answer, which is a ledger entry."""
 
 
-async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path) -> str:
+async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path, *, has_no_objects: bool = False) -> str:
     """Test a backup's file, and return the result in JSON. Raises KairosError, OSError.
 
     The backup is unpacked into `directory`. The caller deletes its parent, which also has the sandbox's files.
+    No API server starts for a backup that `has_no_objects`, because it would connect to the live database.
     """
     host = fleet.host
     scratch = directory.parent
     test, upgrader = (host.engine.backup_test(), host.engine.upgrader()) if host.engine else (None, None)
-    if test is None:
-        raise FleetError("its Kubernetes engine cannot test backups. Check the files instead: kairos backup verify")
     if host.cluster is None or host.me.peer not in host.cluster.masters or host.engine_state is not EngineState.READY:
         raise FleetError("it is not a master that is ready. See: kairos status")
+    if has_no_objects:
+        return await _check_files(fleet, file, key, directory)
+    if test is None:
+        raise FleetError("its Kubernetes engine cannot test backups. Check the files instead: kairos backup verify")
     work = HeavyWork("the test", MEMORY, "the master")
     fleet.blobs.heavy_work.add(work)
     async with work.reserve():
         require_resources(scratch, 0, host.engine)
         snapshot = await unpack(file, key, directory, room=max(0, spare_space(scratch, host.engine) - DISK))
+        if snapshot.is_external:  # an older command does not say so
+            raise FleetError("the objects are in an external database. To check the rest, run: kairos backup verify")
         size = sum(path.stat().st_size for path in directory.iterdir())  # noqa: ASYNC240
         require_resources(scratch, size, host.engine)
         if upgrader is not None:
@@ -76,6 +82,15 @@ async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path) -
     shown = sorted(filter(counts.get, counts), key=lambda name: ("." in name, -counts[name]))[:MAX_KINDS]
     summary = {"objects": sum(counts.values()), "kinds": len(counts), "skipped": [*map(clean, result["skipped"][:20])]}
     return json.dumps(summary | {"counts": {clean(name): counts[name] for name in shown}})
+
+
+async def _check_files(fleet: Fleet, file: Path, key: str, directory: Path) -> str:
+    snapshot = await unpack(file, key, directory, room=max(0, spare_space(directory.parent, fleet.host.engine)))
+    await SnapshotFiles.verified(directory, snapshot)
+    await asyncio.to_thread(read_backup, directory)
+    if fleet.definitions.current().uid in ("", snapshot.cluster_uid):
+        await fleet.backups.note_passed_test()
+    return json.dumps({"objects": 0, "kinds": 0, "skipped": [], "counts": {}})
 
 
 def require_resources(scratch: Path, size: int, engine: Engine | None = None) -> None:

@@ -22,10 +22,13 @@ from kairos_fleet.cli.backup_testing import backup_test
 from kairos_fleet.cli.outside_listing import list_outside
 from kairos_fleet.client.backups import BackupClient, BackupFile, MissingKeyError
 from kairos_fleet.errors import FleetError
+from kairos_fleet.recovery.database import NO_OBJECTS
 from kairos_fleet.recovery.outside import absolute
 from kairos_sdk.text import format_age, format_size
 
 VOLUMES = "Backups contain the cluster's objects and keys. For the data in volumes, see: kairos volume list"
+
+_WITH_DATABASE = f"{NO_OBJECTS} Back up the database yourself. For the data in volumes, see: kairos volume list"
 
 _timeout_option = timeout_option(None, "How long to wait for other machines.  [default: no limit]")
 
@@ -87,7 +90,7 @@ def list_backups(
     click.echo(format_columns(headings, rows) if rows else "There is no backup yet. Take one: kairos backup create")
     if outside:
         click.echo(printable(f"Outside copy: {outside}"))
-    click.echo(VOLUMES, err=True)
+    click.echo(_contents(listing[0].record) if listing else VOLUMES, err=True)
 
 
 @group.command("create")
@@ -98,10 +101,14 @@ def create(api: str | None, as_json: bool, timeout: float | None = None) -> None
     """Take a backup now. Needs the operator key, except on a master."""
     listed = BackupClient(ApiClient(api), timeout).create()
     record = listed.record
-    text = f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}. {VOLUMES}"
+    text = f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}."
     copies = [{"peer": str(peer), "name": name} for peer, name in zip(listed.copies, listed.names, strict=True)]
     document = {"id": record.id, "time": record.time, "size": record.blob.size, "copies": copies}
-    _print_result(text, document | ({"omitted": record.omitted} if record.omitted else {}), as_json=as_json)
+    _print_result(
+        f"{text} {_contents(record)}",
+        document | ({"omitted": record.omitted} if record.omitted else {}),
+        as_json=as_json,
+    )
     if record.omitted:
         click.echo(f"Warning: the backup does not include {record.omitted}. Keep your own copy.", err=True)
     if not set(listed.copies) - {record.master}:
@@ -167,6 +174,8 @@ def download(
         raise FleetError(f"{path} is not a regular file. Give --output the name of a file")
     backups.download(record, path)
     _print_result(str(path), {"id": record.id, "file": str(path)}, as_json=as_json)
+    if record.snapshot.is_external:
+        click.echo(NO_OBJECTS, err=True)
 
 
 @group.command("key")
@@ -193,12 +202,17 @@ def _print_result(text: str, document: object, *, as_json: bool) -> None:
         click.echo(text)
 
 
+def _contents(record: Record) -> str:
+    return _WITH_DATABASE if record.snapshot.is_external else VOLUMES
+
+
 def _describe(file: BackupFile) -> str:
     snapshot = file.snapshot
-    return (
+    text = (
         f"The backup {file.blob.digest[:8]} is intact: taken {_format_time(file.time)} on {snapshot.node_name}, "
         f"{snapshot.engine} {snapshot.version} ({snapshot.kind}), cluster UID {snapshot.cluster_uid}."
     )
+    return f"{text} {NO_OBJECTS}" if snapshot.is_external else text
 
 
 def _format_time(unix: int) -> str:

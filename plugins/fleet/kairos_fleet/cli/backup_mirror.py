@@ -36,6 +36,7 @@ from kairos_fleet.client.settings import selects
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.offsite.cluster_file import seal_cluster_file
 from kairos_fleet.offsite.report import Report
+from kairos_fleet.recovery.database import NO_OBJECTS
 from kairos_fleet.recovery.protection import NewCopy
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.offsite.destination import Destination
@@ -131,6 +132,8 @@ def _set_up(client: RolloutClient, given: Given, config: Path | None, node: str 
     target = replace_layers(client, signer, (old_layers, layers), title, Options(yes=yes))
     backup = _wait_for_copy(client.api, target, setup_id(settings), options.timeout)
     click.echo(printable(f"{place} has the cluster's file and the backup {backup}. Each new backup follows."))
+    if any(each.record.snapshot.is_external for each in BackupClient(client.api).listing()[:1]):
+        click.echo(f"{NO_OBJECTS} Keep a copy of the database yourself.")
     if settings.volumes:
         click.echo("The volumes are copied in the background. See: kairos status --verbose")
     click.echo("Keep the recovery phrase, and the means to reach the copy, away from the cluster and this computer.")

@@ -16,6 +16,7 @@ from kairos_app.cli.progress import timeout_option
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import number
 from kairos_fleet.recovery.choices import Cluster, Machine
+from kairos_fleet.recovery.database import NO_OBJECTS
 from kairos_fleet.recovery.session import Session, Source
 from kairos_sdk.text import clean
 
@@ -34,20 +35,26 @@ def backup_test(
     """Prove that BACKUP (an ID or a file; default: the newest) restores, without touching the cluster.
 
     A master starts a second, isolated API server on a copy of the backup, and reads all objects, including Secrets.
+    With an external database, it only checks the backup's files, and does not connect to the database.
     """
     session = Session(ApiClient(api), "test a backup", say)
     master = _choose_master(session.cluster, node)
     if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
         file = session.backups.inspect(Path(backup))
         with session.waiting(f"the upload of {backup}"):
-            source = Source(file.blob, file.key, [session.backups.upload(Path(backup), file.blob)])
+            source = Source(
+                file.blob, file.key, [session.backups.upload(Path(backup), file.blob)], snapshot=file.snapshot
+            )
     else:
         source = session.source(session.backups.find(backup))
     name = source.blob.digest[:8]
     say(f"Testing the backup {name} on {master.name}.")
     result = _parse_test_result(session.test(master, source, timeout), master)
     if as_json:
-        print_json({"id": name, "node": master.name, **result})
+        print_json({"id": name, "node": master.name, **result} | ({"external": True} if source.is_external else {}))
+        return
+    if source.is_external:
+        click.echo(f"The files of the backup {name} passed the test. {NO_OBJECTS} The database was not tested.")
         return
     click.echo(format_columns(("KIND", "OBJECTS"), [(kind, str(n)) for kind, n in sorted(result["counts"].items())]))
     if result["skipped"]:

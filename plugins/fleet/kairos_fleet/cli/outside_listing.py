@@ -15,6 +15,7 @@ from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite.copy import entries_of
 from kairos_fleet.recovery.cluster_files import describe_cluster, read_cluster_files
+from kairos_fleet.recovery.database import NO_OBJECTS
 from kairos_fleet.recovery.outside import Copies, operator_keys, read_copies
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, cluster_directory, read_index
@@ -34,6 +35,8 @@ def list_outside(place: Destination, *, as_json: bool) -> None:
         click.echo(printable(f"{each['directory']}:"))
         name = each["name"] or "unknown, because this machine cannot read its file"
         click.echo(printable(f"Cluster: {describe_cluster(name, each['peers'])}"))
+        if any(backup.get("external") for backup in each["backups"]):
+            click.echo(NO_OBJECTS)
         click.echo(_table(each["backups"], "kubernetes"))
         click.echo(_table(each["volumes"], "claim") if each["volumes"] else "This copy has no volumes.\n")
     click.echo("To go back to a backup and the volumes of its time: kairos restore DESTINATION --backup ID", err=True)
@@ -64,6 +67,7 @@ async def _describe(copies: Copies) -> list[Row]:
 def _backups(index: Index) -> list[Row]:
     return [
         {"id": each.id, "time": each.time, "size": index.files[each.file].size, "kubernetes": each.release}
+        | ({"external": True} if each.is_external else {})
         for each in entries_of(index)
     ]
 

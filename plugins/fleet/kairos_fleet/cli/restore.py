@@ -73,7 +73,7 @@ def restore(yes: bool, dry_run: bool, api: str | None, timeout: float = START, *
 
     This also takes a running cluster back to BACKUP, and recovers etcd without a quorum. BACKUP is an id from
     `kairos backup list`, a downloaded file, or the destination of `kairos backup mirror`. Without it, the data of a
-    remaining etcd member is used, or else the newest backup.
+    remaining etcd member is used, or else the newest backup. The objects in an external database stay as they are.
     """
     wanted = choice.pop("wanted", None)
     service = {name: choice.pop(name, "") for name in ("endpoint", "region", "ca")}

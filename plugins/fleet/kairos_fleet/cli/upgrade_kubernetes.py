@@ -44,6 +44,7 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
     version = upgrader.release_name(version)
     if problems := cluster_problems(machines, version):
         raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
+    has_database = client.api.status().get("has_external_datastore") is True
     with download_directory(f"{upgrader.engine} {version}") as downloads:
         source = ReleaseSource(place or upgrader.url, downloads)
         target, files = get_release(source, upgrader, version, architectures_of(machines), images=images)
@@ -54,7 +55,7 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
             machines=machines,
             target=target.to_json(),
             previous=previous,
-            details=tuple(describe_release(machines, version, files)),
+            details=tuple(describe_release(machines, version, files, has_database=has_database)),
             drained=drained_for(version, machines),
             upload=lambda: upload_release(client.api, files),
             is_lasting=True,

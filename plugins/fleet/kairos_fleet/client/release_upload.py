@@ -69,8 +69,13 @@ def architectures_of(machines: Sequence[Machine]) -> list[str]:
     return sorted(name for name in names if re.fullmatch(r"[a-z0-9_]{1,16}", name))
 
 
-def describe_release(machines: Sequence[Machine], version: str, files: Files) -> Iterator[str]:
-    """Yield the lines of a plan about a release, and about its effect on these machines."""
+def describe_release(
+    machines: Sequence[Machine], version: str, files: Files, *, has_database: bool = False
+) -> Iterator[str]:
+    """Yield the lines of a plan about a release, and about its effect on these machines.
+
+    With `has_database`, the cluster's objects are in an external database.
+    """
     known = [each for each in machines if minor_of(each.kubernetes) is not None]
     if machines:
         yield f"Installed now: {', '.join(sorted({each.kubernetes for each in known}, key=sort_key)[:5])}"
@@ -84,7 +89,10 @@ def describe_release(machines: Sequence[Machine], version: str, files: Files) ->
             yield f"The worker {each.name} goes back from {each.kubernetes}."
     if any(each.is_master and minor_of(each.kubernetes) != minor_of(version) for each in known):
         drain = "Each node is drained first. " * (len(machines) > 1)
-        yield f"{drain}To undo a new minor version, `kairos rollout undo` restores a backup, which loses later changes."
+        undo = "To undo a new minor version, `kairos rollout undo` restores a backup, which loses later changes."
+        if has_database:
+            undo = "Dump the external database first: no backup has its objects, and `kairos rollout undo` needs them."
+        yield f"{drain}{undo}"
 
 
 def upload_release(api: ApiClient, files: Files) -> PeerId:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
+from typing import Any
 
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError
@@ -40,6 +41,7 @@ class Entry:
     version: str
     term: str
     serial: int = 0
+    is_external: bool = False  # as in `Snapshot`; an older writer leaves it out
 
     @property
     def release(self) -> str:
@@ -67,10 +69,15 @@ def entries_of(index: Index | None) -> list[Entry]:
     if index is None:
         return []
     try:
-        found = [Entry(**{key.name: each[key.name] for key in fields(Entry)}) for each in index.content["backups"]]
+        found = [_read_entry(each) for each in index.content["backups"]]
     except (KeyError, TypeError):
         raise FleetError("the index of the copy has an unknown format. Upgrade Kairos on this machine") from None
     return [each for each in found if each.file in index.files]
+
+
+def _read_entry(content: Mapping[str, Any]) -> Entry:
+    values = {"is_external": False, **content}
+    return Entry(**{key.name: values[key.name] for key in fields(Entry)})
 
 
 def kept_entries(newest_first: Sequence[Entry], recent: int) -> list[Entry]:
@@ -168,6 +175,7 @@ class Copy:
             version=record.snapshot.version,
             term=f"{record.generation}-{record.master.short}-{record.recipient.short}",
             serial=record.serial,
+            is_external=record.snapshot.is_external,
         )
 
     async def _add_cluster_file(self, data: bytes) -> tuple[str, StoredFile]:

@@ -12,12 +12,12 @@ from typing import Any
 
 import click
 
-from kairos_core import ControlError, PeerId
+from kairos_core import ControlError, PeerId, Snapshot
 from kairos_fleet.apply.layers import Layer, Values, is_below, with_successors
 from kairos_fleet.client.release_upload import send_release
 from kairos_fleet.client.rollouts import POLL, Proposal, RolloutClient, order_for
 from kairos_fleet.client.settings import SettingsFile, open_layers
-from kairos_fleet.definition.kubernetes_target import Target, minor_of
+from kairos_fleet.definition.kubernetes_target import Target, minor_of, sort_key
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.choices import Machine
@@ -40,9 +40,11 @@ class Rollback:
     refused unless it returns to the version of Kubernetes that wrote the backup. A backup of an older Kairos changes
     the version only if the new master could not restore it otherwise, or during an upgrade. With `ends_rollouts`, an
     upgrade or a change of settings that is in progress ends, because it would lead away from the backup's definition.
+
+    The objects in an external database do not go back, so Kubernetes does not either, unless `version` is given.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - options by keyword
         self,
         session: Session,
         source: Source,
@@ -50,6 +52,7 @@ class Rollback:
         needs_version: bool = False,
         place: str | None = None,
         ends_rollouts: bool = False,
+        version: str = "",
     ) -> None:
         self._session = session
         self._client = RolloutClient(session.client)
@@ -71,10 +74,11 @@ class Rollback:
         self._release: Target | None = None
         self._known: Target | None = None
         if (snapshot := source.snapshot) and session.signer:
+            version = version or self._version_of_objects(snapshot)
             last = self._client.orders().get(KUBERNETES)
             known = (*((last.target, last.previous) if last else ()), (targets or {}).get(KUBERNETES))
-            found = [Target.from_json(each) for each in known if each and each["version"] == snapshot.version]
-            self._known = max((Target(snapshot.engine, snapshot.version), *found), key=lambda each: len(each.files))
+            found = [Target.from_json(each) for each in known if each and each["version"] == version]
+            self._known = max((Target(snapshot.engine, version), *found), key=lambda each: len(each.files))
             if targets is not None or self._needs_version or KUBERNETES in self._ended:
                 self._release = self._known
 
@@ -172,6 +176,13 @@ class Rollback:
                 time.sleep(POLL)
             click.echo(order.title)
             self._client.watch(order)
+
+    def _version_of_objects(self, snapshot: Snapshot) -> str:
+        """Return the newest version of Kubernetes that has written the objects that the restored master will serve."""
+        running = self.current.kubernetes
+        if snapshot.is_external and running and self.current.uid == snapshot.cluster_uid:
+            return max(snapshot.version, running.version, key=sort_key)
+        return snapshot.version
 
     def _plan_for_outside_copy(self, target: Mapping[str, Any]) -> list[str]:
         """Say that the copy ends or changes. Its owner would otherwise rely on a copy that nobody writes."""

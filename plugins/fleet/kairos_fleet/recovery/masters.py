@@ -8,6 +8,7 @@ from kairos_app.cli.output import say
 from kairos_core import ControlError
 from kairos_fleet.client.rollouts import Options
 from kairos_fleet.recovery.choices import Machine, choose_additional
+from kairos_fleet.recovery.database import require_support
 from kairos_fleet.recovery.definition import Rollback
 from kairos_fleet.recovery.session import Session
 from kairos_fleet.recovery.steps import (
@@ -25,9 +26,13 @@ def move(session: Session, target: Machine, place: str | None, *, yes: bool) -> 
     if not masters:
         raise ControlError("the master is not ready, so it cannot hand over its data. If it is lost: kairos restore")
     session.check(restore=target.peer, origin=PROBE)
+    objects = "No write is lost"
+    if cluster.has_external_datastore:
+        require_support(session, target)
+        objects = f"The objects stay in the external database, which {target.name} must reach. Only the keys move"
     lines = [
         f"This moves the master from {masters[0].name} to {target.name}. The API is unavailable meanwhile.",
-        f"- No write is lost, and workers keep their pods. Volumes on {masters[0].name} do not move.",
+        f"- {objects}, and workers keep their pods. Volumes on {masters[0].name} do not move.",
         *side_effects(session, target),
     ]
     confirm_plan(session, lines, "Move the master?", Options(yes=yes))
@@ -55,7 +60,7 @@ def add_masters(session: Session, masters: int, nodes: Sequence[str], *, yes: bo
     session.check(add=[machine.peer for machine in added])
     lines = [
         f"This promotes {', '.join(machine.name for machine in added)} to masters. Their pods may restart.",
-        "- A backup is made first, unless the data is in an external database.",
+        "- A backup is made first.",
         "- A SQLite datastore is converted to etcd, permanently; the API pauses meanwhile.",
     ]
     confirm_plan(session, lines, "Add the masters?", Options(yes=yes))

@@ -78,7 +78,8 @@ def grow_again(client: ApiClient, masters: int, timeout: float) -> int:
         cluster = session.cluster
         online = [each for each in cluster.machines if each.alive and each.role != "none"]
         count = min(masters, len(online))
-        count -= 1 - count % 2
+        if not cluster.has_external_datastore:  # etcd needs an odd number
+            count -= 1 - count % 2
         if count <= len(cluster.master_peers):
             session.wait_for_masters(timeout)
             return len(cluster.master_peers)

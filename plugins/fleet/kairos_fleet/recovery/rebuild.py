@@ -29,8 +29,10 @@ from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import Options
 from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
-from kairos_fleet.recovery.choices import Machine
+from kairos_fleet.recovery.choices import Machine, choose_target
 from kairos_fleet.recovery.colleagues import Colleagues
+from kairos_fleet.recovery.database import NO_OBJECTS, require_support
+from kairos_fleet.recovery.definition import Rollback
 from kairos_fleet.recovery.old_setup import OldSetup
 from kairos_fleet.recovery.outside import Copies, Found, download_backup, newest_of
 from kairos_fleet.recovery.protection import NewCopy, SetUpCopy, find_own_file, find_writer, grow_again, mirror_command
@@ -86,6 +88,7 @@ class Rebuilder:
         self._signer = Signer.require(client, "rebuild the cluster")
         self._cluster = client.status()["network_id"]
         self._state = read_state(client)
+        self._file = BackupClient(client).inspect(path)
         setup = BackupClient(client).read_setup(path)
         self._setup = OldSetup(self._signer, setup, self._cluster) if setup else None
         self._masters = setup.masters if setup else 0
@@ -96,6 +99,9 @@ class Rebuilder:
 
     def run(self) -> None:
         """Show the plan, and carry it out."""
+        if self._request.is_drill and self._file.snapshot.is_external:
+            self._rehearse_without_database()
+            return
         choice = replace(self._request.choice, backup=str(self._path), new_network=self)
         restore_cluster(self._client, choice, self._request.options)
         self._finish()
@@ -116,6 +122,11 @@ class Rebuilder:
     def plan(self) -> list[str]:
         """Return the lines that the plan of the restore gets."""
         lines = ["- This is a new network, so the old cluster and its copy stay as they are."]
+        if self._file.snapshot.is_external:
+            lines = [
+                "- The old masters must stay off. One that runs would serve the same database.",
+                f"- No Kubernetes newer than {self._file.snapshot.version} may have written to the database.",
+            ]
         if self._setup:
             lines.append("- What you have set up returns, such as HTTPS, DNS names and WireGuard guests.")
         if self._masters > 1:
@@ -167,6 +178,24 @@ class Rebuilder:
             left_out=self._left_out,
         )
         self._save(state)
+
+    def _rehearse_without_database(self) -> None:
+        """Let a machine check the backup. Its Kubernetes must not start, because it would join the live cluster."""
+        choice = self._request.choice
+        file = self._file
+        session = Session(self._client, "rehearse a rebuild", say)
+        cluster = session.cluster
+        target = cluster.find(choice.node) if choice.node else choose_target(cluster, (), session.candidates)
+        require_support(session, target)
+        say(f"{NO_OBJECTS} A drill never connects to that database, so {target.name} only checks the backup.")
+        if self._request.options.dry_run:
+            return
+        holders = [session.backups.upload(self._path, file.blob)]
+        source = Source(file.blob, file.key, holders, snapshot=file.snapshot, targets=file.targets)
+        Rollback(session, source, place=choice.place).stage(target, source)
+        session.withdraw()
+        click.echo(f"The drill has ended: {target.name} could become a master with this backup.")
+        click.echo("Not tested: the database, the objects in it, and the volumes.")
 
     def _newest_backups(self) -> list[str]:
         if self._outside is None:
@@ -242,7 +271,7 @@ class Rebuilder:
 
     def _grow(self, masters: int) -> bool:
         """Return False if a repeated command should try again."""
-        advice = f"kairos cluster grow --masters {masters | 1}"
+        advice = f"kairos cluster grow --masters {masters if self._file.snapshot.is_external else masters | 1}"
         try:
             count = grow_again(self._client, masters, self._request.options.timeout or START)
         except KairosError as error:

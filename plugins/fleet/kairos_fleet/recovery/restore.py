@@ -14,13 +14,14 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.output import say
-from kairos_core import ControlError
+from kairos_core import ControlError, Snapshot
 from kairos_fleet.apply.layers import Layer
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import Options, RolloutClient
 from kairos_fleet.definition.kubernetes_target import KIND, minor_of
 from kairos_fleet.errors import FleetError
-from kairos_fleet.recovery.choices import Machine, choose_target
+from kairos_fleet.recovery import database
+from kairos_fleet.recovery.choices import Cluster, Machine, choose_target
 from kairos_fleet.recovery.colleagues import Colleagues
 from kairos_fleet.recovery.definition import Rollback
 from kairos_fleet.recovery.same_token import SameToken
@@ -54,7 +55,8 @@ class NewNetwork(Protocol):
 class Choice:
     """The backup and the machine that the user has named, if any. For the other fields, see `Rollback`.
 
-    `label` names a temporary file in the plan, which has come from the outside copy `copy`.
+    `label` names a temporary file in the plan, which has come from the outside copy `copy`. With a `version`, the
+    user takes the external database back to that version of Kubernetes.
     """
 
     backup: str | None = None
@@ -65,6 +67,7 @@ class Choice:
     label: str = ""
     copy: str = ""
     new_network: NewNetwork | None = None
+    version: str = ""
 
 
 def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bool:
@@ -79,11 +82,22 @@ def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bo
     if all(each.is_ready and (minor_of(each.kubernetes) or minor) < minor for each in masters):
         return False  # no master has changed
     uid = client.definition.get("uid")
-    for each in BackupClient(client.api).listing():
-        snapshot = each.record.snapshot
-        if each.copies and minor_of(snapshot.version) == minor - 1 and uid in (None, "", snapshot.cluster_uid):
-            restore_cluster(client.api, Choice(backup=each.record.id, needs_version=True), options)
+    held = (each.record for each in BackupClient(client.api).listing() if each.copies)
+    records = [each for each in held if uid in (None, "", each.snapshot.cluster_uid)]
+    for record in records:
+        if minor_of(record.snapshot.version) == minor - 1:
+            version = record.snapshot.version if record.snapshot.is_external else ""
+            restore_cluster(client.api, Choice(backup=record.id, needs_version=True, version=version), options)
             return True
+    if records and records[0].snapshot.is_external and order.previous:  # the keys are the same in both versions
+        choice = Choice(backup=records[0].id, needs_version=True, version=order.previous["version"])
+        restore_cluster(client.api, choice, options)
+        return True
+    if client.api.status().get("has_external_datastore"):
+        raise FleetError(
+            f"the rollout '{order.title}' cannot be undone yet. That takes your dump of the external database, and a "
+            "backup with the cluster's keys. To take that backup: kairos backup create"
+        )
     raise FleetError(
         f"the rollout '{order.title}' cannot be undone, because no online machine has a backup from Kubernetes "
         f"1.{minor - 1}. If you have downloaded one, run: kairos restore FILE"
@@ -99,19 +113,26 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> None
     target = cluster.find(node) if node else choose_target(cluster, session.spares, session.candidates)
     session.check(restore=target.peer, origin=PROBE)
     if backup is None and (serving := [each.name for each in cluster.masters if each.alive and each.engine == "ready"]):
-        raise ControlError(
-            f"the cluster is running on {', '.join(serving)}. To go back to an earlier state, name a backup from: "
-            "kairos backup list. To change the master: kairos cluster move-master NODE"
-        )
+        raise ControlError(f"the cluster is running on {', '.join(serving)}. {_instead_of_a_restore(cluster)}")
     had_several = len(cluster.master_peers) > 1
     is_same_cluster = True
+    snapshot = None
     colleagues = Colleagues(session)
-    if backup is None and cluster.survivors:
+    if backup is None and cluster.survivors and not cluster.has_external_datastore:
         survivor = target if target in cluster.survivors else cluster.survivors[0]
         rollback = _restore_survivor(session, survivor, target if node else survivor, options, choice.place)
     else:
-        rollback, is_same_cluster = _restore_backup(session, choice, target, options)
-    finish(session, "The cluster is restored", START if options.timeout is None else options.timeout)
+        rollback, snapshot, is_same_cluster = _restore_backup(session, choice, target, options)
+    timeout = START if options.timeout is None else options.timeout
+    is_external = snapshot is not None and snapshot.is_external
+    if snapshot and is_external:
+        session.wait_for_masters(timeout)
+        database.require_objects(session, snapshot)
+    finish(
+        session,
+        "The cluster runs with the objects in its database" if is_external else "The cluster is restored",
+        timeout,
+    )
     print_lines(colleagues.settle(is_restore=True))
     if choice.new_network:  # the rebuild goes on, and gives its own advice
         rollback.follow()
@@ -121,30 +142,56 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> None
     elif set(session.cluster.master_peers) != set(cluster.master_peers):
         click.echo(FETCH_KUBECONFIG)
     if had_several:
-        click.echo("The restored cluster has one master now. To add more: kairos cluster grow --masters 3")
+        count = len(cluster.master_peers) if is_external else 3
+        click.echo(f"The restored cluster has one master now. To add more: kairos cluster grow --masters {count}")
     rollback.follow()
 
 
-def _restore_backup(session: Session, choice: Choice, target: Machine, options: Options) -> tuple[Rollback, bool]:
-    """Restore a backup. Also return True if it is known to be a backup of the current cluster."""
-    backups = session.backups
-    backup = choice.backup
-    if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
-        path = Path(backup)
-        file = backups.inspect(Path(backup))
-        name = choice.label or backup
-        made = file.time
-        snapshot = file.snapshot
-        source = Source(file.blob, file.key, (), snapshot=snapshot, targets=file.targets)
-    else:
-        path = None
-        listed = backups.find(backup)
-        name = listed.record.id
-        made = listed.record.time
-        snapshot = listed.record.snapshot
-        source = session.source(listed)
-    newest = next(iter(backups.listing()), None)
-    rollback = Rollback(session, source, needs_version=choice.needs_version, place=choice.place, ends_rollouts=True)
+def _instead_of_a_restore(cluster: Cluster) -> str:
+    back = "name a backup from: kairos backup list"
+    if cluster.has_external_datastore:
+        back = "restore your dump of the external database, because no backup has the objects"
+    return f"To go back to an earlier state, {back}. To change the master: kairos cluster move-master NODE"
+
+
+@dataclass(frozen=True, slots=True)
+class _Backup:
+    """The backup to restore. `path` is its file on this machine, unless members hold it."""
+
+    name: str
+    time: int
+    snapshot: Snapshot
+    source: Source
+    path: Path | None = None
+
+
+def _find_backup(session: Session, choice: Choice) -> _Backup:
+    name = choice.backup
+    if name is not None and (os.path.exists(name) or os.sep in name or name.endswith(".age")):
+        file = session.backups.inspect(Path(name))
+        source = Source(file.blob, file.key, (), snapshot=file.snapshot, targets=file.targets)
+        return _Backup(choice.label or name, file.time, file.snapshot, source, Path(name))
+    listed = session.backups.find(name)
+    return _Backup(listed.record.id, listed.record.time, listed.record.snapshot, session.source(listed))
+
+
+def _restore_backup(
+    session: Session, choice: Choice, target: Machine, options: Options
+) -> tuple[Rollback, Snapshot, bool]:
+    """Restore a backup. Also return its description, and True if it is known to be a backup of the current cluster."""
+    backup = _find_backup(session, choice)
+    name = backup.name
+    snapshot = backup.snapshot
+    source = backup.source
+    newest = next(iter(session.backups.listing()), None)
+    rollback = Rollback(
+        session,
+        source,
+        needs_version=choice.needs_version,
+        place=choice.place,
+        ends_rollouts=True,
+        version=choice.version,
+    )
     rollback.ignore_budgets = options.ignore_budgets
     if network := choice.new_network:
         rollback.adapt_settings = network.adapt_settings
@@ -156,33 +203,58 @@ def _restore_backup(session: Session, choice: Choice, target: Machine, options: 
             "pods with it, add --force"
         )
     steps: NewNetwork | SameToken | None = network
-    if path and session.signer and not network and (is_foreign or not uid or _is_all_lost(session)):
+    if backup.path and session.signer and not network and (is_foreign or not uid or _is_all_lost(session)):
         steps = SameToken(session.signer)
-    when = f"{datetime.fromtimestamp(made, UTC):%Y-%m-%d %H:%M} UTC, {format_age(time.time() - made)}"
-    verb = "remains" if set(session.cluster.master_peers) == {target.peer} else "becomes"
-    volumes = VOLUMES_FOLLOW.format(choice.copy) if choice.copy else "The data in volumes does not go back."
-    if network and choice.copy:
-        volumes = f"The volumes of that time are restored next, from {choice.copy}."
-    lines = [
-        f"This restores the backup {name} ({when}) on {target.name}, which {verb} the only master.",
-        f"- All changes to Kubernetes objects since then are lost. {volumes}",
-        "- All running pods are replaced." if is_foreign else "- Workers keep the pods that are in the backup.",
-        *rollback.plan(),
-        *(steps.plan() if steps else ()),
-        *side_effects(session, target),
-    ]
-    if not uid:
+    lines = _describe(session, choice, backup, target, is_foreign=is_foreign)
+    if choice.version:
+        lines += database.plan_for_dump(session.cluster, choice.version, options)
+    if snapshot.is_external:
+        database.require_support(session, target)
+        lines += [database.OLDER_BACKUP] if newest and newest.record.time > backup.time else []
+    lines += [*rollback.plan(), *(steps.plan() if steps else ()), *side_effects(session, target)]
+    if not (uid or snapshot.is_external):
         lines.append(
             "- No backup is listed for comparison. If this file is from another cluster, all pods are replaced."
         )
-    elif backup is None and newest and newest.record.id != name:
+    elif choice.backup is None and newest and newest.record.id != name:
         lines.append(f"- The backup {newest.record.id} is newer, but no machine that holds it answers.")
     confirm_plan(session, lines, "Restore the cluster?", options)
-    if path is not None:
+    if backup.path is not None:
         with session.waiting(f"the upload of {name}"):
-            source = replace(source, holders=[backups.upload(path, source.blob)])
-    hand_over(session, source, target, rollback, steps.prepare if steps else None)
-    return rollback, bool(uid) and not is_foreign
+            source = replace(source, holders=[session.backups.upload(backup.path, source.blob)])
+    if choice.version and not database.is_stopped(session.cluster):
+        _hand_over_with_dump(session, source, target, rollback)
+    else:
+        hand_over(session, source, target, rollback, steps.prepare if steps else None)
+    return rollback, snapshot, bool(uid) and not is_foreign
+
+
+def _describe(session: Session, choice: Choice, backup: _Backup, target: Machine, *, is_foreign: bool) -> list[str]:
+    """Return the first lines of the plan: what happens to the objects, the volumes and the pods."""
+    when = f"{datetime.fromtimestamp(backup.time, UTC):%Y-%m-%d %H:%M} UTC, {format_age(time.time() - backup.time)}"
+    verb = "remains" if set(session.cluster.master_peers) == {target.peer} else "becomes"
+    volumes = VOLUMES_FOLLOW.format(choice.copy) if choice.copy else "The data in volumes does not go back."
+    if choice.new_network and choice.copy:
+        volumes = f"The volumes of that time are restored next, from {choice.copy}."
+    objects = "All changes to Kubernetes objects since then are lost."
+    pods = "Workers keep the pods that are in the backup."
+    if backup.snapshot.is_external:
+        objects = f"{database.NO_OBJECTS} It restores no object."
+        pods = f"{target.name} must reach that database. If it was lost, restore your dump of it first."
+    return [
+        f"This restores the backup {backup.name} ({when}) on {target.name}, which {verb} the only master.",
+        f"- {objects} {volumes}",
+        "- All running pods are replaced." if is_foreign else f"- {pods}",
+    ]
+
+
+def _hand_over_with_dump(session: Session, source: Source, target: Machine, rollback: Rollback) -> None:
+    """Keep the API stopped from before the user restores the database until the older Kubernetes starts."""
+    say(f"Checking that {target.name} can go back.")
+    rollback.stage(target, source)
+    with session.paused():
+        database.wait_for_dump(session)
+        hand_over(session, source, target, rollback)
 
 
 def _is_all_lost(session: Session) -> bool:

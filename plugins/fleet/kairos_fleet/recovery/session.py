@@ -51,6 +51,11 @@ class Source:
     snapshot: Snapshot | None = field(default=None, kw_only=True)
     targets: Mapping[str, Any] | None = field(default=None, kw_only=True, hash=False)
 
+    @property
+    def is_external(self) -> bool:
+        """True if the backup is known to have no objects, because they are in an external database."""
+        return self.snapshot is not None and self.snapshot.is_external
+
 
 def needs_release(progress: NodeProgress) -> bool:
     """Return True if a node's task has failed only because the node lacks the release of the backup."""
@@ -79,6 +84,7 @@ class Session:
         self._addresses = {each["peer"]: each.get("address") for each in machines}
         self.cluster = self._read()
         self._generation = self.cluster.generation  # that this command has seen at its start, or has begun
+        self.staged_id = ""
         self.staged_version = ""
         self._has_staged = False  # a node has a decrypted backup for this generation
 
@@ -180,6 +186,7 @@ class Session:
         """
         request = replace(self._stage_request(target, source), release=release)
         self.staged_version = self._send(request, f"{target.name} cannot restore this backup")
+        self.staged_id = request.id
         self._has_staged = True
         return request.id
 
@@ -192,7 +199,7 @@ class Session:
         return answer
 
     def _stage_request(self, target: Machine, source: Source) -> Request:
-        request = self._request(Task.STAGE, target)
+        request = replace(self._request(Task.STAGE, target), expects_no_objects=source.is_external)
         sealed = seal_for(PeerId.parse(target.peer), source.key.encode(), request.context, secrets.token_bytes(32))
         holders = tuple(map(str, source.holders))
         key = b64encode(sealed).decode()
@@ -236,6 +243,12 @@ class Session:
                 waited = time.monotonic() - began
                 if waited >= timeout and (not states or "failed" in states):
                     raise ControlError(failure.format(waited))
+
+    def wait_until(self, holds: Callable[[Cluster], bool], failure: str) -> None:
+        """Wait until the cluster is in a state. Raises ControlError(`failure`) after `START` seconds."""
+        for _ in self._polls(START, failure):
+            if holds(self.cluster):
+                return
 
     def _describe_unready(self) -> str:
         cluster = self.cluster

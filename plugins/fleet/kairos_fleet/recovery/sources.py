@@ -109,7 +109,8 @@ def _resume(request: Request, copies: Copies, found: Found, state: RebuildState)
 def _keep_objects(request: Request, copies: Copies, found: Found, time: int | None) -> None:
     """Restore only volumes. A repeated command must not undo what has happened since the first one."""
     say(f"The cluster in {copies.place} is running already, so its objects stay as they are.")
-    say(f"To take them back to the newest backup, add: --backup {found.entry.id}")
+    if not found.entry.is_external:
+        say(f"To take them back to the newest backup, add: --backup {found.entry.id}")
     if not request.is_drill:
         say("If kubectl does not reach it: kairos get-kubeconfig --merge --replace")
     say(VOLUMES_FOLLOW.format(copies.place))

@@ -45,9 +45,10 @@ def side_effects(session: Session, target: Machine) -> list[str]:
     """Return the lines of a plan about the new master's pods, the other masters, and colleagues' kubeconfigs."""
     others = [each.name for each in session.cluster.masters if each.name != target.name]
     forced = session.forced_masters(target.peer)
+    kept = "its keys" if session.cluster.has_external_datastore else "its old data"
     return [
         *restarted_pods(session.cluster, target),
-        *(f"- {name} keeps its old data on disk, and rejoins as a worker when it is online." for name in others),
+        *(f"- {name} keeps {kept} on disk, and rejoins as a worker when it is online." for name in others),
         *(f"- The role that was set for {name} goes back to auto." for name in forced.values()),
         *Colleagues(session).plan(target),
     ]
