@@ -143,7 +143,8 @@ def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
     known = [name for name, machine in seen.machines.items() if not machine.is_on]
     if model.tolerates_halt and any(each["status"] == "halted" for each in seen.rollouts):
         known.append("halted")
-    if sum(bool(each.process and each.process.is_master) for each in seen.machines.values()) == 2:
+    masters = sum(bool(each.process and each.process.is_master) for each in seen.machines.values())
+    if masters == 2 and not model.database:
         known.append("etcd has two members")
     if problems and not seen.complaints:
         yield "the status is healthy nevertheless"

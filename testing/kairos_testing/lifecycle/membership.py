@@ -70,7 +70,7 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
     current = world.model.definition.version
     host.installed_with = version = version or (engine.first_version if current in world.model.sent else current)
     sections = engine.own_settings(with_shared=is_first and world.model.has_shared_settings and not world.model.uid)
-    role = {"role": "master"} if is_first else {}
+    role = {"role": "master", **world.master_settings} if is_first else {}
     shared = " and shared settings" if sections != engine.own_settings(with_shared=False) else ""
     as_master = ", the role master" if role else ""
     world.terminal.note(f"  {host.name} is installed with {version}{as_master}{shared}")

@@ -100,11 +100,20 @@ class Halt:
 
 
 @dataclass(slots=True, kw_only=True)
+class Database:
+    """The file that the fake k3s uses as an external database, and the operator's last dump of it."""
+
+    file: Path
+    dump: bytes = b""
+
+
+@dataclass(slots=True, kw_only=True)
 class Model:
     """The expected state. Steps change it when a command has succeeded."""
 
     contents: Contents
     has_shared_settings: bool
+    database: Database | None = None
     uid: str = ""
     root_certificate: str = ""  # the first one that `kairos https certificate` has printed
     build: str = ""  # of Kairos, if the agents are services that run an archive
@@ -131,8 +140,15 @@ class Model:
         self.recent.add(self.definition)
         self.contents = replace(self.contents, definition=definition)
 
-    def restore(self, contents: Contents) -> None:
-        """Record that a backup was restored."""
+    def version_after(self, backup: Backup) -> str:
+        """Return the version of Kubernetes that the restore of a backup leads to."""
+        return (self.definition if self.database else backup.contents.definition).version
+
+    def restore(self, contents: Contents, *, with_dump: bool = False) -> None:
+        """Record that a backup was restored. With an external database, the objects and the version stay."""
+        if self.database and not with_dump:
+            definition = replace(contents.definition, version=self.definition.version)
+            contents = replace(self.contents, definition=definition)
         self.recent.add(self.definition)
         self.contents = replace(contents, colleagues=contents.colleagues - self.revoked_colleagues)
         self.undoable.clear()

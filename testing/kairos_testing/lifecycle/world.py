@@ -81,6 +81,7 @@ class World:
         self.bucket: Bucket | None = None
         self.restic = ""  # its path, if the run has steps for volumes
         self.settings: dict[str, Any] = {}  # of the section p2p, in every file
+        self.master_settings: dict[str, Any] = {}  # the same, only in the file of a cluster's first master
         self.numbers = count(1)
         self.preparations: list[Callable[[Host], Awaitable[None]]] = []  # for each blank machine, before its install
         self.slowdown = 1.0

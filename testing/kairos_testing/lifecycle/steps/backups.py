@@ -52,7 +52,7 @@ async def restore_elsewhere(world: World) -> None:
     [target] = masters[:1] if variant == "one is reinstalled" else await membership.ensure_workers(world, 1)
     await membership.switch_off(world, *masters, loses_disk=variant != "they return")
     if variant == "one is reinstalled":
-        version = backup.contents.definition.version
+        version = world.model.version_after(backup)
         can_fetch = version in (world.model.definition.version, *world.model.sent)  # the lab has no downloads
         is_first = world.random.random() < 0.5
         await membership.install(world, target, version="" if can_fetch else version, is_first=is_first)
@@ -88,7 +88,7 @@ async def start_again(world: World, backup: Backup) -> Host:
         await membership.set_up_laptop(world)
     reused = lost[:2] if world.random.random() < 0.5 else []
     first, second = [*reused, *[await membership.new_host(world) for _ in range(2 - len(reused))]]
-    version = backup.contents.definition.version  # no machine is left that could send its files
+    version = world.model.version_after(backup)  # no machine is left that could send its files
     await membership.install(world, first, version=version, is_first=True)
     await membership.install(world, second, version=version)
     if is_ledger_lost:  # nobody knows of the old cluster, so they form an empty one
@@ -97,10 +97,16 @@ async def start_again(world: World, backup: Backup) -> Host:
 
 
 async def until_formed(world: World, hosts: Sequence[Host]) -> None:
-    """Wait until new machines are ready in an empty cluster, which does not have the expected settings yet."""
+    """Wait until new machines are ready in an empty cluster, which does not have the expected settings yet.
+
+    They cannot use an external database without the old tokens, so with one they must advise a restore.
+    """
 
     async def is_formed() -> bool:
-        return [each["state"] for each in await world.members()] == ["ready"] * len(hosts)
+        rows = await world.members()
+        if world.model.database:
+            return len(rows) == len(hosts) and any("kairos restore" in each["message"] for each in rows)
+        return [each["state"] for each in rows] == ["ready"] * len(hosts)
 
     await world.until("the new machines are ready", is_formed)
     for host in hosts:
@@ -143,7 +149,7 @@ async def require_masters(world: World, expected: list[Host]) -> None:
 
 async def _any_backup(world: World) -> Backup:
     """Return a backup whose version of Kubernetes the machines can get. Take one if there is none."""
-    if usable := [each for each in world.model.backups if world.can_return_to(each.contents.definition.version)]:
+    if usable := [each for each in world.model.backups if world.can_return_to(world.model.version_after(each))]:
         return world.random.choice(usable)
     with world.without_fault():
         await back_up(world)

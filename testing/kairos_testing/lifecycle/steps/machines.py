@@ -109,8 +109,8 @@ async def rotate(world: World) -> None:
 
 
 async def _dispensable(world: World) -> Host:
-    """Return a worker, or sometimes one of three masters."""
+    """Return a worker, or sometimes a master that the others can do without."""
     masters = await world.masters()
-    if len(masters) >= 3 and world.random.random() < 0.5:
+    if len(masters) >= (2 if world.model.database else 3) and world.random.random() < 0.5:
         return world.random.choice(masters)
     return (await membership.ensure_workers(world, 1))[0]

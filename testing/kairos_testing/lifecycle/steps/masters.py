@@ -27,34 +27,42 @@ async def move(world: World) -> None:
 
 
 async def grow(world: World) -> None:
-    """The cluster grows to three masters, whose etcd is then defragmented. If it has three, one is removed first."""
+    """The cluster grows to three masters, whose etcd is then defragmented. If it has three, one is removed first.
+
+    With an external database, a single master may get only one more.
+    """
     masters = await world.masters()
+    is_pair = world.model.database and len(masters) == 1 and world.random.random() < 0.5
+    count = 2 if is_pair else 3
     if len(masters) >= 3:
         await membership.remove(world, masters.pop(world.random.randrange(len(masters))))
         await check(world)
-    added = await membership.ensure_workers(world, 3 - len(masters))
+    added = await membership.ensure_workers(world, count - len(masters))
     if world.random.random() < 0.3:
         await world.refuse("cluster", "grow", "--masters", "9", "--yes")
     names = [host.name for host in added]
-    await perform(world, "cluster", "grow", "--masters", "3", *names, "--yes", seconds=10, needs=added)
+    await perform(world, "cluster", "grow", "--masters", str(count), *names, "--yes", seconds=10, needs=added)
     await require_masters(world, masters + added)
     await check(world)
-    await perform(world, "cluster", "defragment")
+    if world.model.database:
+        await world.refuse("cluster", "defragment")
+    else:
+        await perform(world, "cluster", "defragment")
 
 
 async def promote_worker(world: World, masters: list[Host]) -> None:
-    """Add a third master to these two, as the status advises."""
+    """Add a master to these, in place of one that has gone."""
     [worker] = await membership.ensure_workers(world, 1)
     await world.terminal.run("role", "set", worker.name, "master/ha")
     await require_masters(world, [worker, *masters])
 
 
 async def refuse_needed_master(world: World) -> None:
-    """Check that no command gives up the only master, or a second one of three."""
+    """Check that no command gives up the only master, or a second one of three with etcd."""
     masters = await world.masters()
     if len(masters) == 1:
         await _refuse_to_give_up(world, masters[0])
-    elif len(masters) == 3 and world.random.random() < 0.5:
+    elif len(masters) == 3 and not world.model.database and world.random.random() < 0.5:
         lost, needed = world.random.sample(masters, 2)
         await membership.switch_off(world, lost)
         await _refuse_to_give_up(world, needed)

@@ -85,6 +85,9 @@ async def drill(world: World) -> None:
 async def old_machines_return(world: World) -> None:
     """After a rebuild, the old masters start again with their disks. Both clusters take a backup, and copy it."""
     copy = await _fill_copy(world)
+    if world.model.database:  # they would share it, so the rebuild tells the operator to keep them out of it
+        await _rebuild(world, copy)
+        return
     old = await WatchedCluster.of(world)
     masters = await world.masters()
     await _rebuild(world, copy, survivors=masters)
@@ -152,7 +155,8 @@ async def _restore_with_old_token(world: World, copy: _Copy) -> None:
 async def _rebuild(world: World, copy: _Copy, survivors: Sequence[Host] = ()) -> None:
     """Lose the laptop and all machines, and rebuild the cluster in a new network. `survivors` keep their disks."""
     model = world.model
-    has_three_masters = len(await world.masters()) >= 3
+    masters = len(await world.masters())
+    masters = masters if masters >= 3 or model.database else 1
     lost = [host for host in world.hosts.values() if host not in survivors]
     await membership.switch_off(world, *world.hosts.values())
     for host in lost:
@@ -161,7 +165,7 @@ async def _rebuild(world: World, copy: _Copy, survivors: Sequence[Host] = ()) ->
         del world.hosts[host.name]
         host.outages.end()  # the new cluster does not miss it
     (await outside_copy.bucket_of(world)).begin_network(left_behind=map(_address, survivors))
-    count = 3 if has_three_masters else 2
+    count = max(2, masters)
     hosts = lost[:count] if world.random.random() < 0.5 else []
     hosts += [await membership.new_host(world) for _ in range(count - len(hosts))]
     await _form_new_network(world, copy, hosts)
@@ -171,7 +175,7 @@ async def _rebuild(world: World, copy: _Copy, survivors: Sequence[Host] = ()) ->
     output = await perform(world, *words, seconds=_REBUILD_TIME, needs=hosts)
     if is_disturbed and re.search(r"Not restored: (the outside copy|\d masters)", output):
         await world.terminal.run(*words)
-    await backups.require_restored(world, copy.backup, *(hosts if has_three_masters else hosts[:1]))
+    await backups.require_restored(world, copy.backup, *hosts[:masters])
     mirror = replace(copy.mirror, secret_key=world.terminal.environment["AWS_SECRET_ACCESS_KEY"])
     model.define(replace(model.definition, mirror=mirror))
     model.backups.clear()  # the restore of one would be another rebuild
@@ -208,6 +212,7 @@ async def _second_world(world: World) -> World:
     second.model = deepcopy(world.model)
     second.restic = world.restic
     second.settings = world.settings
+    second.master_settings = world.master_settings
     second.random = world.random
     second.preparations = world.preparations
     second.slow_down(world.slowdown)
@@ -223,7 +228,12 @@ async def _rehearse(world: World, rehearsal: World, copy: _Copy) -> None:
         workers = await world.workers()
         world.fault = None
         rehearsal.fault = lambda _, command, __: fault(world, command, workers)
-    await perform(rehearsal, *copy.command(spare), "--drill", seconds=15)
+    output = await perform(rehearsal, *copy.command(spare), "--drill", seconds=15)
+    if world.model.database:
+        await asyncio.sleep(SIDE_BY_SIDE)
+        if world.engine.starts(spare.machine) or "Not tested: the database" not in output:
+            raise Violation(f"a drill has used the live database, or does not say that it has not:\n{output}")
+        return
     await backups.require_restored(rehearsal, copy.backup, spare)
     await volumes.require_data(rehearsal, copy.claim, copy.saved)
 

@@ -13,7 +13,7 @@ from kairos_testing.lifecycle.archives import build_name, write_archive
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import attempt, perform, roll_out
 from kairos_testing.lifecycle.membership import ensure_workers
-from kairos_testing.lifecycle.model import Definition, Halt, Violation
+from kairos_testing.lifecycle.model import Database, Definition, Halt, Violation
 from kairos_testing.lifecycle.observation import Row
 from kairos_testing.lifecycle.world import World
 
@@ -179,13 +179,25 @@ async def undo(world: World) -> None:
     world.fault = fault
     kind = world.random.choice(sorted(model.undoable))
     before = model.undoable.pop(kind)
+    is_minor = kind == "kubernetes" and minor_of(before.definition.version) != minor_of(model.definition.version)
+    if is_minor and model.database:
+        await _restore_dump(world, model.database)
     await roll_out(world, kind, "rollout", "undo", kind, "--yes", seconds=_TURN[kind] * len(world.live))
     if kind == "settings":
         model.define(replace(before.definition, version=model.definition.version))
-    elif minor_of(before.definition.version) == minor_of(model.definition.version):
-        model.define(replace(model.definition, version=before.definition.version))
+    elif is_minor:
+        model.restore(before, with_dump=True)
     else:
-        model.restore(before)
+        model.define(replace(model.definition, version=before.definition.version))
+
+
+async def _restore_dump(world: World, database: Database) -> None:
+    """Do what the undo of a minor version asks a script to do first."""
+    await world.refuse("rollout", "undo", "kubernetes", "--yes")
+    for master in await world.masters():
+        (await world.terminal.attempt("engine", "stop", on=master)).require_success()
+    world.terminal.note("  the dump of the database is restored")
+    database.file.write_bytes(database.dump)
 
 
 def upgrade_change(world: World, *, is_minor: bool) -> Change:
@@ -232,6 +244,8 @@ def record_change(world: World, change: Change) -> None:
         model.undoable[change.kind] = model.contents
     if change.kind == "kubernetes":
         model.sent.add(change.result.version)
+        if model.database:
+            model.database.dump = model.database.file.read_bytes()
     model.define(change.result)
 
 
