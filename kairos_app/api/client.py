@@ -7,8 +7,10 @@ import os
 import select
 import socket
 import sys
+import time
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
+from enum import Enum, auto
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -16,13 +18,14 @@ from urllib.parse import quote, urlencode
 
 from kairos_app.api.agent_address import Endpoint, find_endpoints, is_laptop, named_endpoint, port_owner, trusted_users
 from kairos_app.api.clusters import VARIABLE, ClusterNotice, cluster_of, known_clusters, selected_cluster
+from kairos_app.api.older_bridges import await_gossip, has_contact
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.system import IS_LINUX
 
 if TYPE_CHECKING:
     from kairos_app.api.status import StatusDocument
 
-__all__ = ["ApiClient", "NotFoundError"]
+__all__ = ["ApiClient", "Contact", "NotFoundError"]
 
 TOKEN_FILE = "/run/kairos/api.token"  # noqa: S105 - a path
 
@@ -52,6 +55,24 @@ LISTED_TIMEOUT = 75.0
 value delays commands for longer after the cluster was switched off."""
 
 
+CURRENT_FOR = 2.0
+"""Seconds for which `catch_up` does not ask again. Gossip keeps a bridge with contact up to date meanwhile."""
+
+OUTDATED_FOR = 30.0
+"""The same if a client has never had contact. A command then waits only once, and signs nothing that it has planned."""
+
+
+class Contact(Enum):
+    """The result of `ApiClient.catch_up`."""
+
+    CURRENT = auto()
+    """The agent is a machine, or a bridge that has just exchanged its ledger with one."""
+    OLDER_BRIDGE = auto()
+    """A machine answers the pings of a bridge with Kairos 0.6.0 or earlier, which can tell no more."""
+    NONE = auto()
+    """No machine answers the bridge, so what it knows may be outdated."""
+
+
 class AgentError(ControlError):
     """The agent is not available. `remedy` is the command that fixes this."""
 
@@ -60,7 +81,11 @@ class AgentError(ControlError):
         self.remedy = remedy
 
 
-class HungAgentError(AgentError):
+class NoAnswerError(ControlError):
+    """The agent has received a request, and may have carried it out, but has not responded."""
+
+
+class HungAgentError(AgentError, NoAnswerError):
     """The agent accepted a request but did not respond."""
 
 
@@ -110,6 +135,8 @@ class ApiClient:
         self._denied: PermissionError | None = None
         self._event_sockets: set[socket.socket] = set()
         self._is_closed = False
+        self._contact: Contact | None = None
+        self._contact_until = float("-inf")
         self._has_reported_delay = False
         self._may_start = environment is None and os.environ.get("KAIROS_AUTOSTART") != "off"
         self._is_default = not named_endpoint(api, self._environment)
@@ -127,6 +154,27 @@ class ApiClient:
         """Return the status of the agent or bridge, with the machines of its cluster. Raises ControlError."""
         status: StatusDocument = self.get("status")
         return status
+
+    def catch_up(self) -> Contact:
+        """Have a bridge fetch the cluster's present state from a machine. Raises ControlError.
+
+        `Signer` does this before it reads the orders. Call it first if a command plans a change from other answers.
+        """
+        if self._contact is None or time.monotonic() >= self._contact_until:
+            has_had_contact = self._contact not in (None, Contact.NONE)
+            self._contact = self._ask_for_contact()
+            is_cut_off = self._contact is Contact.NONE and not has_had_contact
+            self._contact_until = time.monotonic() + (OUTDATED_FOR if is_cut_off else CURRENT_FOR)
+        return self._contact
+
+    def _ask_for_contact(self) -> Contact:
+        with suppress(NotFoundError):
+            answer = _json(*self._request("GET", ("contact",), timeout=SAVE_TIMEOUT))
+            return Contact.CURRENT if answer["has_contact"] else Contact.NONE
+        if self.status()["me"].get("kind") != "operator":
+            return Contact.CURRENT
+        check = has_contact if self._contact is Contact.OLDER_BRIDGE else await_gossip
+        return Contact.OLDER_BRIDGE if check(self.get) else Contact.NONE
 
     def text(self, *segments: str, query: Mapping[str, str] | None = None) -> str:
         """Send a GET request with optional query parameters, and return the response text. Raises ControlError."""
@@ -195,10 +243,10 @@ class ApiClient:
         )
 
     def _request(
-        self, method: str, segments: tuple[str, ...], body: bytes | None = None, query: str = ""
+        self, method: str, segments: tuple[str, ...], body: bytes | None = None, query: str = "", *, timeout: float = 0
     ) -> tuple[bytes, Endpoint]:
         path = _path(segments) + query
-        timeout = ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT
+        timeout = timeout or (ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT)
         connection, endpoint = self._open(timeout)
         with closing(connection):
             try:
@@ -211,7 +259,7 @@ class ApiClient:
                 ) from None
             except (OSError, HTTPException) as error:
                 advice = "Check that it is a Kairos agent, and still running."
-                raise ControlError(f"the agent at {endpoint} did not answer: {_reason(error)}. {advice}") from None
+                raise NoAnswerError(f"the agent at {endpoint} did not answer: {_reason(error)}. {advice}") from None
 
     def _candidates(self) -> Iterator[Endpoint]:
         """Yield the endpoints to try. The last one is the selected cluster's bridge, which is started if needed."""

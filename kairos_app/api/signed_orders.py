@@ -47,6 +47,13 @@ class SignedOrders:
     orders: list[str]
 
 
+@shape(title="Contact")
+class ContactShape:
+    """Whether a bridge has just exchanged its ledger with a machine. Always true on a node."""
+
+    has_contact: bool
+
+
 @shape(title="ClusterDraft")
 class ClusterDraft:
     """The data that a command needs to sign an order that confirms a cluster as the valid one.
@@ -153,6 +160,10 @@ async def _orders(call: Call) -> Response:
     return json_response({"network": book.network.hex(), "operator": str(book.operator), **lists})
 
 
+async def _contact(call: Call) -> Response:
+    return json_response({"has_contact": await call.control.catch_up()})
+
+
 async def _give(call: Call) -> Response:
     refusal = Refusal(400, "bad_body", 'the body must be {"orders": [BASE64, …]}')
     match read_body(call):
@@ -167,6 +178,7 @@ async def _give(call: Call) -> Response:
 
 
 OPERATIONS = (
+    Route("GET", "/api/v1/contact", _contact, "Bring a bridge up to date from a machine", ContactShape),
     Route("GET", "/api/v1/orders", _orders, "The operator key and the signed orders", OrdersShape),
     Route("PUT", "/api/v1/orders", _give, "Submit signed orders", dict[str, int], SignedOrders),
     Route(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, Contact
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.progress import confirm, yes_option
@@ -49,6 +49,8 @@ def admit(  # noqa: PLR0913 - one parameter for each option
     machine that is offline.
     """
     client = ApiClient(api)
+    if nodes:
+        client.catch_up()
     state = client.get("members")
     waiting = _waiting(state)
     if not nodes:
@@ -70,6 +72,8 @@ def admit(  # noqa: PLR0913 - one parameter for each option
         confirm("Admit?", yes=yes, advice="To skip the confirmation, give the full peer id or use --yes.")
     signer.send(*eras.admit(PeerId.parse(row["peer"]) for row in rows))
     click.echo(f"Admitted: {labels(rows)}. To undo this: kairos revoke NODE", err=as_json)
+    if signer.contact is Contact.NONE:
+        click.echo("Until a machine has joined, only this computer has the approval. Keep it running.", err=True)
     late = await_secret(client, [row for row in rows if row in waiting], 0 if no_wait else timeout)
     late = [row for row in rows if row in late or row not in waiting]
     if as_json:

@@ -69,12 +69,15 @@ def remove(  # noqa: PLR0913 - one parameter for each option
     join` on the machine adds it again. For a stolen machine, use `kairos revoke`. It is safe to run the command again.
     """
     client = ApiClient(api)
+    client.catch_up()
     removal = client.get("machines", name, "removal")
     if removal["refusal"]:
         raise ControlError(removal["refusal"])
     drain = find_drain(client, "" if removal["state"] == "removed" else removal["node"], ignore_budgets=ignore_budgets)
     if removal["state"] == "present":
         signer = None if removal["is_me"] else Signer.find(client, "remove a machine")
+        if signer and not dry_run:
+            signer.require_contact()
         loss = Loss(api=api, peer=removal["peer"], will_save=removal["alive"] and not force, timeout=wait)
         with text_beside_json(as_json):
             click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal), *drain.plan()))))
@@ -209,6 +212,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     machine NAME. It must be online, and may have joined the cluster. It is safe to run the command again.
     """
     client = ApiClient(api)
+    client.catch_up()
     plan = json.loads(client.text("machines", name, "replacement", query={"with": successor}))
     drain = find_drain(client, *_drained_nodes(client, plan), ignore_budgets=ignore_budgets)
     if plan["state"] == "present":

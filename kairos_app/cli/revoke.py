@@ -85,6 +85,8 @@ def revoke(  # noqa: PLR0913 - one for each option
     if other and not (force and is_peer_id(node)):  # a stolen machine can report any network id
         advice = f"If you have no such cluster: kairos revoke {subject['peer']} --force"
         raise ControlError(f"{other_cluster_message(node, other)}. {advice}")
+    if not dry_run:
+        signer.require_contact()
     _check(subject, force=force)
     left_out = {PeerId.parse(each["peer"]) for each in (subject, *(_find(signer, name) for name in without))}
     plan = _plan(signer, left_out)

@@ -7,17 +7,21 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from kairos_app.api.client import ApiClient, NotFoundError
+import click
+
+from kairos_app.api.client import ApiClient, Contact, NoAnswerError, NotFoundError
+from kairos_app.api.older_bridges import await_gossip, has_contact
 from kairos_app.cli.operator_key import VARIABLE, key_files, read_keys
+from kairos_app.control.refusals import NO_CONTACT, UNCONFIRMED
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError, ProtocolError
 from kairos_core.ledger.entry import unpack
 from kairos_core.model import PeerId
-from kairos_core.trust.secret_versions import SecretVersionSigner, has_inherited_secret
-from kairos_core.trust.signed_orders import GENERATION, VALUE, Order, OrderBook, decode_order, sign_order
+from kairos_core.trust.secret_versions import SecretVersionSigner, has_inherited_secret, is_admission
+from kairos_core.trust.signed_orders import GENERATION, SEAL, VALUE, Order, OrderBook, decode_order, sign_order
 
 if TYPE_CHECKING:
     from kairos_sdk.blobs.store import Blob
@@ -50,20 +54,26 @@ class Signer:
     client: ApiClient
     book: OrderBook
     key: Identity
+    contact: Contact = field(default=Contact.CURRENT, kw_only=True)
+    """The contact with the cluster when the orders were read."""
 
     @classmethod
     def find(cls, client: ApiClient, purpose: str) -> Signer | None:
         """Return a Signer, or None if the network has no operator key. `purpose` names the action in error messages.
 
+        A bridge first fetches the cluster's present state. Without contact, the Signer can read, but not send.
         Raises ControlError when the key is not on this machine.
         """
+        contact = client.catch_up()
         book = read_book(client)
         if book is None:
             return None
         keys = read_keys()
         for key in keys.values():
             if key.peer_id == book.operator:
-                return cls(client, book, key)
+                if contact is Contact.NONE:
+                    click.echo("Warning: no machine of the cluster answers, so its state may have changed.", err=True)
+                return cls(client, book, key, contact=contact)
         found = f"{next(iter(keys))} is a different key" if keys else f"{key_files()[0]} does not exist"
         raise ControlError(
             f"the operator key {book.operator.short} is needed to {purpose}, and {found}. Do one of these: run the "
@@ -108,22 +118,49 @@ class Signer:
         except ValueError as error:
             raise ControlError(str(error)) from error
 
+    def require_contact(self) -> None:
+        """Raise ControlError now, before a question or an upload, if `send` will refuse for lack of contact."""
+        if self.contact is Contact.NONE:
+            raise ControlError(NO_CONTACT)
+
     def send(self, *orders: Order) -> None:
-        """Send signed orders to the agent in batches of AT_ONCE, and wait until it saves them. Raises ControlError."""
-        texts = [b64encode(order.raw).decode() for order in orders]
-        for at in range(0, len(texts), AT_ONCE):
-            self.client.put({"orders": texts[at : at + AT_ONCE]}, "orders")
+        """Send signed orders in batches of AT_ONCE, and wait until a machine has saved them.
+
+        Raises ControlError. The orders then never take effect, unless the message says otherwise.
+        """
+        is_approval = all(map(is_admission, orders))  # a network's first machine is no member before its approval
+        is_by_gossip = self.contact is Contact.OLDER_BRIDGE and not is_approval
+        if not is_approval:
+            self.require_contact()
+        if is_by_gossip and not has_contact(self.client.get):
+            raise ControlError(NO_CONTACT)
+        for at in range(0, len(orders), AT_ONCE):
+            try:
+                self._send_batch(orders[at : at + AT_ONCE])
+            except ControlError as error:
+                if all(order.kind == SEAL for order in orders[:at]):  # these change nothing by themselves
+                    raise
+                raise ControlError(f"{at} of {len(orders)} orders are in effect. For the next, {error}") from None
+        if is_by_gossip and not await_gossip(self.client.get):
+            raise ControlError(f"the contact with the cluster was lost. {UNCONFIRMED}")
+
+    def _send_batch(self, orders: Sequence[Order]) -> None:
+        try:
+            self.client.put({"orders": [b64encode(order.raw).decode() for order in orders]}, "orders")
+        except NoAnswerError as error:
+            raise ControlError(f"{error} {UNCONFIRMED}") from None
         for order in orders:
             self.book.take(order.raw)
 
     @staticmethod
     def signed_values(client: ApiClient, prefix: str) -> Mapping[str, Any]:
         """Return the values that the operator key has signed (see `JobHost.signed_values`). Raises KairosError."""
+        client.catch_up()
         book = read_book(client)
         return book.signed_values(prefix) if book is not None else {}
 
     def set_value(self, key: str, value: Any, *, files: Sequence[Blob] = ()) -> None:
-        """Sign a value with the operator key and send it to the agent. None deletes the value. Raises ControlError.
+        """Sign a value with the operator key, and `send` it. None deletes the value. Raises ControlError.
 
         The value returns in a rebuild, with its `files`. For the key `NAME/…`, they must be in a `BlobStore` at
         the `plugin_directory` of NAME, which the peer service NAME serves. A mapping within the value may also name

@@ -13,10 +13,12 @@ from kairos_app.control.generations import request_adoption, request_generation
 from kairos_app.control.guests import await_inheritance, guests_of
 from kairos_app.control.interface import NO_KEY, Control, MachineStatus, NodeStatus
 from kairos_app.control.kubeconfig import admin_kubeconfig
+from kairos_app.control.machine_contact import catch_up
 from kairos_app.control.node_report import NodeReport
+from kairos_app.control.order_service import SERVICE, OrderService
 from kairos_app.control.other_clusters import machines_of_other_clusters
 from kairos_app.control.ping import ping
-from kairos_app.control.refusals import NEEDS_ORDER
+from kairos_app.control.refusals import NEEDS_ORDER, RoleRefusal
 from kairos_app.control.tunnel_meter import TunnelMeter
 from kairos_app.load_balancer.failover import PortReadiness, failover_of
 from kairos_core.agent.agent import Node
@@ -61,6 +63,8 @@ class AgentControl(Control):
         self._report = NodeReport(node, self.failover)
         self._tunnels = TunnelMeter(time.monotonic)
         self._unattached: dict[str, Network] = {}
+        if node.kind == "node":
+            node.services.add(SERVICE, OrderService(self.submit_orders))
 
     async def run(self) -> None:
         """Balance the connections to the Kubernetes API, and take over a replaced machine's guests, until cancelled."""
@@ -244,7 +248,7 @@ class AgentControl(Control):
         if it.view.overrides.get(peer) is role:  # a new operator key signs all orders again
             return
         if refusal := role_refusal(it, peer, role, has_etcd=self._has_etcd(it)):
-            raise ControlError(refusal)
+            raise RoleRefusal(refusal)
 
     def order_book(self) -> OrderBook | None:
         return self._node.trust.book if self._node.trust else None
@@ -255,8 +259,17 @@ class AgentControl(Control):
     def members(self) -> Mapping[str, Any]:
         return self._node.enrollment.describe() if self._node.enrollment else super().members()
 
+    async def catch_up(self) -> bool:
+        return self._node.kind == "node" or await catch_up(self._node)
+
     async def submit_orders(self, raws: Sequence[bytes]) -> None:
-        await self._trust_for(raws).submit(raws)
+        trust = self._trust_for(raws)
+        if self._node.kind == "node" or not raws:
+            await trust.submit(raws)
+            return
+        from kairos_app.control.order_delivery import OrderDelivery  # noqa: PLC0415 - only bridges need it
+
+        await OrderDelivery(self._node, trust, raws).run()
 
     def give_orders(self, raws: Sequence[bytes]) -> None:
         self._trust_for(raws).give(raws)

@@ -271,12 +271,19 @@ class Control(ABC):
         """Return the members, waiting machines and network secret versions, as JSON. Raises ControlError."""
         raise ControlError(NO_KEY)
 
+    async def catch_up(self) -> bool:
+        """On a bridge, fetch the present state from a machine. Return False if none answers."""
+        return True
+
     async def submit_orders(self, raws: Sequence[bytes]) -> None:
-        """Accept signed orders (all or none), and wait until they are saved. Raises ControlError, StoreError."""
+        """Accept signed orders (all or none), and wait until a machine has saved them.
+
+        A bridge keeps no order that it could not hand to a machine. Raises ControlError, StoreError.
+        """
         self.give_orders(raws)
 
     def give_orders(self, raws: Sequence[bytes]) -> None:
-        """Like `submit_orders`, but the whole node stands still until the disk has finished."""
+        """Accept signed orders on this agent alone. The whole node stands still until the disk has finished."""
         raise ControlError(NO_KEY)
 
     def traffic(self) -> Traffic | None:

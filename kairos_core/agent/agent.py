@@ -147,7 +147,7 @@ class Node:
         )
         self.clone_detection = CloneDetection(self.driver, FingerprintFile(state), self._introduce)
         self.job_host = self._make_job_host()
-        self._services = PeerServices(self.parts.peer_services, self.job_host)
+        self.services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         self._connect_jobs_to_engine(is_in_rollout)
 
@@ -386,7 +386,7 @@ class Node:
         self.driver.flush()
 
     async def _serve_stream(self, service: str, stream: Stream) -> None:
-        await self._services.serve(service, stream)
+        await self.services.serve(service, stream)
 
     def network_host(self) -> NetworkHost:
         """Return the access to this node for a network plugin that is not attached."""

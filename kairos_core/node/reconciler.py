@@ -294,6 +294,7 @@ class Reconciler:
             "node": durable.node_name or "",
             "seal_key": self.vault.public_key,
             "reads": list(READS),
+            **({"confirms": True} if spec.kind == "node" else {}),  # that it has saved a bridge's orders
             **({"replaces": durable.replaces} if durable.replaces else {}),
             **({"origin": durable.origin} if durable.origin else {}),
             **({"site": spec.site} if spec.site else {}),

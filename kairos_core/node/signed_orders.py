@@ -51,8 +51,8 @@ class SignedOrders:
         self._save()
         self._schedule_check()
 
-    def give(self, raws: Sequence[bytes]) -> None:
-        """Accept, publish and save the administrator's signed orders, either all or none. Raises ControlError."""
+    def check(self, raws: Sequence[bytes]) -> None:
+        """Raise ControlError if `give` would reject these orders."""
         try:
             for raw in raws:
                 self.book.check(raw)
@@ -61,6 +61,10 @@ class SignedOrders:
                 "the request was rejected: an order in it is damaged, or not signed with this network's operator key "
                 f"{self.book.operator}. See which key you have: kairos operator show"
             ) from None
+
+    def give(self, raws: Sequence[bytes]) -> None:
+        """Accept, publish and save the administrator's signed orders, either all or none. Raises ControlError."""
+        self.check(raws)
         for raw in raws:
             self._publisher.give(raw)
         self._publish()  # first: an order may change the network's secret, and peers do not have the new one yet

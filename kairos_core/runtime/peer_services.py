@@ -107,6 +107,10 @@ class PeerServices:
         self._host = host
         self._streams: Counter[str] = Counter()
 
+    def add(self, name: str, service: PeerService) -> None:
+        """Offer a service of the agent itself, beside those of the plugins."""
+        self._services = {**self._services, name: service}
+
     async def serve(self, name: str, stream: Stream) -> None:
         """Serve a stream until it ends. Raises TransportError or ProtocolError."""
         service = self._services.get(name)

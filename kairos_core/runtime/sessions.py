@@ -166,16 +166,30 @@ class Sessions:
 
     async def open(self, peer: PeerId) -> Stream:
         """Open a stream to a member and exchange HELLOs; the caller closes it. Raises TransportError, ProtocolError."""
-        member = self._driver.gossip.membership.members.get(peer)
-        if member is None:
-            raise TransportError(f"no address of the peer {peer.short} is known")
-        stream = await self._relay_dialer.connect(member)
+        stream = await self._connect_to_member(peer)
         try:
             await self._greet(stream)
         except BaseException:
             await stream.close()
             raise
         return stream
+
+    async def sync_with(self, peer: PeerId) -> None:
+        """Fetch the entries that only a member has, and send it those that it lacks. The caller limits the time.
+
+        Raises TransportError, ProtocolError.
+        """
+        stream = await self._connect_to_member(peer)
+        try:
+            await self._begin(stream, await self._greet(stream), WHOLE)
+        finally:
+            await stream.close()
+
+    async def _connect_to_member(self, peer: PeerId) -> Stream:
+        member = self._driver.gossip.membership.members.get(peer)
+        if member is None:
+            raise TransportError(f"no address of the peer {peer.short} is known")
+        return await self._relay_dialer.connect(member)
 
     async def open_service(self, peer: PeerId, name: str) -> Stream:
         """Open a stream to a service of a member; the caller closes it. Raises TransportError."""

@@ -139,6 +139,10 @@ class SignedOrdersDriver:
         """Return the object (`OrderPreview`) that gives CLI commands the data for an order before they sign it."""
         return OrderPreview(self._driver, reconciler)
 
+    def check(self, raws: Sequence[bytes]) -> None:
+        """Raise ControlError if `submit` would reject these orders."""
+        self._orders.check(raws)
+
     async def submit(self, raws: Sequence[bytes]) -> None:
         """Accept, publish and save the administrator's signed orders, all or none. Raises ControlError, StoreError."""
         self._driver.tick()

@@ -73,14 +73,12 @@ class SecretVersion:
     @cached_property
     def recipients(self) -> frozenset[PeerId]:
         """The peers for which this version of the secret is encrypted."""
-        return frozenset(peer for seal in self.seals for peer in _peers(seal.body.get("to")))
+        return frozenset(peer for seal in self.seals for peer in recipients_of(seal))
 
     @cached_property
     def bridges(self) -> frozenset[PeerId]:
         """The bridges that received this secret. Bridges are temporary, so the next rotation may omit them."""
-        return frozenset(
-            peer for seal in self.seals if seal.body.get("bridges") for peer in _peers(seal.body.get("to"))
-        )
+        return frozenset(peer for seal in self.seals if seal.body.get("bridges") for peer in recipients_of(seal))
 
     def open(self, identity: Identity) -> bytes | None:
         """Return the secret if `identity` is a recipient or the operator key, otherwise None."""
@@ -222,7 +220,14 @@ def _secret(operator: Identity, network: bytes, nonce: bytes) -> bytes:
     return operator.secret("era", network + nonce)
 
 
-def _peers(names: object) -> Iterator[PeerId]:
+def is_admission(order: Order) -> bool:
+    """Return True if an order approves a machine, or begins the secret version of a network's first approval."""
+    return order.kind == ADMIT or (order.kind == ERA and order.body.get("parts") == 0)
+
+
+def recipients_of(order: Order) -> Iterator[PeerId]:
+    """Yield the peers for which an order of the kind SEAL or ADMIT has the secret."""
+    names = order.body.get("to")
     for name in names if isinstance(names, dict) else ():
         with suppress(ValueError):
             yield PeerId.parse(str(name))

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
+from kairos_app.api.client import Contact
 from kairos_app.cli import drains, kubeconfig, leave, node, plugin_commands, role
 from tests.kubernetes.fake_cluster import fake_cluster, pod, template
 
@@ -49,6 +50,7 @@ def agent(cluster, monkeypatch):
         return asyncio.run(cluster.api.patch("Node", "", "two", {"spec": {"unschedulable": True}}))
 
     agent = SimpleNamespace(
+        catch_up=lambda: Contact.CURRENT,
         status=lambda: answer,
         get=lambda *_: answer,
         text=lambda *_, query: json.dumps(answer),

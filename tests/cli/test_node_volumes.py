@@ -7,6 +7,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from kairos_app.api.client import Contact
 from kairos_app.cli import drains, kubeconfig, node, plugin_commands, role
 from kairos_core import ControlError
 from kairos_sdk.kubernetes import local_volumes
@@ -26,6 +27,7 @@ def removal(monkeypatch):
         click.echo(f"recovers through {api}, {yes=}")
 
     client = SimpleNamespace(status=lambda: removal, get=lambda *_: removal, text=lambda *_, query: json.dumps(removal))
+    client.catch_up = lambda: Contact.CURRENT
     monkeypatch.setattr(node, "ApiClient", lambda _: client)
     monkeypatch.setattr(node.Signer, "find", lambda *_: None)
     monkeypatch.setattr(node, "key_holder_reason", lambda *_: "")

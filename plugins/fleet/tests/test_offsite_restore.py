@@ -12,6 +12,7 @@ from kairos_fleet.offsite.copy import KIND, Entry
 from kairos_fleet.recovery import outside, sources
 from kairos_fleet.restore_requests import Progress
 
+from kairos_app.api.client import Contact
 from kairos_app.cli.signing import Signer
 from kairos_core import KairosError, Snapshot
 from kairos_sdk.blobs.store import Blob
@@ -59,9 +60,8 @@ def world(monkeypatch, tmp_path):
         return result.output + str(result.exception or "")
 
     file = BackupFile(blob=Blob("1" * 64, 1), key="key", time=1, snapshot=SNAPSHOT)
-    monkeypatch.setattr(
-        commands, "ApiClient", lambda _: SimpleNamespace(status=lambda: get("status"), get=get, post=post)
-    )
+    client = SimpleNamespace(catch_up=lambda: Contact.CURRENT, status=lambda: get("status"), get=get, post=post)
+    monkeypatch.setattr(commands, "ApiClient", lambda _: client)
     monkeypatch.setattr(sources, "download_backup", lambda place, found, path: path.touch())
     monkeypatch.setattr(sources, "recover", world.after_loss.append)
     monkeypatch.setattr(sources, "read_copies", lambda place: outside.Copies(place, world.indexes))

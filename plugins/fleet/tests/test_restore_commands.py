@@ -12,6 +12,7 @@ from kairos_fleet.client.backups import BackupClient, BackupFile
 from kairos_fleet.recovery.choices import forced_masters
 from kairos_fleet.restore_requests import Progress
 
+from kairos_app.api.client import Contact
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, Identity, Snapshot
 from kairos_sdk.blobs.store import Blob
@@ -26,6 +27,9 @@ class FakeApi:
     def __init__(self) -> None:
         self.request, self.candidates = None, [str(WORKER)]
         self.roles = {}
+
+    def catch_up(self):
+        return Contact.CURRENT
 
     def status(self):
         return self.get("status")

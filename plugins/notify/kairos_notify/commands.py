@@ -290,6 +290,7 @@ def _row(destination: Document, unix_now: int) -> list[str]:
 def remove(name: str, timeout: float, api: str | None) -> None:
     """Remove a destination, and cancel its message about silence."""
     client = ApiClient(api)
+    client.catch_up()
     listing = _listing(client)
     rows = {each["name"]: each for each in listing["destinations"]}
     if name not in rows:  # the name is not repeated, because it may be the URL
@@ -316,6 +317,7 @@ def mute(target: str, seconds: int, api: str | None) -> None:
     if not (0 < len(target.encode(errors="replace")) <= 200 and target.isprintable()):
         raise ConfigError("TARGET must be a machine, a subject or a code, with at most 200 printable characters.")
     client = ApiClient(api)
+    client.catch_up()
     listing = _listing(client)
     muted = {**listing["muted"], target: listing["time"] + seconds}
     if len(muted) > MAX_MUTED:
@@ -344,6 +346,7 @@ def _known_targets(client: ApiClient, listing: Document) -> set[str]:
 def unmute(target: str, api: str | None) -> None:
     """Undo `kairos notify mute`."""
     client = ApiClient(api)
+    client.catch_up()
     listing = _listing(client)
     muted = dict(listing["muted"])
     if muted.pop(target, None) is None:

@@ -105,6 +105,7 @@ class RolloutClient:
 
     def __init__(self, client: ApiClient) -> None:
         self.api = client
+        client.catch_up()
         self._document = client.get("rollouts")
         self._prefix = prefix(self._document["cluster"])
         self._reminder = Reminder()
@@ -162,6 +163,8 @@ class RolloutClient:
     def start(self, proposal: Proposal, options: Options, *, is_undo: bool = False) -> None:
         """Preview a rollout, ask for confirmation, start it, and show its progress. Raises FleetError if it halts."""
         signer = None if options.dry_run else Signer.require(self.api, "start a rollout")
+        if signer is not None:
+            signer.require_contact()
         replaced = self._values.get(proposal.kind)
         self._require_idle(only_warn=options.dry_run)
         batches = plan_batches(self._followers(proposal), canary=proposal.canary, size=options.batch_size)

@@ -13,6 +13,7 @@ from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.rules import Need
 from kairos_fleet.rollout.state import TOPIC, decode
 
+from kairos_app.api.client import Contact
 from kairos_core import EngineError, KairosError, PeerId
 from kairos_core.trust.signed_orders import OrderBook
 
@@ -76,6 +77,9 @@ class Cluster:
         if self.webhook_is_down:
             raise EngineError("failed calling webhook")
         self.cordoned.remove(name)
+
+    def catch_up(self):
+        return Contact.CURRENT
 
     def status(self):
         return self.get("status")

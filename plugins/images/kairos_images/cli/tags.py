@@ -19,10 +19,10 @@ class Tags:
 
     def __init__(self, api: ApiClient, purpose: str) -> None:
         self.api = api
+        Signer.require(api, purpose).require_contact()
         self.status = api.status()
         self._purpose = purpose
         self._network = self.status["network_id"]
-        Signer.require(api, purpose)
 
     def nodes(self) -> dict[str, str]:
         """Return the CPU of each node, by name."""
