@@ -10,6 +10,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from kairos_core.config import Config, parse_config
+from kairos_core.config.database_url import is_sql, problem_of
 from kairos_core.config.parse import rewritten
 from kairos_core.errors import PluginError
 from kairos_core.host.redaction import REDACTION, redacted
@@ -130,4 +131,8 @@ def _arguments(items: Sequence[str]) -> list[str]:
 def _redacted(name: str, value: str) -> str:
     """Redact the parts of a value that look like secrets, or all of it if its name (`--token`) suggests a secret."""
     label = f"{name}="
+    if name.endswith("datastore-endpoint") and problem_of(value):  # any part of it may be the password
+        return REDACTION
+    if is_sql(value) and "@" in value:  # this password may contain spaces and quotes
+        value = f"{value.partition('://')[0]}://{REDACTION}@{value.rpartition('@')[2]}"
     return REDACTION if redacted(f"{label}x") != f"{label}x" else redacted(f"{label}{value}").removeprefix(label)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 from kairos_core.config.cidr_overlap import overlap_warnings
+from kairos_core.config.database_url import databases_in, problem_of
 from kairos_core.config.sections import P2P, CloudConfig
 from kairos_core.config.values import DEFAULT_TUNNEL
 from kairos_core.yaml.tree import YamlNode
@@ -27,8 +28,10 @@ def config_warnings(config: CloudConfig, root: YamlNode) -> Iterator[str]:
     """Yield a warning for each setting that has no effect or an unexpected one. `root` is the merged YAML tree."""
     if config.p2p is None and not wants_kubernetes(root):
         yield "there is no p2p block: this machine joins no network. Set p2p.network_token."
+    databases = databases_in(lambda name: _value(root.at(tuple(name.split(".")))))
+    yield from _databases(config, databases)
     if config.p2p is not None:
-        yield from _control_plane(config.p2p)
+        yield from _control_plane(config.p2p, has_database=bool(databases))
         yield from _vpn(config.p2p, root)
         if config.p2p.dynamic_roles:  # a setting of upstream Kairos
             yield "p2p.dynamic_roles has no effect: a role stays with its node until `kairos role set` changes it."
@@ -72,7 +75,22 @@ def _enabled(root: YamlNode, block: str) -> object:
     return None if node is None else node.value
 
 
-def _control_plane(p2p: P2P) -> Iterator[str]:
+def _value(node: YamlNode | None) -> object:
+    return None if node is None else node.plain()
+
+
+def _databases(config: CloudConfig, urls: Mapping[str, str]) -> Iterator[str]:
+    """Warn of the URLs of external databases that cannot work. A warning never quotes one, because of its password."""
+    for name, url in urls.items():
+        if problem := problem_of(url):
+            yield f"{name} {problem}."
+    if len(set(urls.values())) > 1:
+        yield f"{' and '.join(urls)} name different databases or passwords, and only one of them counts. Keep one."
+    if config.p2p is not None and config.p2p.auto.ha.external_db and config.p2p.plugins.engine == "kubeadm":
+        yield "p2p.auto.ha.external_db is set, but the engine kubeadm supports no external database. Use k3s or k0s."
+
+
+def _control_plane(p2p: P2P, *, has_database: bool) -> Iterator[str]:
     ha = p2p.auto.ha
     if not p2p.auto.enabled and ha.enabled:
         yield "p2p.auto.ha has no effect, because p2p.auto.enable is false."
@@ -85,7 +103,7 @@ def _control_plane(p2p: P2P) -> Iterator[str]:
             "Set master_nodes to the number of additional ones, for example 2."
         )
     masters = p2p.auto.ha_masters + 1
-    if masters > 1 and masters % 2 == 0 and ha.external_db is None:
+    if masters > 1 and masters % 2 == 0 and not has_database:
         yield (
             f"p2p.auto.ha.master_nodes: {masters - 1} gives {masters} masters; etcd tolerates no more failures "
             f"than with {masters - 1}. Use an even number of additional masters."

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from kairos_core.config.database_url import is_sql, passwords_in, problem_of
 from kairos_core.settings import SecretStr
 
 REDACTION = "***"
@@ -30,6 +31,16 @@ _BARE_LOGIN = re.compile(r"""(?<![^\s="',])()[\w.%+-]{1,64}:(?!//)([^\s"'@]{1,25
 """A login without a scheme, as in HTTPS_PROXY=user:password@proxy. An image's `name:tag@sha256:` is none."""
 _QUERY_SECRET = re.compile(r"""(?i)([?&][\w-]{0,24}(?:pass|password|token|secret|signature|sig|key)=)[^\s&"']+""")
 _LOGINS = (LOGIN, _TOKEN_LOGIN, _BARE_LOGIN)
+_DATABASE_ERROR = re.compile(
+    r"""(?:parse \\*"(?:postgres|postgresql|mysql)://|default addr for network '|(?<= )database=[^\s`@]*@).*"""
+)
+"""The errors of database drivers that only an invalid URL causes. They quote any piece of it."""
+_WRONG_PLACE = re.compile(
+    r"""(?:failed to connect to `|cannot parse `|invalid dbname|dial \w+[: ]|database \\*["']).*"""
+)
+"""Their errors about a host or a database. If a password has ended the login early, those are pieces of it."""
+_INVALID_DATABASE = "… (hidden, because the database's URL is invalid, and has a password. See: kairos doctor)"
+_DATABASE_URL = re.compile(r"(?:postgres|postgresql|mysql)://.*", re.DOTALL)
 _BEARER = re.compile(r"(?i)(bearer\s+)\S+")
 _NAMED = re.compile(
     r"""(?ix)
@@ -43,7 +54,8 @@ _KUBECONFIG = re.compile(r"(client-(?:key|certificate)-data:\s*)\S+")
 
 def redacted(text: str, secrets: Iterable[str] = ()) -> str:
     """Return a text with `***` in place of each secret."""
-    text = hide(text, secrets)
+    secrets = list(secrets)
+    text = hide(without_database_errors(text, secrets), secrets)
     for pattern in (_KEY_BLOCK, _K3S_TOKEN, _K0S_TOKEN, _BOOTSTRAP_TOKEN):
         text = pattern.sub(REDACTION, text)
     for pattern in (_KUBECONFIG, _BEARER, _NAMED):
@@ -58,6 +70,14 @@ def without_logins(text: str, mark: str = REDACTION) -> str:
     return _QUERY_SECRET.sub(rf"\g<1>{mark}", text)
 
 
+def without_database_errors(text: str, secrets: Iterable[str]) -> str:
+    """Replace the errors about an invalid URL of a database. Their pieces of a password can be too short for `hide`."""
+    text = _DATABASE_ERROR.sub(_INVALID_DATABASE, text)
+    if any(is_sql(each) and problem_of(each) for each in secrets):
+        return _WRONG_PLACE.sub(_INVALID_DATABASE, text)
+    return text
+
+
 def hide(text: str, secrets: Iterable[str], mark: str = REDACTION) -> str:
     """Replace exactly these values in a text, the longest first."""
     for secret in sorted({each for each in secrets if len(each) >= MIN_SECRET_LENGTH}, key=len, reverse=True):
@@ -69,6 +89,8 @@ def with_parts(secrets: Iterable[str]) -> set[str]:
     """Add the parts of secrets that a program may print alone: a flag's value, and a URL's or token's password."""
     found = set(secrets)
     for text in list(found):
+        if url := _DATABASE_URL.search(text):
+            found |= passwords_in(url[0])
         found.update(match[2].strip("\"'") for pattern in (_NAMED, *_LOGINS) for match in pattern.finditer(text))
         found.update(token.rpartition(":")[2] for token in _K3S_TOKEN.findall(text))
     return found

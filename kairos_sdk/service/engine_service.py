@@ -27,11 +27,19 @@ class SupervisedService(EngineService):
     """Controls the Kubernetes service that an engine has installed. The engine's `state.json` names the service.
 
     `plain` lists the environment variables that may be shown. All others may contain a secret, and are redacted.
-    `keys` is the directory of the cluster's keys, if it is outside the data directory.
+    `keys` is the directory of the cluster's keys, if it is outside the data directory. `more_secrets` reads the
+    secrets in the engine's other files, and may block.
     """
 
-    def __init__(
-        self, supervisor: Supervisor, disk: Disk, blot: Blot, plain: Collection[str] = (), *, keys: str = ""
+    def __init__(  # noqa: PLR0913 - released, with keywords added
+        self,
+        supervisor: Supervisor,
+        disk: Disk,
+        blot: Blot,
+        plain: Collection[str] = (),
+        *,
+        keys: str = "",
+        more_secrets: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         """Read the service name from the engine's `state.json`. Raises EngineError if that file cannot be read."""
         self.name = disk.state().service
@@ -40,6 +48,7 @@ class SupervisedService(EngineService):
         self._blot = blot
         self._plain = _PLAIN.union(plain)
         self._keys = keys
+        self._more_secrets = more_secrets
 
     async def is_running(self) -> bool:
         return await self._supervisor.is_running(self.name)
@@ -68,7 +77,8 @@ class SupervisedService(EngineService):
         return sorted(map(str, found))  # see `Disk.retire`
 
     def secrets(self) -> Sequence[str]:
-        return [value for name, value in self._disk.environment().items() if name not in self._plain]
+        variables = [value for name, value in self._disk.environment().items() if name not in self._plain]
+        return [*variables, *self._more_secrets()]
 
 
 async def output_lines(argv: tuple[str, ...]) -> AsyncGenerator[str, None]:

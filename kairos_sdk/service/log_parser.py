@@ -11,6 +11,7 @@ from kairos_core.host.redaction import (  # noqa: F401 - released names
     MIN_SECRET_LENGTH,
     hide,
     with_parts,
+    without_database_errors,
     without_logins,
 )
 from kairos_core.model import EngineState, EngineStatus
@@ -112,7 +113,9 @@ class LogParser:
 
     def blotted(self, text: str, secrets: Iterable[str]) -> str:
         """Redact the given secrets in a text, and anything that looks like a join token or login credentials."""
-        return without_logins(self.join_token.sub("…", hide(text, with_parts(secrets), "…")), "…")
+        known = with_parts(secrets)
+        text = hide(without_database_errors(text, known), known, "…")
+        return without_logins(self.join_token.sub("…", text), "…")
 
     def _begins(self, line: str) -> bool:
         return START_MARK in line or self.start.search(line) is not None

@@ -11,6 +11,7 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any
 
+from kairos_core.config.database_url import is_sql, problem_of
 from kairos_core.host.redaction import REDACTION
 
 _HARMLESS_NAME = re.compile(
@@ -113,6 +114,8 @@ def _masked_urls(name: str, text: str) -> str:
 
 def _masked_url(name: str, url: str) -> str:
     scheme, _, rest = url.partition("://")
+    if is_sql(url) and problem_of(url):  # any part of it may be the password
+        return f"{scheme}://{REDACTION}"
     login, _, place = _CREDENTIAL_OPTION.sub("", rest).rstrip("?&").rpartition("@")
     if "?" in login.partition(":")[0] or re.search(r"[?&]\w+=", login):  # the at sign may be part of an option
         return f"{scheme}://{REDACTION}"

@@ -23,7 +23,8 @@ def test_all_values_of_the_full_upstream_example_are_parsed(full_example: str, t
     assert config.p2p.auto.ha_masters == 2
     assert config.p2p.auto.ha.external_db is not None
     assert config.p2p.auto.ha.external_db.get_secret_value() == "external-db-string"
-    [warning] = config.warnings
+    [warning, placeholder] = config.warnings
+    assert placeholder.startswith("p2p.auto.ha.external_db is not a database's URL")
     assert warning.endswith("p2p.vpn.env.EDGEVPNMAXCONNS has no effect. Remove it.")
 
 

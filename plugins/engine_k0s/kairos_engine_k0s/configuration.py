@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Any
 
@@ -83,6 +83,7 @@ class Spec:
     pod_ranges: tuple[str, ...] = ()
     service_ranges: tuple[str, ...] = ()
     routed_ranges: tuple[str, ...] = ()
+    data_source: str = field(default="", kw_only=True, repr=False, compare=False)
 
 
 def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
@@ -113,6 +114,7 @@ def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
         pod_ranges=pods,
         service_ranges=services,
         routed_ranges=pods if is_routed else (),
+        data_source=source if "://" in source else "",
     )
 
 

@@ -101,6 +101,7 @@ class HealthChecker:
         """Return a not-ready status with any error from the k0s log. The state is FAILED if the error is permanent."""
         secrets = [secret.get_secret_value() for secret in launch.environment.values()]
         secrets += [launch.token.content] if launch.token else []
+        secrets.append(launch.spec.data_source)
         status = JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(launch.service), secrets)
         if not is_same_message(status.message, self._message):  # each new message is sent to every node
             self._message = status.message
