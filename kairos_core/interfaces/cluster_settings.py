@@ -8,17 +8,24 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
+from urllib.parse import unquote
 
 from kairos_core.model import Role
 from kairos_core.settings import SecretStr
 
-__all__ = ["ClusterSetting", "ClusterSettings", "SettingScope", "files_in_option"]
+__all__ = ["EXTERNAL_DB", "ClusterSetting", "ClusterSettings", "SettingScope", "files_in_option"]
+
+EXTERNAL_DB = "p2p.auto.ha.external_db"
+"""The name of Kairos' own setting for an external database."""
 
 _READS_FILE = re.compile(r"(.*(?<!log-)(file|config|-ca|certificate|authority|-key)|auth-token)", re.IGNORECASE)
+_FILE_IN_URL = re.compile(r"[?&](?:sslrootcert|sslcert|sslkey|passfile)=((?:/|%2[fF])[^&#]*)")
 
 
 def files_in_option(name: str, value: str) -> list[str]:
     """Return the absolute paths that a component reads because of an option, such as `client-ca-file`."""
+    if value.startswith(("postgres://", "postgresql://")):
+        return [unquote(path) for path in _FILE_IN_URL.findall(value)]
     return re.findall(r"(?:^|[,=])(/[^,:]+)", value) if _READS_FILE.fullmatch(name) else []
 
 
@@ -78,6 +85,16 @@ class ClusterSettings(ABC):
         The version that saved the value may have hidden less of it.
         """
         return None
+
+    def use_database(self, endpoint: SecretStr | None) -> None:  # noqa: B027 - optional
+        """Make `own` report this value of `EXTERNAL_DB`, under the name of the engine's setting for a database."""
+
+    def is_database(self, name: str) -> bool:
+        """Return True if this setting selects an external database. No I/O.
+
+        Whether a cluster has one is fixed at its creation, but the database may move to another address.
+        """
+        return False
 
     def is_generated(self, path: str) -> bool:
         """Return True if the engine creates or restores the file at this absolute path by itself. No I/O."""

@@ -5,14 +5,16 @@ Source: docs.k0sproject.io, pages configuration, dynamic-configuration and worke
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from kairos_core import EngineError, Role
-from kairos_core.interfaces.cluster_settings import ClusterSetting, SettingScope, files_in_option
+from kairos_core import EngineError, Role, SecretStr
+from kairos_core.interfaces.cluster_settings import EXTERNAL_DB, ClusterSetting, SettingScope, files_in_option
 from kairos_engine_k0s.arguments import ADDING, KUBELET, SWITCHES, is_on, parse_arguments
 from kairos_engine_k0s.configuration import METRICS_PORT
 from kairos_engine_k0s.launch import CONFIG, parsed_yaml
@@ -30,6 +32,9 @@ _CREATION = re.compile(
     r"network\.(podCIDR|serviceCIDR|clusterDomain|provider|dualStack\..*)"
     r"|storage\.(type|kine\.dataSource|etcd\.externalCluster\.(endpoints|etcdPrefix))"
 )
+_STORAGE = f"{_SPEC}storage.type"
+_DATA_SOURCE = f"{_SPEC}storage.kine.dataSource"
+_EXTERNAL_ETCD = f"{_SPEC}storage.etcd.externalCluster.endpoints"
 _ENCRYPTION = "api.extraArgs.encryption-provider-config"
 _DYNAMIC = "--enable-dynamic-config"
 _FLAGS = {
@@ -54,7 +59,7 @@ _DEFAULTS = {
     f"{_SPEC}network.podCIDR": "10.244.0.0/16",
     f"{_SPEC}network.provider": "kuberouter",
     f"{_SPEC}network.serviceCIDR": "10.96.0.0/12",
-    f"{_SPEC}storage.type": "etcd",
+    _STORAGE: "etcd",
 }
 _MADE_BY_K0S = re.compile(
     r".*/k0s/pki/(etcd/.*|(ca|sa|server|admin|ccm|scheduler|konnectivity|k0s-api|front-proxy-\w+|apiserver-[\w-]+)\.\w+)"
@@ -68,6 +73,30 @@ class K0sClusterSettings(NestedSettings):
         super().__init__(_DEFAULTS)
         self._disk = disk
         self._controller = controller
+        self._external_db = ""
+        self._inherited_db: SecretStr | None = None
+
+    def use_database(self, endpoint: SecretStr | None) -> None:
+        self._external_db = endpoint.get_secret_value() if endpoint else ""
+
+    def is_database(self, name: str) -> bool:
+        return name in (_STORAGE, _DATA_SOURCE, _EXTERNAL_ETCD)
+
+    def inherit(self, values: Mapping[str, SecretStr]) -> None:
+        super().inherit(values)
+        self._inherited_db = None
+        with suppress(KeyError, ValueError):  # the cluster has no database, or `among` needs only the names
+            path, value = json.loads(values[_DATA_SOURCE].get_secret_value())
+            if path == [EXTERNAL_DB]:
+                self._inherited_db = SecretStr(str(value))
+        if self._external_db:
+            self.inherited = {
+                path: each for path, each in self.inherited.items() if not self.is_database(".".join(path))
+            }
+
+    def missing_database(self) -> SecretStr | None:
+        """Return the inherited value of `EXTERNAL_DB`. A data source in `k0s.config` overrides it."""
+        return self._inherited_db
 
     def scope_of(self, name: str) -> SettingScope | None:
         key = name.removeprefix(_SPEC)
@@ -84,10 +113,12 @@ class K0sClusterSettings(NestedSettings):
         return bool(_MADE_BY_K0S.fullmatch(path))
 
     def own(self) -> Sequence[ClusterSetting]:
-        return [each for each in self.settings_in(self._tree()) if each.scope is not SettingScope.REGISTRATION]
+        found = self._with_database(self.settings_in(self._tree()), self._external_db)
+        return [each for each in found if each.scope is not SettingScope.REGISTRATION]
 
     def among(self, values: Mapping[str, Any]) -> Sequence[ClusterSetting]:
         masters = self.settings_in({**values, **_flags(values.get("k0s.args") or ())})
+        masters = self._with_database(masters, str(values.get(EXTERNAL_DB) or ""))
         workers = self.settings_in(_flags(values.get("k0s-worker.args") or ()))
         if self.has_inherited(_DYNAMIC):  # k0s then reads only a controller's own keys from the file
             masters = [replace(each, scope=SettingScope.CREATION) if _is_dynamic(each) else each for each in masters]
@@ -109,6 +140,20 @@ class K0sClusterSettings(NestedSettings):
         flags = [Argument(name[2:], None if whole[name] is True else whole[name]) for name in whole if name not in own]
         arguments = (*block.args, *(shlex.quote(str(each)) for each in flags))
         return replace(block, args=arguments, config=whole["k0s"]["config"])
+
+    def _with_database(self, settings: list[ClusterSetting], external_db: str) -> list[ClusterSetting]:
+        """Add the keys that `EXTERNAL_DB` stands for.
+
+        Their values have its path, so that versions up to 0.6.0 skip them. These would let an inherited key override a
+        machine's own `EXTERNAL_DB`, and so undo a change of the password.
+        """
+        names = {each.name for each in settings}
+        keys = {_STORAGE: "kine", _DATA_SOURCE: external_db} if external_db else {}
+        return settings + [
+            replace(each, value=SecretStr(json.dumps([[EXTERNAL_DB], keys[each.name]])))
+            for each in self.settings_in(keys)
+            if each.name not in names
+        ]
 
     def _block(self) -> ControllerSettings:
         controller = self._controller()

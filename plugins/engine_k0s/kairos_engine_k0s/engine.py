@@ -34,11 +34,12 @@ from kairos_engine_k0s.binary import (
 )
 from kairos_engine_k0s.certificates import K0sCertificates, is_kubelet_locked_out
 from kairos_engine_k0s.cluster_settings import K0sClusterSettings
+from kairos_engine_k0s.configuration import spec_of
 from kairos_engine_k0s.continuity import as_running, controller_facts, has_new_worker_config, worker_config
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
-from kairos_engine_k0s.launch import ADMIN, HOME, KUBELET_CONFIG, Launch, launch_of, launch_on
+from kairos_engine_k0s.launch import ADMIN, CONFIG, HOME, KUBELET_CONFIG, Launch, launch_of, launch_on, parsed_yaml
 from kairos_engine_k0s.log_patterns import JOURNAL
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
 from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
@@ -110,6 +111,7 @@ class K0sEngine(Engine):
             await self._apply(plan)
 
     async def _apply(self, plan: NodePlan) -> None:
+        plan = self._with_database(plan)
         lasting, launch = await asyncio.to_thread(self._checked_launches, plan)
         self._profile = await asyncio.to_thread(cached_profile, self._disk, launch)
         marker = await asyncio.to_thread(self._reserve.files, kubelet_kubeconfig(launch))
@@ -241,8 +243,16 @@ class K0sEngine(Engine):
         return preview_of(launch, (self._controller, self._worker), program, files)
 
     async def service(self) -> SupervisedService | None:
-        service = await asyncio.to_thread(SupervisedService, self._supervisor, self._disk, JOURNAL.blotted)
+        service = await asyncio.to_thread(
+            SupervisedService, self._supervisor, self._disk, JOURNAL.blotted, more_secrets=self._configured_secrets
+        )
         return service if service.name else None
+
+    def _configured_secrets(self) -> Sequence[str]:
+        with suppress(EngineError):  # k0s cannot have used a file that is invalid
+            if source := spec_of(parsed_yaml(self._disk.read(CONFIG) or ""), ()).data_source:
+                return (source,)
+        return ()
 
     def arguments(self) -> SecretStr:
         return encode_arguments(self._controller, self._worker, also=("config",))
@@ -292,7 +302,7 @@ class K0sEngine(Engine):
     def has_external_datastore(self) -> bool:
         if self._applied is None or not (launch := self._applied[1]).is_controller:
             return False
-        return not (launch.spec.has_etcd or launch.spec.has_sqlite)
+        return self._applied[0].datastore is not None or not (launch.spec.has_etcd or launch.spec.has_sqlite)
 
     def upgrader(self) -> K0sUpgrader:
         return K0sUpgrader(self._disk, HOME)
@@ -307,7 +317,14 @@ class K0sEngine(Engine):
         self._disk.remember(program=installed)
         return installed
 
+    def _with_database(self, plan: NodePlan) -> NodePlan:
+        """Return the plan with the cluster's database, if this master has only inherited that."""
+        if plan.role.is_master and plan.datastore is None:
+            return replace(plan, datastore=self._cluster.missing_database())
+        return plan
+
     def _launch_of(self, plan: NodePlan) -> Launch:
+        plan = self._with_database(plan)
         inherits = plan.role.is_master and bool(self._cluster.inherited)
         controller = self._cluster.of_controller() if inherits else self._controller
         launch = launch_of(plan, controller, self._worker, self._disk.read)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ from kairos_engine_k0s import ControllerSettings, K0sEngine
 from kairos_engine_k0s.launch import CONFIG, HOME
 from kairos_engine_k0s.tokens import sample_token
 
-from kairos_core import Attachment, EngineError, Join, NodePlan, Role
+from kairos_core import Attachment, EngineError, Join, NodePlan, Role, SecretStr
 from kairos_core.interfaces.cluster_settings import SettingScope
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -47,6 +48,22 @@ def test_own_settings_leave_out_defaults_passwords_and_the_machines_address(tmp_
         "storage.kine.dataSource": ("postgres://k0s@db/k0s", SettingScope.CREATION, ()),
         "storage.type": ("kine", SettingScope.CREATION, ()),
     }
+
+
+@pytest.mark.parametrize("own", [None, "postgres://k0s:changed@db/k0s"])
+@pytest.mark.parametrize("is_in_config", [False, True])
+async def test_a_database_is_inherited_in_both_spellings_and_an_own_password_wins(tmp_path, own, is_in_config) -> None:
+    url = SPEC["storage"]["kine"]["dataSource"]
+    first = engine(tmp_path, storage=SPEC["storage"]) if is_in_config else engine(tmp_path)
+    first.cluster_settings().use_database(None if is_in_config else SecretStr(url))
+    assert {each.shown for each in first.cluster_settings().own()} == {"kine", "postgres://k0s@db/k0s"}
+    second = engine(tmp_path)
+    second.cluster_settings().use_database(own and SecretStr(own))
+    await heir(second, first).apply(replace(MASTER, datastore=own and SecretStr(own)))
+    storage = yaml.safe_load(Disk(HOME, tmp_path).read(CONFIG))["spec"]["storage"]
+    assert (storage["type"], storage["kine"]) == ("kine", {"dataSource": own or url})
+    assert second.has_external_datastore
+    assert (own or url) in (await second.service()).secrets()
 
 
 def test_a_part_of_a_cloud_config_names_what_cannot_change(tmp_path: Path) -> None:

@@ -14,13 +14,24 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from kairos_core import EngineError, Role, SecretStr
-from kairos_core.interfaces.cluster_settings import ClusterSetting, ClusterSettings, SettingScope, files_in_option
+from kairos_core.interfaces.cluster_settings import (
+    EXTERNAL_DB,
+    ClusterSetting,
+    ClusterSettings,
+    SettingScope,
+    files_in_option,
+)
 from kairos_engine_k3s.arguments import CRITICAL, SECRET, SWITCHES, parse_arguments
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.nested_settings import shown_value
+
+_DATABASE = "--datastore-endpoint"
+_EXTERNAL_DB = "external-db"
+"""Stands for `EXTERNAL_DB` in a saved value of `_DATABASE`; k3s has no such flag. Versions up to 0.6.0 skip that value.
+They would let an inherited flag override a machine's own `EXTERNAL_DB`, and so undo a change of the password."""
 
 _ITEMS = ("disable", "tls-san")
 _LISTS = ("cluster-cidr", "cluster-dns", "service-cidr", "node-label", "node-taint")
@@ -41,7 +52,7 @@ _SCOPES = {
     "--cluster-cidr": SettingScope.CREATION,
     "--cluster-dns": SettingScope.CREATION,
     "--cluster-domain": SettingScope.CREATION,
-    "--datastore-endpoint": SettingScope.CREATION,
+    _DATABASE: SettingScope.CREATION,
     "--service-cidr": SettingScope.CREATION,
     "--kube-apiserver-arg=etcd-prefix": SettingScope.CREATION,
     "--kube-apiserver-arg=etcd-servers": SettingScope.CREATION,
@@ -84,6 +95,13 @@ class K3sClusterSettings(ClusterSettings):
         self._disk = disk
         self._server = server
         self._inherited: dict[str, list[Argument]] = {}
+        self._external_db = ""
+
+    def use_database(self, endpoint: SecretStr | None) -> None:
+        self._external_db = endpoint.get_secret_value() if endpoint else ""
+
+    def is_database(self, name: str) -> bool:
+        return name == _DATABASE
 
     def own(self) -> Sequence[ClusterSetting]:
         found = self._settings(self._own(read_configuration(self._disk, self._server().in_force)), Role.MASTER)
@@ -94,7 +112,8 @@ class K3sClusterSettings(ClusterSettings):
             path.removeprefix("k3s.env."): str(value) for path, value in values.items() if path.startswith("k3s.env.")
         }
         registry = values.get("k3s.embedded_registry") is True
-        masters = _by_name([*_implied(variables, registry=registry), *_parsed(values.get("k3s.args"))])
+        implied = _implied(variables, str(values.get(EXTERNAL_DB) or ""), registry=registry)
+        masters = _by_name([*implied, *_parsed(values.get("k3s.args"))])
         workers = self._settings(_by_name(_parsed(values.get("k3s-agent.args"))), Role.WORKER)
         return [
             *self._settings(masters, Role.MASTER),
@@ -123,12 +142,19 @@ class K3sClusterSettings(ClusterSettings):
             for name, arguments in self._inherited.items()
             if arguments and name not in own and not _is_default(name, arguments)
             for argument in arguments
+            if argument.name != _EXTERNAL_DB
         ]
+
+    def missing_database(self, configured: Sequence[Argument]) -> SecretStr | None:
+        """Return the inherited value of `EXTERNAL_DB`, unless this server has a database of its own."""
+        inherited = () if _DATABASE in self._own(configured) else self._inherited.get(_DATABASE, ())
+        return next((SecretStr(each.value) for each in inherited if each.name == _EXTERNAL_DB and each.value), None)
 
     def _own(self, configured: Sequence[Argument]) -> dict[str, list[Argument]]:
         server = self._server()
         variables = {name: value.get_secret_value() for name, value in server.in_force.env.items()}
-        implied = _implied(variables, registry=server.embedded_registry and server.enabled is not False)
+        external_db = "" if server.in_force.replace_args else self._external_db
+        implied = _implied(variables, external_db, registry=server.embedded_registry and server.enabled is not False)
         given = parse_arguments(server.in_force.args)
         secrets = [each for each in given if each.name in SECRET]  # they become variables, which config.yaml overrides
         return _by_name([*implied, *secrets, *configured, *(each for each in given if each not in secrets)])
@@ -179,9 +205,11 @@ def _parsed(items: Any) -> tuple[Argument, ...]:
         ) from None
 
 
-def _implied(variables: Mapping[str, str], *, registry: bool) -> list[Argument]:
-    """Return the flags that environment variables and the setting `embedded_registry` stand for."""
+def _implied(variables: Mapping[str, str], external_db: str, *, registry: bool) -> list[Argument]:
+    """Return the flags that environment variables, and the settings `external_db` and `embedded_registry` stand for."""
     flags = [Argument(_VARIABLES[name], value) for name, value in variables.items() if name in _VARIABLES]
+    if external_db:
+        flags.append(Argument(_EXTERNAL_DB, external_db))
     return [*flags, Argument("embedded-registry")] if registry else flags
 
 
@@ -205,7 +233,7 @@ def _by_name(arguments: Iterable[Argument]) -> dict[str, list[Argument]]:
     """Group flags by setting. Of a flag that takes one value, the last one counts."""
     found: dict[str, list[Argument]] = {}
     for argument in (part for each in arguments for part in _parts(each)):
-        name = f"--{argument.name}"
+        name = _DATABASE if argument.name == _EXTERNAL_DB else f"--{argument.name}"
         is_repeatable = argument.name in _LISTS
         if argument.name in _ITEMS:
             name = str(argument)

@@ -31,6 +31,7 @@ from kairos_core import (
 )
 from kairos_core.interfaces.backup_test import BackupTest
 from kairos_core.interfaces.cluster_settings import ClusterSettings
+from kairos_engine_k3s.arguments import SECRET
 from kairos_engine_k3s.binary import (
     PROGRAM,
     find_program,
@@ -256,6 +257,10 @@ class K3sEngine(Engine):
         if ipv6 is None and is_preview:
             ipv6 = f"<the IPv6 address of {place.interface or 'this machine'}>"
         inherited = tuple(map(str, self._cluster.missing(configured))) if plan.role.is_master else ()
+        if plan.role.is_master and plan.datastore is None and (database := self._cluster.missing_database(configured)):
+            plan = replace(plan, datastore=database)
+            if block.replace_args:  # Kairos then passes none of its own settings
+                inherited = (*inherited, f"--datastore-endpoint={database.get_secret_value()}")
         launch = launch_of(plan, _with_flags(self._server, inherited), self._agent, configured, ipv6=ipv6)
         arguments = in_running_order(launch.arguments, inherited, _arguments_on(self._disk) if inherited else ())
         launch = replace(launch, arguments=arguments, inherited=inherited, node_networks=node_networks(place))
@@ -280,9 +285,20 @@ class K3sEngine(Engine):
 
     async def service(self) -> SupervisedService | None:
         service = await asyncio.to_thread(
-            SupervisedService, self._supervisor, self._disk, JOURNAL.blotted, ("K3S_URL",)
+            SupervisedService,
+            self._supervisor,
+            self._disk,
+            JOURNAL.blotted,
+            ("K3S_URL",),
+            more_secrets=self._configured_secrets,
         )
         return service if service.name else None
+
+    def _configured_secrets(self) -> Sequence[str]:
+        with contextlib.suppress(EngineError):  # k3s cannot have used a file that is invalid
+            configured = read_configuration(self._disk, self._server.in_force)
+            return [each.value for each in configured if each.name in SECRET and each.value]
+        return ()
 
     def arguments(self) -> SecretStr:
         return encode_arguments(self._server, self._agent, also=("embedded_registry",))

@@ -94,7 +94,7 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
             why = f"{section}.args, moved here since every user of the machine can read arguments"
         elif name in block.env:
             why = f"{section}.env"
-        elif name in inherited:
+        elif name in inherited or (name == "K3S_DATASTORE_ENDPOINT" and plan.datastore is None):
             why = _INHERITED
         else:
             why = ours[name]

@@ -13,24 +13,28 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 
 from kairos_app.doctor.partial_config import SettingText
-from kairos_core import Identity
+from kairos_core import Attachment, Identity, NodePlan, Role, SecretStr
 
 CIDR, ENCRYPTION, DISABLE = "--service-cidr=10.99.0.0/16", "--secrets-encryption", "--disable=traefik"
 PASSWORD = "correct-horse"
-DATABASE = f"--datastore-endpoint=postgres://k3s:{PASSWORD}@db/k3s"
+URL = f"postgres://k3s:{PASSWORD}@db/k3s"
+MOVED = URL.replace("@db", "@other")
+DATABASE = f"--datastore-endpoint={URL}"
 
 
 @pytest.fixture
 def machine(tmp_path):
-    def start(name, *arguments):
+    def start(name, *arguments, external_db="", is_reported=False):
         engine = K3sEngine(ServerSettings(args=list(arguments)), root=tmp_path / name)
-        return MasterSettings(engine, tmp_path / name / "master-settings.json")
+        file = tmp_path / name / "master-settings.json"
+        database = SecretStr(external_db) if external_db else None
+        return MasterSettings(engine, file, database=database, has_database=lambda: is_reported)
 
     return start
 
 
-def created(machine, *arguments):
-    first = machine("first", *arguments)
+def created(machine, *arguments, **database):
+    first = machine("first", *arguments, **database)
     first.save(first.effective())
     return decode(encode(first.effective()))
 
@@ -82,6 +86,53 @@ def test_a_password_is_in_a_private_file_and_not_in_the_definition(machine, tmp_
     assert (tmp_path / "first/master-settings.json").stat().st_mode & 0o777 == 0o600
 
 
+def test_the_database_is_the_same_setting_in_both_spellings(machine):
+    theirs = created(machine, external_db=URL)
+    assert public(theirs) == public(machine("second", DATABASE).effective())
+    machine("second", DATABASE).check(theirs)
+    with pytest.raises(FleetError, match=r"external_db .* but the cluster was created with postgres://k3s@db/k3s"):
+        machine("third", external_db=MOVED).check(theirs)
+    machine("third", external_db=MOVED).check(theirs, may_move=True)
+
+
+def test_a_machine_with_a_database_cannot_become_a_master_of_a_cluster_without_one(machine):
+    with pytest.raises(FleetError, match="created without it"):
+        machine("second", external_db=URL).check(created(machine), may_move=True)
+
+
+def test_the_database_of_an_upgraded_master_stays_when_it_is_removed_from_the_file(machine):
+    created(machine)  # by a version that did not count the setting
+    theirs = created(machine, external_db=URL)
+    assert machine("first").effective() == theirs
+
+
+def test_among_older_masters_a_new_one_needs_the_database_in_its_own_file_or_from_earlier(machine):
+    machine("own", external_db=URL, is_reported=True).take_over({})
+    with pytest.raises(FleetError, match=r"older Kairos, which does not pass on p2p\.auto\.ha\.external_db"):
+        machine("heir", is_reported=True).take_over({})
+    machine("heir", is_reported=True).take_over(created(machine, external_db=URL))
+    machine("heir", is_reported=True).take_over({})
+    assert set(machine("heir").effective()) == {"--datastore-endpoint"}
+
+
+@pytest.mark.parametrize("own", ["", URL.replace(PASSWORD, "changed")])
+def test_a_new_master_starts_with_the_inherited_database_unless_it_has_its_own_password(machine, tmp_path, own):
+    engine = K3sEngine(root=tmp_path / "second")
+    database = SecretStr(own) if own else None
+    settings = MasterSettings(engine, tmp_path / "second.json", database=database)
+    settings.take_over(created(machine, external_db=URL))
+    settings.use()
+    launch = engine._launch_of(NodePlan(Role.CLUSTER_INIT, "second", Attachment(), datastore=database))
+    assert launch.environment["K3S_DATASTORE_ENDPOINT"].get_secret_value() == (own or URL)
+    assert not [each for each in launch.arguments if each == "--cluster-init" or "external-db" in each]
+
+
+def test_a_master_needs_the_tls_files_in_the_url_of_the_database(machine, tmp_path):
+    theirs = created(machine, external_db=f"{URL}?sslmode=verify-full&sslrootcert={tmp_path}/ca.pem")
+    with pytest.raises(FleetError, match=f"needs the file {tmp_path}/ca.pem"):
+        machine("second").check(theirs)
+
+
 def test_many_long_settings_are_all_inherited_although_the_definition_names_only_some(machine):
     theirs = created(machine, ENCRYPTION, *(f"--tls-san={'a.' * 100}{at}" for at in range(50)))
     machine("second").take_over(theirs)
@@ -124,6 +175,25 @@ def test_the_plan_accepts_a_new_password_and_warns_about_a_setting_for_new_nodes
     assert warnings("k3s", DATABASE.replace(PASSWORD, "another"), shared) == []
     [warning] = warnings("k3s-agent", "--node-taint=a=b:NoSchedule", shared)
     assert "no effect on w1. Machines that join later get it" in warning
+
+
+def apply_database(url, shared, *nodes, has_database=True):
+    selector = Selector(tuple(str(each.peer) for each in MACHINES if each.name in nodes))
+    layer = Layer(selector, {("p2p", "auto", "ha", "external_db"): SettingText(url, "")})
+    return check_effect(layer, Definition(shared=public(shared)), MACHINES, has_database=has_database)
+
+
+def test_a_database_can_move_and_get_a_new_password_but_cannot_be_added(machine):
+    shared = created(machine, external_db=URL)
+    assert apply_database(URL.replace(PASSWORD, "changed"), shared, "m1") == []
+    assert apply_database(MOVED, shared) == []
+    assert apply_database(URL, {}) == []  # older masters do not list it
+    with pytest.raises(FleetError, match=r"all masters need the same p2p\.auto\.ha\.external_db"):
+        apply_database(MOVED, shared, "m1")
+    with pytest.raises(
+        FleetError, match=r"external_db counts only when a cluster is created\. This one was created without"
+    ):
+        apply_database(URL, {}, has_database=False)
 
 
 def test_a_secret_that_an_older_version_has_shown_is_hidden_and_is_no_difference(machine):

@@ -123,7 +123,7 @@ class ApplySettings(TrialAction):
             return False
         before = public(await on_disk(own.effective))
         if before != shared and (theirs := await definitions.ask_masters()) is not None:
-            await on_disk(own.take_over, theirs)
+            await on_disk(lambda: own.take_over(theirs, may_move=True))
         return public(await on_disk(own.effective)) != before
 
     async def _engine_problem(self, before: Mapping[str, Any]) -> str:

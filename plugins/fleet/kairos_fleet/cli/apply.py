@@ -112,7 +112,9 @@ def _roll_out(
         _require_applied(layer.unset, old)
     if last and not is_complete:
         _warn_of_incomplete(last.title)
-    for warning in check_effect(layer, Definition.from_json(client.definition) or Definition(), client.machines()):
+    definition = Definition.from_json(client.definition) or Definition()
+    has_database = client.api.status().get("has_external_datastore") is True
+    for warning in check_effect(layer, definition, client.machines(), has_database=has_database):
         click.echo(f"Warning: {printable(warning)}.", err=True)
     new = stack(kept_by_reset(old) if reset else old, layer)
     changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}

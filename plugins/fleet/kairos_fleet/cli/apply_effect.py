@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 
 from kairos_core import PluginError, SecretStr, load_engine, load_yaml
-from kairos_core.interfaces.cluster_settings import ClusterSetting, SettingScope
-from kairos_fleet.apply.layers import (
-    Layer,
-    Values,
-)
+from kairos_core.interfaces.cluster_settings import EXTERNAL_DB, ClusterSetting, ClusterSettings, SettingScope
+from kairos_fleet.apply.layers import Layer
 from kairos_fleet.client.settings import selects
 from kairos_fleet.definition.master_settings import shown_text
 from kairos_fleet.definition.record import Definition, may_be_same
@@ -18,28 +14,42 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 
 
-def check_effect(layer: Layer, definition: Definition, machines: Sequence[Machine]) -> list[str]:
+def check_effect(
+    layer: Layer, definition: Definition, machines: Sequence[Machine], *, has_database: bool = False
+) -> list[str]:
     """Raise FleetError for a setting that cannot take effect. Return a warning for each that reaches only new machines.
 
-    `machines` are all machines of the cluster.
+    `machines` are all machines of the cluster. With `has_database`, its data is in an external database.
     """
     engine = next((each.engine for each in machines if each.is_master and each.engine), "")
+    settings = _cluster_settings(engine)
+    if settings is None:
+        return []
+    shared = definition.shared or {}
+    settings.inherit(dict.fromkeys(shared, SecretStr("")))  # so that a default value counts as a change
+    values = {".".join(key): load_yaml(each.yaml) for key, each in layer.values.items()}
     selected = [each for each in machines if selects(layer.selector, each)]
     warnings = []
-    for setting in _cluster_settings(engine, layer.values, definition.shared or ()):
+    for setting in settings.among(values):
+        current = shared.get(setting.name)
+        is_same = current is not None and may_be_same(current.shown, shown_text(setting.shown))
+        is_database = settings.is_database(setting.name)
+        # A database may move, because each master checks that it still serves the cluster's data.
+        may_change = is_database and (has_database or current is not None)
+        if may_change and (is_same or current is None):  # a new password, or masters that do not report the address
+            continue
+        name = EXTERNAL_DB if is_database and EXTERNAL_DB in values else setting.name
         readers = [each for each in selected if setting.role is None or setting.role.is_master == each.is_master]
         if setting.scope is SettingScope.REGISTRATION:
             warnings += _check_registration(setting, readers, is_for_later_machines=not layer.selector.peers)
         elif readers and len(readers) < sum(each.is_master for each in machines) and setting.role:
-            raise FleetError(f"nothing was changed, because all masters need the same {setting.name}. Select them all")
-        elif setting.scope is SettingScope.CREATION and definition.shared is not None:
-            current = definition.shared.get(setting.name)
-            if current is None or not may_be_same(current.shown, shown_text(setting.shown)):
-                how = f"with {current.shown}" if current else "without it"
-                raise FleetError(
-                    f"nothing was changed, because {setting.name} counts only when a cluster is created. This one was "
-                    f"created {how}. Remove it from the file"
-                )
+            raise FleetError(f"nothing was changed, because all masters need the same {name}. Select them all")
+        elif setting.scope is SettingScope.CREATION and definition.shared is not None and not (is_same or may_change):
+            how = f"with {current.shown}" if current else "without it"
+            raise FleetError(
+                f"nothing was changed, because {name} counts only when a cluster is created. This one was created "
+                f"{how}. Remove it from the file"
+            )
     return warnings
 
 
@@ -55,9 +65,8 @@ def _check_registration(
     return [f"{problem}. Machines that join later get it. Change the existing Nodes with kubectl"]
 
 
-def _cluster_settings(engine: str, values: Values, shared: Iterable[str]) -> Sequence[ClusterSetting]:
-    with suppress(PluginError):  # this machine lacks the engine's plugin; the machines still test the change
-        if engine and (settings := load_engine(engine).cluster_settings()):
-            settings.inherit(dict.fromkeys(shared, SecretStr("")))  # so that a default value counts as a change
-            return settings.among({".".join(key): load_yaml(each.yaml) for key, each in values.items()})
-    return ()
+def _cluster_settings(engine: str) -> ClusterSettings | None:
+    try:
+        return load_engine(engine).cluster_settings() if engine else None
+    except PluginError:  # this machine lacks the engine's plugin; the machines still test the change
+        return None

@@ -157,6 +157,8 @@ def _compare(definition: Definition, peer: str, report: Report, *, is_master: bo
             )
             if name in definition.shared and name in report.shared and may_be_same(wanted, actual):
                 continue
+            if name not in definition.shared and report.agent not in ("", definition.agent):
+                continue  # a newer Kairos may report more settings
             problem = f"{name} is {actual}, but {wanted} for the cluster"
             if name in report.own:
                 remedy = f"give {name} the same value in the files of all masters"

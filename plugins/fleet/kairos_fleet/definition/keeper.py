@@ -123,6 +123,7 @@ class Definitions:
             tables = [decode(each.get("settings")) for each in answers if not isinstance(each, BaseException)]
             shared = self.current().shared
             known = [each for each in tables if each is not None]
+            known = list(filter(self.observer.master_settings.database_in, known)) or known  # older masters omit it
             if known:
                 return next((each for each in known if public(each) == shared), known[0])
             if not others or not (tables or shared):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 
 from kairos_core import Engine, SecretStr
 from kairos_core.host.damaged_files import keep_copy, read_json
-from kairos_core.interfaces.cluster_settings import SettingScope
+from kairos_core.interfaces.cluster_settings import EXTERNAL_DB, SettingScope
 from kairos_fleet.definition.named_files import Found, find, is_of_the_system
 from kairos_fleet.definition.record import INVALID, MAX_NAME, MAX_SHARED, MAX_SHOWN, Shared
 from kairos_fleet.errors import FleetError, disk_errors
@@ -81,11 +81,26 @@ def decode(value: Any) -> dict[str, Kept] | None:
 
 
 class MasterSettings:
-    """The cluster's settings on this machine: its own, and those that it has inherited. Calls block."""
+    """The cluster's settings on this machine: its own, and those that it has inherited. Calls block.
 
-    def __init__(self, engine: Engine | None, file: Path) -> None:
+    `database` is this machine's `p2p.auto.ha.external_db`. `has_database` tells whether the masters report an external
+    database: up to version 0.6.0, their settings omit that value.
+    """
+
+    def __init__(
+        self,
+        engine: Engine | None,
+        file: Path,
+        *,
+        database: SecretStr | None = None,
+        has_database: Callable[[], bool] = lambda: False,
+    ) -> None:
         self._engine = engine.cluster_settings() if engine else None
         self._file = file
+        self._database = database
+        self._has_database = has_database
+        if self._engine is not None:
+            self._engine.use_database(database)
 
     def effective(self) -> Table:
         """Return the settings with which this machine runs as a master. Raises EngineError."""
@@ -94,9 +109,15 @@ class MasterSettings:
         table = {name: each for name, each in (saved or {}).items() if not _is_removable(each)}
         for name, each in own.items():
             is_late = saved is not None and (name not in saved or saved[name].scope is SettingScope.SHARED)
-            # The cluster was not created with this one, so the user must be able to remove it again.
-            table[name] = replace(each, scope=SettingScope.SHARED) if is_late and _is_fixed(each) else each
+            # The cluster was not created with this one, so the user must be able to remove it again. A database that
+            # was added by mistake is never saved, because the API server then has the data of another cluster.
+            is_removable = is_late and _is_fixed(each) and not self._is_database(name)
+            table[name] = replace(each, scope=SettingScope.SHARED) if is_removable else each
         return table
+
+    def database_in(self, table: Table) -> Table:
+        """Return those of the settings that select an external database."""
+        return {name: each for name, each in table.items() if self._is_database(name)}
 
     def use(self) -> None:
         """Give the engine the settings that this machine's configuration lacks. Raises EngineError."""
@@ -112,8 +133,11 @@ class MasterSettings:
         """Return True if the engine creates this file by itself."""
         return self._engine is not None and self._engine.is_generated(path)
 
-    def check(self, theirs: Table, provided: Collection[str] = ()) -> None:
-        """Raise KairosError if this machine, with the `provided` files, cannot be a master with these settings."""
+    def check(self, theirs: Table, provided: Collection[str] = (), *, may_move: bool = False) -> None:
+        """Raise KairosError if this machine, with the `provided` files, cannot be a master with these settings.
+
+        With `may_move`, this machine may know the cluster's external database under another address.
+        """
         if self._engine is None:
             return
         theirs = self._shown_anew(theirs)
@@ -125,19 +149,28 @@ class MasterSettings:
         for name in sorted({*own, *theirs}):
             mine = own.get(name)
             wanted = theirs.get(name)
-            if mine and _is_fixed(wanted or mine) and mine.shown != (wanted and wanted.shown):
+            may_differ = self._is_database(name) and (may_move if wanted else self._is_database_omitted(theirs))
+            if mine and _is_fixed(wanted or mine) and mine.shown != (wanted and wanted.shown) and not may_differ:
                 created = f"with {wanted.shown}" if wanted else "without it"
+                label = f"{EXTERNAL_DB} ({name})" if self._database and self._is_database(name) else name
                 raise FleetError(
-                    f"this machine's configuration sets {name} to {mine.shown}, but the cluster was created "
+                    f"this machine's configuration sets {label} to {mine.shown}, but the cluster was created "
                     f"{created}. Remove that setting, and restart the agent"
                 )
             for path in (own if mine else theirs)[name].files:
                 if not (os.path.normpath(path) in provided or os.path.exists(path) or is_of_the_system(path)):
                     raise FleetError(f"the masters' setting {name} needs the file {path}. Copy it to this machine")
 
-    def take_over(self, theirs: Table) -> None:
-        """Replace the inherited settings. They take effect after `use`. Raises KairosError."""
-        self.check(theirs)
+    def take_over(self, theirs: Table, *, may_move: bool = False) -> None:
+        """Replace the inherited settings. They take effect after `use`. See `check`. Raises KairosError."""
+        if self._engine is not None and self._is_database_omitted(theirs):
+            if not (self._database or self.database_in(self.effective())):
+                raise FleetError(
+                    f"the masters run an older Kairos, which does not pass on {EXTERNAL_DB}. Upgrade them (kairos "
+                    "upgrade agent), or add that setting to this machine's configuration, and restart the agent"
+                )
+            theirs = {**theirs, **self.database_in(self._saved() or {})}
+        self.check(theirs, may_move=may_move)
         self.save({name: replace(each, is_own=False) for name, each in theirs.items()})
 
     def save(self, table: Table) -> None:
@@ -153,6 +186,12 @@ class MasterSettings:
         with disk_errors(f"delete {self._file}"):
             self._file.unlink(missing_ok=True)
         keep_copy(self._file, None)
+
+    def _is_database(self, name: str) -> bool:
+        return self._engine is not None and self._engine.is_database(name)
+
+    def _is_database_omitted(self, theirs: Table) -> bool:
+        return self._has_database() and not self.database_in(theirs)
 
     def _own(self) -> dict[str, Kept]:
         return {

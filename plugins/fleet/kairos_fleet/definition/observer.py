@@ -39,7 +39,12 @@ class Observer:
         self._host = host
         self._rollouts = rollouts
         self._definition = definition
-        self.master_settings = MasterSettings(host.engine, directory / "master-settings.json")
+        self.master_settings = MasterSettings(
+            host.engine,
+            directory / "master-settings.json",
+            database=host.master_plan.datastore,
+            has_database=lambda: self._has_database,
+        )
         self.refused_version = ""
         """The installed version of Kubernetes, while it is the reason why this machine does not start."""
         self._master: dict[str, Any] = {}
@@ -51,6 +56,11 @@ class Observer:
         """True if this master has been observed since the cluster's last restore."""
         cluster = self._host.cluster
         return cluster is not None and cluster.origin == self._origin and self._host.me.peer in cluster.masters
+
+    @property
+    def _has_database(self) -> bool:
+        cluster = self._host.cluster
+        return cluster is not None and cluster.has_external_datastore
 
     def entry(self) -> dict[str, Any]:
         """Return this machine's part of its ledger entry."""

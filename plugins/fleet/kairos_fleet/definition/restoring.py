@@ -68,7 +68,7 @@ def check_settings(masters: MasterSettings, backup: Staged) -> None:
     """Raise KairosError if this machine cannot take over the shared settings and files of a backup. Blocks."""
     _changes(masters, backup)
     if backup.master_settings is not None:
-        masters.check(backup.master_settings, {each.path for each in backup.files})
+        masters.check(backup.master_settings, {each.path for each in backup.files}, may_move=True)
 
 
 def read_content(directory: Path) -> dict[str, Any]:
