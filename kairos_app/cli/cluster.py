@@ -24,6 +24,10 @@ This abandons the cluster {cluster} (generation {generation}) and creates a new,
 - the data of the old cluster stays on its masters, untouched; an old master that returns needs your decision.
 Do this only if the master is permanently lost and has no backup. To keep the data, run instead: kairos restore"""
 
+USED_DATABASE = """\
+The old cluster stays in its external database, and a new one cannot start there. Stop Kubernetes on the old masters
+(kairos engine stop), and empty the database, or set another one in the configuration of the new masters."""
+
 
 class _ClusterGroup(CommandGroup):
     """The command group `kairos cluster`, including the subcommands that plugins register as `cluster.NAME`."""
@@ -90,6 +94,8 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
     masters = printable(", ".join(draft.get("masters", ())))
     if not yes:
         _explain_new_generation(client, masters)
+    if client.status().get("has_external_datastore"):
+        click.echo(USED_DATABASE, err=True)
     progress.confirm("Abandon the cluster?", yes=yes)
     if signer:
         signer.confirm(draft)

@@ -38,6 +38,10 @@ This permanently removes from this machine:
 - Kubernetes, its containers and its data. If this is the cluster's only master, the cluster is lost.
 It keeps your configuration, which holds the network token, the pods' local volumes, and the Kairos installation."""
 
+KEEPS_DATABASE = """\
+The cluster's objects stay in its external database, which Kubernetes opens only with the keys that the masters and the
+backups have. To use it again without a master, first run: kairos backup download. For a new cluster, empty it."""
+
 HERE = Path("/")
 
 
@@ -118,6 +122,8 @@ def _check_losses(*, force: bool) -> None:
         removal = find_removal(client, peer)
     except KairosError:
         return
+    if status.get("has_external_datastore") and (removal or {}).get("is_master"):
+        click.echo(KEEPS_DATABASE, err=True)
     others = (each for each in status["machines"] if each["kind"] == "node" and each["peer"] != peer)
     # To purge a cluster's last machine is to give up the cluster.
     if any(each["alive"] or each["role"] in (Role.CLUSTER_INIT, Role.HA) for each in others):

@@ -13,10 +13,10 @@ from itertools import islice
 
 from kairos_app.health.rival_clusters import ONE_CLUSTER, rival_clusters
 from kairos_app.health.summary import REVOCATION, WATCH
-from kairos_core.cluster import master_departure, master_replacement, node_removal, roles
+from kairos_core.cluster import datastore, master_departure, master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.election import JOIN_ONLY, guarantee, is_quorum_too_large, is_stranded, largest_needed_to_start
-from kairos_core.cluster.paxos import read_quorum
+from kairos_core.cluster.paxos import Decision, read_quorum
 from kairos_core.cluster.role_authorization import authorized_view
 from kairos_core.cluster.view import Phase, View
 from kairos_core.health.situation import Situation
@@ -107,7 +107,7 @@ def _needed_masters(it: ClusterFacts) -> Iterator[Finding]:
         return
     view = authorized_view(it.view, decision)
     for peer in sorted(master_departure.pending(view, decision) & view.alive & view.overrides.keys()):
-        if master_departure.obstacle(view, decision, peer, has_etcd=it.spec.datastore is None):
+        if master_departure.obstacle(view, decision, peer, has_etcd=not datastore.is_external(view, decision, it.spec)):
             name = it.name_of(peer)
             message = f"the master {name} is asked to leave, and will do so as soon as the cluster can run without it"
             remedy = Remedy("to keep it: ", Command(f"kairos role set {name} auto"))
@@ -216,17 +216,26 @@ def _initialiser(it: ClusterFacts) -> Finding | None:
     if it.situation.is_silent(decision.init):
         rest = f"; {len(others)} other masters are online" if others else ", and there is no other master"
         rest += f"; {why}" if (why := _obstacle(it)) else ""
-        is_replaceable = bool(others) and master_replacement.has_majority(view, decision)
+        if_lost = _command_for_lost_master(it, decision, decision.init)
         remedy = Remedy(f"restart {name}")
-        if not is_replaceable:
-            remedy = Remedy(remedy, "; if it is permanently lost: ", RESTORE)
+        if if_lost:
+            remedy = Remedy(remedy, "; if it is permanently lost: ", if_lost)
         if not view.alive - {view.me}:  # with no third machine, either of the two may be the disconnected one
             first = "check this machine's cable and its site's uplink"
-            remedy = Remedy(f"{first}, then {name}; if that machine is permanently lost: ", RESTORE)
+            remedy = Remedy(f"{first}, then {name}; if that machine is permanently lost: ", if_lost or RESTORE)
         return Finding(
             "first master", verdict, f"{name} does not answer{rest}", remedy, kind=_FIRST_MASTER_OFFLINE, subject=name
         )
     return Finding("first master", Severity.OK, f"{name} is online")
+
+
+def _command_for_lost_master(it: ClusterFacts, decision: Decision, master: PeerId) -> Command | None:
+    """Return the command for a master that never returns, or None if the majority of etcd replaces it."""
+    if not master_replacement.can_remove_lost(it.view, decision):
+        return RESTORE
+    if it.situation.has_external_datastore:
+        return Command(f"kairos node remove {it.situation.unique_name_of(master)}")
+    return None
 
 
 def _pause(it: ClusterFacts) -> Finding | None:
@@ -249,21 +258,18 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
     if decision is None or not decision.masters:
         return None
     listed = roles.ha_masters(it.view, decision)
-    silent = sorted(it.name_of(peer) for peer in listed if it.situation.is_silent(peer))
-    if silent and not master_replacement.has_majority(it.view, decision):
-        message = f"{', '.join(silent)} does not answer; replacing a master needs a majority of ready masters"
-        return Finding(
-            "further masters",
-            Severity.WRONG,
-            message,
-            Remedy("restart it; if it is permanently lost: ", RESTORE),
-            kind=_MASTERS_OFFLINE,
-        )
-    if silent:
-        delays = (master_replacement.delay(it.view, p, it.spec.patience) for p in listed if it.situation.is_silent(p))
-        after = _obstacle(it) or f"it is replaced after {min(delays):.0f} s if another node is free"
-        message = f"{', '.join(silent)} does not answer; {after}"
-        return Finding("further masters", Severity.WRONG, message, "restart it", kind=_MASTERS_OFFLINE)
+    if silent := sorted(filter(it.situation.is_silent, listed), key=it.name_of):
+        if master_replacement.can_remove_lost(it.view, decision):
+            delay = min(master_replacement.delay(it.view, peer, it.spec.patience) for peer in silent)
+            after = _obstacle(it) or f"it is replaced after {delay:.0f} s if another node is free"
+        elif it.situation.has_external_datastore:
+            after = "no other master is online"
+        else:
+            after = "replacing a master needs a majority of ready masters"
+        message = f"{', '.join(map(it.name_of, silent))} does not answer; {after}"
+        if_lost = _command_for_lost_master(it, decision, silent[0])
+        remedy = Remedy("restart it; if it is permanently lost: ", if_lost) if if_lost else "restart it"
+        return Finding("further masters", Severity.WRONG, message, remedy, kind=_MASTERS_OFFLINE)
     if len(listed) < decision.masters:
         message = f"{len(listed)} of {decision.masters} additional masters are assigned"
         return Finding(

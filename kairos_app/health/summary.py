@@ -228,10 +228,7 @@ def _if_gone(it: Situation) -> str:
     is_expired_worker = peer in it.expired and peer not in it.masters
     if others or not (is_expired_worker or it.view.reports.get(peer, Report()).role == Role.WORKER):
         return ""
-    name = it.name_of(peer)
-    if [*(node.name for node in it.view.nodes.values()), *it.expired.values()].count(name) != 1:
-        name = peer.short
-    return Remedy("; if it is permanently lost: ", Command(f"kairos node remove {name}"))
+    return Remedy("; if it is permanently lost: ", Command(f"kairos node remove {it.unique_name_of(peer)}"))
 
 
 def _progress(it: Situation) -> Finding:

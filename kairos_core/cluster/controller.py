@@ -10,7 +10,15 @@ from __future__ import annotations
 import shlex
 from dataclasses import replace
 
-from kairos_core.cluster import continuation, master_departure, master_replacement, node_removal, roles, succession
+from kairos_core.cluster import (
+    continuation,
+    datastore,
+    master_departure,
+    master_replacement,
+    node_removal,
+    roles,
+    succession,
+)
 from kairos_core.cluster.actions import Actions, Publication, Spec, with_durable
 from kairos_core.cluster.departure_steps import leave, remove_leaving_nodes, step_down, take_over
 from kairos_core.cluster.durable_state import (
@@ -111,7 +119,7 @@ def _leave_unless_needed(base: Actions, view: View, spec: Spec, moment: Moment) 
     may_stay = spec.has_engine and not base.local.is_dismissed and durable.leaving is not Leaving.AT_ONCE
     if decision is None or durable.served != decision.cluster_id or not may_stay:
         return leave(base, view, spec, moment)
-    obstacle = master_departure.reason_to_stay(view, decision, has_etcd=spec.datastore is None)
+    obstacle = master_departure.reason_to_stay(view, decision, has_etcd=not datastore.is_external(view, decision, spec))
     if obstacle is None:
         return leave(base, view, spec, moment)
     withdrawn = tuple(Publication(*entry) for entry in node_removal.withdrawn(view))
@@ -279,7 +287,8 @@ def _start(base: Actions, view: View, spec: Spec, decision: Decision, moment: Mo
         base = remove_leaving_nodes(_share(base, view, spec, decision), view, decision)
     if not initialises and join is None:
         return replace(base, phase=Phase.WAITING, message=missing)
-    if role is Role.HA and base.local.durable.served != decision.cluster_id and spec.datastore is None:
+    is_joining = role is Role.HA and base.local.durable.served != decision.cluster_id
+    if is_joining and not datastore.is_external(view, decision, spec):
         base = _wait_for_earlier_masters(base, view, decision, moment)
         if base.phase == Phase.WAITING:
             return base
@@ -373,7 +382,8 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
         before = last
         last = master_replacement.renewed(view, decision)
         if last == before and base.local.engine.state is EngineState.READY:
-            removal = master_replacement.master_to_remove(view, decision, lost, has_etcd=spec.datastore is None)
+            has_etcd = not datastore.is_external(view, decision, spec)
+            removal = master_replacement.master_to_remove(view, decision, lost, has_etcd=has_etcd)
             base = replace(base, expel=(removal,) if removal else ())
     key = f"{decision.cluster_id}/{view.me}"
     if last.epoch == 0:  # older versions would still read the list of an earlier generation

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import datastore, roles
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.node_removal import Entry, NodeRemoval
 from kairos_core.cluster.paxos import Decision
@@ -121,6 +121,13 @@ def withdrawn(view: View, decision: Decision) -> tuple[Entry, ...]:
         reported = (place for place in view.farewells if place[2] == view.me)
         entries += [(buckets.FAREWELLS, f"{cluster_id}/{peer}/{author}", None) for cluster_id, peer, author in reported]
     return tuple(entries)
+
+
+def can_remove_lost(view: View, decision: Decision) -> bool:
+    """Return True if the other masters can remove a lost one, so that the cluster needs no restore."""
+    if datastore.is_external(view, decision):
+        return not view.alive.isdisjoint(roles.masters(view, decision))
+    return has_majority(view, decision)
 
 
 def has_majority(view: View, decision: Decision) -> bool:

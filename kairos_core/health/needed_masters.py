@@ -34,8 +34,9 @@ def why_needed(it: Situation, peer: PeerId, *, has_etcd: bool, at_once: bool = F
         return f"etcd would have no quorum if the master {name} stopped now. First remove it: kairos node remove {name}"
     problem = "etcd would have no quorum" if obstacle is Obstacle.NO_QUORUM else "no other master is ready"
     unready = it.names_of(it.masters - {peer, *roles.ready_masters(view, decision)} or {peer})
-    has_majority = master_replacement.has_majority(view, decision)
-    advice = "remove the lost master first" if has_majority else "run: kairos restore"
+    advice = (
+        "remove the lost master first" if master_replacement.can_remove_lost(view, decision) else "run: kairos restore"
+    )
     return (
         f"the master {name} cannot be removed, because {problem}. Not ready: {unready}. Wait until all masters are "
         f"ready. If a master is permanently lost, {advice}"

@@ -35,6 +35,12 @@ class Situation:
         node = self.view.nodes.get(peer)
         return safe_name(node.name if node else self.expired.get(peer, ""), peer)
 
+    def unique_name_of(self, peer: PeerId) -> str:
+        """Return a machine's name for a command, or its short peer id if another machine has that name too."""
+        name = self.name_of(peer)
+        names = [*(node.name for node in self.view.nodes.values()), *self.expired.values()]
+        return name if names.count(name) == 1 else peer.short
+
     def names_of(self, peers: Collection[PeerId]) -> str:
         """Return the sorted names of machines as a phrase. A long list is shortened to its first names and a count."""
         bearers = Counter(map(self.name_of, self.nodes))
@@ -62,7 +68,7 @@ class Situation:
         heirs = (namesakes & view.alive) - {each.successor for each in view.replacements.values()}
         if dead in view.nodes and not view.nodes[dead].serves:  # a machine without a suffix was there first
             heirs = {peer for peer in heirs if view.nodes[peer].node != name.lower()}
-        needed = len(self.masters) // 2 + 1 if dead in self.masters else 1
+        needed = len(self.masters) // 2 + 1 if dead in self.masters and not self.has_external_datastore else 1
         if len(heirs) != 1 or self.decision is None or len(self.serving) < needed:
             return None
         return heirs.pop()

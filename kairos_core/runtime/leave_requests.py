@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from kairos_core.cluster import leave_requests
+from kairos_core.cluster import datastore, leave_requests
 from kairos_core.cluster.durable_state import Leaving
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.health.needed_masters import why_needed
@@ -35,7 +35,8 @@ def _check_can_leave(reconciler: ReconcilerDriver) -> None:
     durable = reconciler.actions.local.durable
     if decision is None or durable.served != decision.cluster_id:
         return
-    if reason := why_needed(Situation(view, decision), view.me, has_etcd=reconciler.spec.datastore is None):
+    has_etcd = not datastore.is_external(view, decision, reconciler.spec)
+    if reason := why_needed(Situation(view, decision), view.me, has_etcd=has_etcd):
         raise ControlError(f"{reason}. To leave anyway, and stop the cluster: kairos leave --force")
 
 

@@ -81,6 +81,18 @@ def test_an_unresponsive_additional_master_is_reported_by_name() -> None:
     assert "needs a majority" in finding.message, "one of two is not a majority"
 
 
+@pytest.mark.parametrize(("lost", "name", "check"), [(A, "a", "first master"), (B, "b", "further masters")])
+def test_with_an_external_database_a_lost_master_of_two_is_removed_and_not_restored(lost, name, check) -> None:
+    ha = replace(DECISION, ha=(B,), masters=1)
+    reports = dict.fromkeys(NODES, Report(engine="ready"))
+    view = replace(VIEW, me=C, alive=frozenset(NODES) - {lost}, reports=reports, database_users=frozenset((A, B)))
+    it = replace(HEALTHY, view=view, actions=replace(HEALTHY.actions, decision=ha))
+    assert findings(it)[check].commands == (f"kairos node remove {name}",)
+    assert not [each for each in examine(it) if "majority" in each.message or "restore" in each.remedy]
+    both_lost = replace(it, view=replace(view, alive=frozenset((C, D))))
+    assert findings(both_lost)[check].commands == ("kairos restore",)
+
+
 def test_the_finding_shows_why_an_unresponsive_master_cannot_be_replaced() -> None:
     ha = replace(DECISION, ha=(C, B), masters=2)
     failed = {("kairos-1", C, A): RemovalStatus(is_done=False, message="etcd does not answer")}

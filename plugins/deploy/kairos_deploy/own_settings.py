@@ -11,6 +11,7 @@ from typing import Any
 import yaml
 
 from kairos_core import KairosError, load_yaml
+from kairos_core.config.database_url import databases_in
 
 _ETCD_DIRECTORIES = {"k3s": "/var/lib/rancher/k3s/server/db", "k0s": "/var/lib/k0s/etcd", "kubeadm": "/var/lib/etcd"}
 _OTHER_DIRECTORY = "/var/lib"
@@ -50,7 +51,7 @@ class OwnSettings:
 
     @property
     def has_external_database(self) -> bool:
-        return bool(self._text("p2p.auto.ha.external_db"))
+        return bool(databases_in(lambda key: next(reversed(self._values(key)), None)))
 
     def may_be_master(self, engine: str) -> bool:
         """Return False if the files give this machine another role, or turn the engine's server off."""

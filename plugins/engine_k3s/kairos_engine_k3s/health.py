@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from kairos_core import EngineState, EngineStatus, ask_kubelet, keep_old_names, server_health
 from kairos_engine_k3s.flannel import runs_flannel
 from kairos_engine_k3s.launch import Launch
-from kairos_engine_k3s.log_patterns import JOURNAL
+from kairos_engine_k3s.log_patterns import DATABASE_JOURNAL, JOURNAL
 from kairos_sdk.engine.health import ElasticIp, FailureTimer
 from kairos_sdk.engine.node_status import NodeHealth, OwnNode
 from kairos_sdk.service.arguments import argument_value
@@ -192,9 +192,10 @@ class HealthChecker:
         if self._log_at_change is None:
             self._log_at_change = log[-_BOOKMARK:]
         log = _after(self._log_at_ready, log)
-        if reason := JOURNAL.repeated_end(_after(self._log_at_change, log), launch.secrets):
+        journal = DATABASE_JOURNAL if launch.has_external_database else JOURNAL
+        if reason := journal.repeated_end(_after(self._log_at_change, log), launch.secrets):
             return EngineStatus(EngineState.FAILED, f"{_LOOPS}; {reason.message}")
-        status = JOURNAL.explained(EngineStatus(state, message), log, launch.secrets)
+        status = journal.explained(EngineStatus(state, message), log, launch.secrets)
         advice = address_change_advice(status.message, launch)
         return replace(status, message=advice) if advice else status
 

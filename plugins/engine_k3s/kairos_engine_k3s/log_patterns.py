@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from types import MappingProxyType
 
 from kairos_sdk.service.log_parser import LogParser
@@ -97,3 +98,11 @@ JOURNAL = LogParser(
     # K10 is not redacted, so the log still shows that there was a join token.
     join_token=re.compile(r"(?<=K10)[0-9a-f]{8,}::\S+"),
 )
+
+_USED_DATABASE = (
+    "the external database holds a cluster with another token. For a new cluster, empty the database. To continue the "
+    "old one, run kairos restore with its backup, or set its K3S_TOKEN in k3s.env"
+)
+
+DATABASE_JOURNAL = replace(JOURNAL, hopeless=MappingProxyType({**JOURNAL.hopeless, "different token": _USED_DATABASE}))
+"""For a server with an external database, which outlives a purge of the machines."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from kairos_engine_k3s.log_patterns import JOURNAL
+from kairos_engine_k3s.log_patterns import DATABASE_JOURNAL, JOURNAL
 
 
 def _line(level: str, message: str) -> str:
@@ -170,3 +170,9 @@ def test_the_advice_after_a_token_rotation_names_the_k3s_token_variable() -> Non
 def test_the_log_filter_hides_any_text_that_looks_like_a_join_token() -> None:
     text = f"K10{'a' * 64}::server:pw and https://10.1.0.2:6443"
     assert JOURNAL.blotted(text, []) == "K10… and https://10.1.0.2:6443"
+
+
+def test_a_database_with_another_cluster_is_not_blamed_on_a_rotation() -> None:
+    line = 'level=fatal msg="starting kubernetes: bootstrap data already found and encrypted with different token"'
+    assert "empty the database" in DATABASE_JOURNAL.last_complaint(line).message
+    assert "was it rotated?" in JOURNAL.last_complaint(line).message

@@ -162,11 +162,12 @@ def _of_masters(cluster: Cluster) -> Iterator[Risk]:
     if not up or len(up) > needed:
         return
     remedy = Remedy("after the loss, if it does not return: ", Command("kairos restore"))
-    if cluster.has_external_datastore:  # `kairos restore` needs a backup, and Kairos takes none of such a database
+    if cluster.has_external_datastore and len(cluster.masters) > 1:
         remedy = Remedy("keep a second master online. See: ", Command("kairos status"))
     if len(cluster.masters) == 1:
-        if len(cluster.machines) >= 3:
-            grow = Command("kairos cluster grow --masters 3")
+        enough = 2 if cluster.has_external_datastore else 3
+        if len(cluster.machines) >= enough:
+            grow = Command(f"kairos cluster grow --masters {enough}")
             remedy = Remedy(remedy, ". To survive the loss, run now: ", grow)
         effect = "the Kubernetes API stops and no pod is replaced, because it is the only master"
         yield _risk(up[0], effect, remedy, code="loss-of-only-master")

@@ -141,7 +141,7 @@ async def read_cluster(host: JobHost, obstacles: Mapping[str, str], *, is_on: bo
         machines=everyone,
         open_machines=frozenset(machines[node] for node, outline in nodes.items() if may_run({}, outline)),
         masters=masters,
-        has_external_datastore=host.master_plan.datastore is not None,
+        has_external_datastore=host.cluster is not None and host.cluster.has_external_datastore,
         workloads=list(survey.workloads.values()),
         volumes=survey.volumes,
         services=[each for services in survey.services.values() for each in services],

@@ -210,6 +210,7 @@ async def test_the_advice_for_a_volume_depends_on_its_backups(host, objects):
         ([True, True], False, "loss-of-quorum", ("kairos restore",)),
         ([True, True, False], False, "loss-of-quorum", ("kairos restore",)),
         ([True, True, True, True, False], False, "", ()),
+        ([True], True, "loss-of-only-master", ("kairos restore", "kairos cluster grow --masters 2")),
         ([True, True], True, "", ()),
         ([True, False], True, "loss-of-quorum", ("kairos status",)),
     ],

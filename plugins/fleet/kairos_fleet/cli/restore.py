@@ -148,7 +148,12 @@ def move_master(  # noqa: PLR0913 - one parameter for each option
 
 @click.command("grow")
 @click.argument("nodes", nargs=-1, metavar="[NODE]...", shell_complete=complete_nodes)
-@click.option("--masters", type=click.IntRange(2, 9), required=True, help="The number of masters: 3 or 5.")
+@click.option(
+    "--masters",
+    type=click.IntRange(2, 9),
+    required=True,
+    help="The number of masters: 3 or 5, or 2 with an external database.",
+)
 @yes_option()
 @_timeout_option
 @_no_wait_option
@@ -157,12 +162,12 @@ def grow(  # noqa: PLR0913 - one parameter for each option
     nodes: tuple[str, ...], masters: int, yes: bool, api: str | None, *, timeout: float = START, no_wait: bool = False
 ) -> None:
     """Promote workers to masters. Three masters survive the loss of one. NODEs and spares are chosen first."""
-    if masters % 2 == 0:
+    session = Session(ApiClient(api), "add masters", say, Operation.GROW)
+    cluster = session.cluster
+    if masters % 2 == 0 and not cluster.has_external_datastore:
         raise click.UsageError(
             f"{masters} masters tolerate no more failures than {masters - 1} masters. Use an odd number."
         )
-    session = Session(ApiClient(api), "add masters", say, Operation.GROW)
-    cluster = session.cluster
     if len(cluster.master_peers) > masters:
         raise ControlError(
             f"the cluster already has {len(cluster.master_peers)} masters. To remove one, run on it: kairos leave"

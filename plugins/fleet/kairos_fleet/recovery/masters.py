@@ -61,7 +61,9 @@ def add_masters(session: Session, masters: int, nodes: Sequence[str], *, yes: bo
     lines = [
         f"This promotes {', '.join(machine.name for machine in added)} to masters. Their pods may restart.",
         "- A backup is made first.",
-        "- A SQLite datastore is converted to etcd, permanently; the API pauses meanwhile.",
+        "- They get the external database's password, and must be able to reach it."
+        if cluster.has_external_datastore
+        else "- A SQLite datastore is converted to etcd, permanently; the API pauses meanwhile.",
     ]
     confirm_plan(session, lines, "Add the masters?", Options(yes=yes))
     say(f"Preparing {first.name} for more masters.")
