@@ -44,10 +44,7 @@ async def grow(world: World) -> None:
     await perform(world, "cluster", "grow", "--masters", str(count), *names, "--yes", seconds=10, needs=added)
     await require_masters(world, masters + added)
     await check(world)
-    if world.model.database:
-        await world.refuse("cluster", "defragment")
-    else:
-        await perform(world, "cluster", "defragment")
+    await perform(world, "cluster", "defragment")
 
 
 async def promote_worker(world: World, masters: list[Host]) -> None:
