@@ -9,6 +9,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.activities import warn_of_activities
+from kairos_app.cli.arrivals import wait_for_arrivals
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.key_holders import key_holder_reason
@@ -213,6 +214,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     """
     client = ApiClient(api)
     client.catch_up()
+    wait_for_arrivals(client)
     plan = json.loads(client.text("machines", name, "replacement", query={"with": successor}))
     drain = find_drain(client, *_drained_nodes(client, plan), ignore_budgets=ignore_budgets)
     if plan["state"] == "present":

@@ -13,7 +13,7 @@ from kairos_app.control.generations import request_adoption, request_generation
 from kairos_app.control.guests import await_inheritance, guests_of
 from kairos_app.control.interface import NO_KEY, Control, MachineStatus, NodeStatus
 from kairos_app.control.kubeconfig import admin_kubeconfig
-from kairos_app.control.machine_contact import catch_up
+from kairos_app.control.machine_contact import SleepCheck, catch_up
 from kairos_app.control.node_report import NodeReport
 from kairos_app.control.order_service import SERVICE, OrderService
 from kairos_app.control.other_clusters import machines_of_other_clusters
@@ -62,6 +62,7 @@ class AgentControl(Control):
         self.failover = failover_of(node)
         self._report = NodeReport(node, self.failover)
         self._tunnels = TunnelMeter(time.monotonic)
+        self._sleep_check = SleepCheck(node)
         self._unattached: dict[str, Network] = {}
         if node.kind == "node":
             node.services.add(SERVICE, OrderService(self.submit_orders))
@@ -260,7 +261,12 @@ class AgentControl(Control):
         return self._node.enrollment.describe() if self._node.enrollment else super().members()
 
     async def catch_up(self) -> bool:
-        return self._node.kind == "node" or await catch_up(self._node)
+        if self._node.kind == "node":
+            return True
+        has_contact = await catch_up(self._node)
+        if has_contact:
+            await self._sleep_check.run()
+        return has_contact
 
     async def submit_orders(self, raws: Sequence[bytes]) -> None:
         trust = self._trust_for(raws)

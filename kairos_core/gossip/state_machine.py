@@ -365,6 +365,10 @@ class Gossip:
             member.witness = helper
             self._detector.saw(member, None, now)
 
+    def probe_now(self, member: MemberState, now: float) -> None:
+        """Probe a member before its turn, because what this node knows about it may be outdated."""
+        self._detector.begin(member, now)
+
     def heard(self, peer: PeerId, now: float) -> None:
         """Record that a live peer has just sent a message on an authenticated stream."""
         member = self.membership.members.get(peer)

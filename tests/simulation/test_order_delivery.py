@@ -108,6 +108,19 @@ def test_a_laptop_that_was_away_plans_on_what_a_colleague_has_changed():
     run(laptop_returns)
 
 
+async def laptop_wakes_up(lab):
+    fleet = await form(lab, 2)
+    await fleet.laptop.machine.suspend()
+    await fleet.nodes[1].machine.power_off()
+    await asyncio.sleep(NOTICED)
+    await fleet.laptop.machine.resume()
+    assert "is offline" in await fleet.kairos("node", "remove", "node-2", "--dry-run")
+
+
+def test_a_laptop_that_has_slept_knows_which_machines_were_lost_meanwhile():
+    run(laptop_wakes_up)
+
+
 async def slow_disk(lab):
     fleet = await form(lab, 1)
     [node] = fleet.nodes
