@@ -14,8 +14,9 @@ from kairos_core.model import Address, EngineState, Join, PeerId, Role
 def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> tuple[Join | None, str]:
     """Return the API server and join token for a node in this role, or None and a message on what is missing."""
     masters = roles.masters(view, decision) - {view.me}
-    if not masters and role is Role.HA and local.durable.served == decision.cluster_id:
-        masters = {view.me}  # all other masters have left, and the datastore is on this disk
+    is_last = all((decision.cluster_id, peer) in view.departures for peer in masters)
+    if is_last and role is Role.HA and local.durable.served == decision.cluster_id:
+        masters = {view.me}  # all other masters leave or have left, and the datastore is on this disk
     servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
     first = view.nodes.get(decision.init)
     name = first.name if first else decision.init.short

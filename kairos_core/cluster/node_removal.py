@@ -178,7 +178,7 @@ def nodes_to_remove(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
         NodeRemoval(cluster_id, peer, asked.node, asked.stopped)
         for (cluster_id, peer), asked in sorted(view.departures.items(), key=lambda item: item[0])
         if cluster_id == decision.cluster_id and _is_its_name(view, peer, asked.node)
-        if not _is_done(view, cluster_id, peer, asked)
+        if not _is_done(view, decision, peer, asked)
     )
     revoked = (NodeRemoval(decision.cluster_id, peer, name, is_revoked=True) for peer, name in _revoked(view))
     return (*leaving, *offline, *revoked)
@@ -210,9 +210,9 @@ def _is_its_name(view: View, peer: PeerId, name: str) -> bool:
     return [other for other, node in view.nodes.items() if node.node.lower() == name.lower()] == [peer]
 
 
-def _is_done(view: View, cluster_id: str, peer: PeerId, asked: Departure) -> bool:
-    statuses = (status for place, status in view.farewells.items() if place[:2] == (cluster_id, peer))
-    return any(status.is_done and status.stopped >= asked.stopped for status in statuses)
+def _is_done(view: View, decision: Decision, peer: PeerId, asked: Departure) -> bool:
+    """Return True if a leaving node has its confirmation. That of a master that has left since no longer counts."""
+    return any(status.is_done and status.stopped >= asked.stopped for status in statuses_of(view, decision, peer))
 
 
 def with_secrets_of(farewell: RemovalStatus, earlier: RemovalStatus | None) -> RemovalStatus:

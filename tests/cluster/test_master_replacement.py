@@ -240,3 +240,19 @@ def test_a_master_that_returns_during_a_failed_removal_stays_only_if_it_becomes_
     )
     state = replace(state, reports={**state.reports, A: Report(role="master/clusterinit", engine=engine)})
     assert after_timeout(state).expel == ((NodeRemoval(ID, A, "a"),) if is_expelled else ())
+
+
+def last_master(**changes: object) -> View:
+    """Return what B sees while the first master, A, leaves. C has left already."""
+    state = view(B, C, departures={(ID, A): Departure("a")}, epochs={(ID, B): 1}, assignments={(ID, B): (B,)})
+    return replace(state, servers=tuple(each for each in state.servers if each.peer == B), **changes)
+
+
+def test_a_removal_is_repeated_if_the_master_that_confirmed_it_has_left() -> None:
+    done = RemovalStatus(is_done=True)
+    assert actions_for(last_master(farewells={(ID, A, C): done}), local(B)).expel == (NodeRemoval(ID, A, "a"),)
+    assert actions_for(last_master(farewells={(ID, A, B): done}), local(B)).expel == ()
+
+
+def test_the_last_master_does_not_wait_for_a_first_master_that_leaves() -> None:
+    assert actions_for(last_master(), local(B)).phase == "ready"
