@@ -116,8 +116,9 @@ def machines_of(status: StatusDocument) -> list[MachineDocument]:
 
 
 def format_machines(status: StatusDocument, *, verbose: bool = False) -> str:
-    """Return the table of machines. `verbose` adds each machine's short peer id and message."""
-    names = _names(status)
+    """Return the table of machines. `verbose` adds the short peer ids, the messages, and the offline bridges."""
+    machines = [each for each in machines_of(status) if verbose or not _is_ended_bridge(each, status)]
+    names = machine_names(machines)
     rows = [
         (
             names[machine["peer"]],
@@ -129,9 +130,14 @@ def format_machines(status: StatusDocument, *, verbose: bool = False) -> str:
             _path(machine, status),
             *((machine["peer"][-8:], _message(machine, status)) if verbose else ("", "")),
         )
-        for machine in machines_of(status)
+        for machine in machines
     ]
     return format_table(("NAME", "ROLE", "STATE", "ADDRESS", "KAIROS", "KUBERNETES", "PATH", "PEER", "MESSAGE"), rows)
+
+
+def _is_ended_bridge(machine: MachineDocument, status: StatusDocument) -> bool:
+    """Return True for the bridge of a finished job or a closed laptop. Its entry stays in the ledger for a day."""
+    return machine["kind"] == "operator" and not machine["alive"] and machine["peer"] != status["me"]["peer"]
 
 
 def machine_names(machines: Iterable[MachineDocument]) -> dict[str, str]:

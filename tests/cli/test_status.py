@@ -61,6 +61,13 @@ def test_status_shows_each_problem_once_with_its_fix(agent: ServedNode) -> None:
     ]
 
 
+def test_only_the_verbose_status_lists_the_bridges_of_finished_jobs(agent: ServedNode) -> None:
+    running, *ended = (replace(fake_machine(n, name="runner"), kind="operator", alive=n == 3) for n in (3, 4, 5))
+    agent.control.change(machines=(ONE, replace(TWO, alive=False), running, *ended))
+    assert [line.partition("  ")[0] for line in status(agent).splitlines()[2:]] == ["node-1", "node-2", "runner"]
+    assert all(f"runner ({each.peer.short})" in status(agent, "--verbose") for each in ended)
+
+
 def test_a_running_rollout_adds_one_line_to_the_status(agent: ServedNode) -> None:
     agent.control.change(facts={"rollout": "restart: running", "backup": "5 min ago"})
     assert status(agent).partition("NAME")[0] == "all 2 machines are ready\nRollout: restart: running\n"
