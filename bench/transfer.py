@@ -29,10 +29,11 @@ from typing import TYPE_CHECKING
 
 import click
 from kairos_fleet.client.backups import BackupClient
-from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient
+from kairos_fleet.client.rollouts import Proposal, RolloutClient, order_for
 from kairos_fleet.rollout import kinds
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.planning import plan_batches
 from kairos_fleet.rollout.rules import Need
 
 from kairos_app.api.client import ApiClient
@@ -167,8 +168,10 @@ class Sites:
 
         client = RolloutClient(api)
         target = {"digest": blob.digest}
-        proposal = Proposal(kind=KIND, title="Fetch a file", machines=client.machines(), target=target, upload=upload)
-        client.start(proposal, Options(yes=True, wait=False, batch_size=2 * PER_SITE))
+        proposal = Proposal(kind=KIND, title="Fetch a file", machines=client.machines(), target=target)
+        # `start` would return only at its next poll after the transfer.
+        batches = plan_batches(proposal.machines, canary=False, size=2 * PER_SITE)
+        client.sign(order_for(proposal, batches, str(upload())))
         while len(files := self._stored(blob)) < len(self.nodes):
             if time.monotonic() > times[0] + TIMEOUT:
                 raise LabError(f"the file has not reached all nodes: {client.summaries()}")

@@ -134,6 +134,8 @@ def resume(  # noqa: PLR0913 - one parameter for each option
     client.amend(resumed, PRIORITY[Mode.RUNNING])
     if wait:
         client.follow(order, timeout)
+    elif order.source and order.source == client.api.status()["me"]["peer"]:
+        client.await_files(order, timeout)
 
 
 @group.command(cls=RolloutCommand, epilog=_KIND_HELP)

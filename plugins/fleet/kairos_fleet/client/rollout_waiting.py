@@ -32,7 +32,10 @@ class _NoWaitOption(click.Option):
 def waiting_options(command: _Command) -> _Command:
     """Add the options that set the parameters `wait` and `timeout` to a `RolloutCommand`."""
     switch = click.option(
-        "--wait/--no-wait", cls=_NoWaitOption, default=True, help="Return when the rollout has started."
+        "--wait/--no-wait",
+        cls=_NoWaitOption,
+        default=True,
+        help="Return when the rollout has started, and has its files.",
     )
     return rollout_timeout_option(switch(command))
 

@@ -29,6 +29,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
 from kairos_fleet.rollout.order import KEY_LENGTH, MAX_SIZE, Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
+from kairos_fleet.rollout.state import Step
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
 from kairos_sdk.kubernetes.drain_obstacles import IGNORING_BUDGETS, UNKNOWN_BUDGETS
 from kairos_sdk.transfers.meter import WAITING
@@ -190,6 +191,8 @@ class RolloutClient:
         del self._values
         if options.wait:
             self.follow(order, options.timeout)
+        elif order.source:
+            self.await_files(order, options.timeout)
 
     def undo(self, order: Order, options: Options) -> None:
         """Start a rollout that returns the machines to their state before the given rollout."""
@@ -227,6 +230,13 @@ class RolloutClient:
         """Tell the user that the rollout continues after Ctrl-C, and show its progress until it has ended."""
         click.echo("The rollout goes on if you press Ctrl-C. To see it again: kairos rollout status --watch", err=True)
         self.watch(order, timeout)
+
+    def await_files(self, order: Order, timeout: float | None = None) -> None:
+        """Return when a rollout no longer needs the files on this computer, which may be a job's container."""
+        click.echo("Waiting until the machines have the files. Keep this computer on until then.", err=True)
+        for summary in self._changes(order, timeout):
+            if summary.status is Status.RUNNING and _has_files(summary):
+                return
 
     def watch(self, order: Order, timeout: float | None = None) -> None:
         """Print each change until the rollout has ended. Raises FleetError unless it is complete."""
@@ -399,6 +409,12 @@ def _summary(rollout: Mapping[str, Any], waiting: Collection[str] | None) -> Sum
         is_waiting = rollout["id"] in waiting
     known = {each.name: rollout[each.name] for each in fields(Summary) if each.name in rollout}
     return Summary(**known | {"status": status, "is_waiting": is_waiting})
+
+
+def _has_files(summary: Summary) -> bool:
+    """Return True if all online machines have prepared. The others then get the files from those."""
+    steps = {row["step"] for row in summary.machines} - {"offline"}
+    return bool(steps) and steps.isdisjoint(("waiting", Step.PREPARING, Step.FAILED))
 
 
 def _require_complete(summary: Summary) -> None:

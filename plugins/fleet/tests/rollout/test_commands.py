@@ -243,3 +243,32 @@ async def test_a_command_blames_another_operator_only_if_the_signed_order_differ
     monkeypatch.setattr(client, "summaries", list)
     with pytest.raises(FleetError, match="no longer in the cluster"):
         await asyncio.to_thread(client.watch, order)
+
+
+async def test_no_wait_returns_only_when_every_machine_has_the_files(cluster, monkeypatch):
+    slow = cluster.nodes[-1]
+    is_fetching, has_file = asyncio.Event(), asyncio.Event()
+    prepare = slow.action.prepare
+
+    async def fetch(order):
+        is_fetching.set()
+        await has_file.wait()
+        return await prepare(order)
+
+    monkeypatch.setattr(slow.action, "prepare", fetch)
+    for node in cluster.nodes:
+        node.action.gate.clear()
+    command = asyncio.create_task(cluster.start(wait=False, upload=lambda: cluster.nodes[0].peer))
+    await is_fetching.wait()
+    assert not (await asyncio.wait([command], timeout=0.2))[0]
+    has_file.set()
+    assert await command == ""
+    assert [node.action.version for node in cluster.nodes] == [1] * 4
+
+
+async def test_no_wait_fails_if_a_machine_cannot_get_the_files(cluster, monkeypatch):
+    async def fetch(order):
+        raise FleetError("the disk is full")
+
+    monkeypatch.setattr(cluster.nodes[-1].action, "prepare", fetch)
+    assert "the disk is full" in await cluster.start(wait=False, upload=lambda: cluster.nodes[0].peer)
