@@ -18,7 +18,6 @@ from urllib.parse import quote, urlencode
 
 from kairos_app.api.agent_address import Endpoint, find_endpoints, is_laptop, named_endpoint, port_owner, trusted_users
 from kairos_app.api.clusters import VARIABLE, ClusterNotice, cluster_of, known_clusters, selected_cluster
-from kairos_app.api.older_bridges import await_gossip, has_contact
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.system import IS_LINUX
 
@@ -173,6 +172,8 @@ class ApiClient:
             return Contact.CURRENT if answer["has_contact"] else Contact.NONE
         if self.status()["me"].get("kind") != "operator":
             return Contact.CURRENT
+        from kairos_app.api.older_bridges import await_gossip, has_contact  # noqa: PLC0415 - rarely needed
+
         check = has_contact if self._contact is Contact.OLDER_BRIDGE else await_gossip
         return Contact.OLDER_BRIDGE if check(self.get) else Contact.NONE
 
