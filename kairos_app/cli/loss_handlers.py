@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import click
 
 from kairos_app.cli.output import printable
 from kairos_app.cli.plugin_commands import create_loss_handler, loss_handler_names, loss_handler_offers
 from kairos_core.errors import ControlError, KairosError
-from kairos_core.interfaces.loss import Loss, LossHandler, Recovery
+from kairos_core.interfaces.loss import Exposure, KeyChange, Loss, LossHandler, Recovery
 
 __all__ = ["after_loss_command", "before_loss_command", "grants_access", "is_left_out", "recover"]
 
@@ -35,10 +37,30 @@ def warn_of_losses(api: str | None, peer: str) -> None:
 
 def recover(recovery: Recovery) -> None:
     """Let each plugin bring back what was lost, even if another one fails. Raises KairosError at the end."""
+    _call_all(lambda handler: handler.recover(recovery))
+
+
+def change_key(change: KeyChange) -> None:
+    """Let each plugin seal its data for a new operator key, even if another fails. Raises KairosError at the end."""
+    _call_all(lambda handler: handler.change_key(change))
+
+
+def find_exposures(change: KeyChange) -> list[Exposure]:
+    """Ask the plugins what the holder of a former operator key still has. A plugin that cannot tell is listed too."""
+    found: list[Exposure] = []
+    for name in loss_handler_names():
+        try:
+            found += create_loss_handler(name).exposures(change)
+        except KairosError as error:
+            found.append(Exposure(f"Perhaps more, but the plugin {name} cannot tell: {error}", "kairos operator adopt"))
+    return found
+
+
+def _call_all(call: Callable[[LossHandler], None]) -> None:
     errors = []
     for name in loss_handler_names():
         try:
-            create_loss_handler(name).recover(recovery)
+            call(create_loss_handler(name))
         except KairosError as error:
             errors.append(error)
     if len(errors) > 1:

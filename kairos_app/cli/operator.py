@@ -1,34 +1,43 @@
-"""`kairos operator`: creates, shows and recovers the operator key, lists signed orders, and replaces a lost key."""
+"""`kairos operator`: creates, shows and recovers the operator key, lists signed orders, and replaces the key."""
 
 from __future__ import annotations
 
+import secrets
 import sys
-import time
-from dataclasses import replace
+from pathlib import Path
 
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.api.clusters import selected_name
+from kairos_app.cli import key_replacement
 from kairos_app.cli.group import CommandGroup
-from kairos_app.cli.operator_key import ensure_key, key_files, parse_phrase, read_keys, read_phrase, save_key
-from kairos_app.cli.options import api_option, complete_nodes, json_option
-from kairos_app.cli.output import format_columns, print_json, print_result, printable
-from kairos_app.cli.progress import confirm, yes_option
-from kairos_app.cli.rotate import (
-    CONFIRMATION_TIME,
-    find_members,
-    plan_rotation,
-    rotate,
-    secret_no_wait_option,
-    secret_timeout_option,
+from kairos_app.cli.operator_key import (
+    SEED_BYTES,
+    advise,
+    announce_key,
+    ensure_key,
+    key_files,
+    parse_phrase,
+    read_keys,
+    read_phrase,
+    replace_key,
+    save_key,
 )
-from kairos_app.cli.signing import Signer, read_book
+from kairos_app.cli.options import api_option, complete_nodes, json_option
+from kairos_app.cli.output import format_columns, print_json, print_result
+from kairos_app.cli.progress import yes_option
+from kairos_app.cli.rotate import CONFIRMATION_TIME, secret_no_wait_option, secret_timeout_option
+from kairos_app.cli.signing import read_book
 from kairos_app.cli.status_text import machine_names
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError, ControlError
-from kairos_core.model import PeerId
-from kairos_core.trust.secret_versions import has_inherited_secret, orders_to_adopt
-from kairos_core.trust.signed_orders import sign_order
+
+NEXT_STEP = """\
+The machines still obey the former key. To end that:
+1. Remove the SSH access of whoever has that key, on every machine.
+2. Name all machines, as for kairos deploy: kairos operator adopt{select} USER@HOST...
+   It ends with a list of what is left to do. For machines without SSH, see: kairos operator adopt --help"""
 
 
 @click.group(cls=CommandGroup)
@@ -37,11 +46,30 @@ def operator() -> None:
 
 
 @operator.command()
+@click.option("--replace", is_flag=True, help="Make a new key, and keep the present one for the earlier backups.")
 @json_option
-def create(as_json: bool = False) -> None:
-    """Create the operator key if there is none. Prints the configuration that adds it to an existing network."""
-    key = str(ensure_key().peer_id)
-    print_result({"p2p": {"operator": key}}, f"p2p:\n  operator: {key}", as_json=as_json)
+def create(as_json: bool = False, *, replace: bool = False) -> None:
+    """Create the operator key if there is none. Prints the configuration that adds it to an existing network.
+
+    If the key is lost or stolen, or an administrator leaves, add --replace, and follow the steps that it prints.
+    """
+    if replace:
+        seed = secrets.token_bytes(SEED_BYTES)
+        file, kept = replace_key(seed)
+        announce_key(f"Created the new operator key {file}.{_where_kept(kept)}", seed)
+        key = Identity(seed)
+    else:
+        is_old = bool(read_keys(with_former=False))
+        key = ensure_key()
+        if is_old:
+            advise("This is not a new key. To replace it, run: kairos operator create --replace")
+    print_result({"p2p": {"operator": str(key.peer_id)}}, f"p2p:\n  operator: {key.peer_id}", as_json=as_json)
+    if replace:
+        advise(NEXT_STEP.format(select=f" --cluster {name}" if (name := selected_name()) else ""))
+
+
+def _where_kept(file: Path | None) -> str:
+    return f" Keep the former key, {file}, because it opens the earlier backups." if file else ""
 
 
 @operator.command()
@@ -59,14 +87,18 @@ def show(as_json: bool = False) -> None:
 
 
 @operator.command()
-def recover() -> None:
+@click.option("--replace", is_flag=True, help="Take the place of the present key, and keep that for earlier backups.")
+def recover(*, replace: bool = False) -> None:
     """Restore the operator key from its recovery phrase. Prompts for it, or reads it from standard input."""
     if sys.stdin.isatty():
         phrase = click.prompt("Recovery phrase", hide_input=True, err=True)
     else:
         phrase = read_phrase(sys.stdin.buffer)
     seed = parse_phrase(phrase)
-    click.echo(f"{Identity(seed).peer_id}  {save_key(seed)}")
+    file, kept = replace_key(seed) if replace else (save_key(seed), None)
+    click.echo(f"{Identity(seed).peer_id}  {file}")
+    if kept:
+        click.echo(_where_kept(kept).lstrip(), err=True)
 
 
 @operator.command()
@@ -91,6 +123,7 @@ def orders(api: str | None, as_json: bool = False) -> None:
 
 
 @operator.command()
+@click.argument("hosts", nargs=-1, metavar="[[USER@]HOST...]")
 @click.option(
     "--without",
     multiple=True,
@@ -102,38 +135,27 @@ def orders(api: str | None, as_json: bool = False) -> None:
 @secret_timeout_option
 @secret_no_wait_option
 @api_option
-def adopt(
-    without: tuple[str, ...], yes: bool, api: str | None, *, timeout: float = CONFIRMATION_TIME, no_wait: bool = False
+def adopt(  # noqa: PLR0913 - one for each option
+    without: tuple[str, ...],
+    yes: bool,
+    api: str | None,
+    *,
+    timeout: float = CONFIRMATION_TIME,
+    no_wait: bool = False,
+    hosts: tuple[str, ...] = (),
 ) -> None:
-    """Replace a lost operator key: sign its orders again with a new key.
+    """Move the cluster to the key from `kairos operator create --replace`.
 
-    First run `kairos operator create`, add its output to the cloud-config of every machine, and restart the agents,
-    masters first. Then run this command against the agent of a master that you trust. If the former key ever rotated
-    the network secret, the secret is rotated again. Revoked machines stay revoked, and the cluster keeps running.
+    Name all machines, as for `kairos deploy`. The command sets the key on each over SSH, and restarts its agent. It
+    signs the former key's orders again, rotates the network secret, and seals the applied settings and the outside copy
+    for the new key. Then it lists what the holder of the former key still has. Kubernetes keeps running, and it is safe
+    to run the command again.
+
+    Without HOST, first set p2p.operator on each machine yourself, and give --api the agent of a master that you trust.
     """
-    signer = Signer.require(ApiClient(api), "adopt the orders of a former key")
-    inherited = orders_to_adopt(signer.book)
-    rotates = bool(without) or has_inherited_secret(signer.book)
-    if not inherited and not rotates:
-        click.echo(
-            "This agent has no orders signed with a previous operator key. If you are connected to `kairos bridge`, "
-            "use --api to connect to a master's agent instead."
-        )
-        return
-    left_out = {PeerId.parse(row["peer"]) for row in find_members(signer.client, without)}
-    plan = plan_rotation(signer, left_out) if rotates else None
-    click.echo(
-        f"The new operator key will sign the {len(inherited)} order(s) below again (previous key: "
-        f"{', '.join(key.short for key in signer.book.former)}):"
-    )
-    for line in sorted(f"{order.kind} {order.subject} {dict(order.body)}" for order in inherited):
-        click.echo(f"  {printable(line)}")
-    for line in plan.lines if plan else ():
-        click.echo(line)
-    confirm("Are these orders and machines yours?", yes=yes, advice="To exclude a machine, add: --without NODE")
-    latest = int(time.time() * 1000)  # a stolen key may have signed a serial that no later order could exceed
-    copies = (replace(order, serial=min(order.serial, latest)) for order in inherited)
-    signer.send(*(sign_order(order, signer.key, signer.network) for order in copies))
-    if plan is not None:
-        rotate(signer, plan, 0 if no_wait else timeout)
-    click.echo("The orders of the previous operator key are now signed with the new operator key.")
+    options = key_replacement.Options(without=without, yes=yes, timeout=0 if no_wait else timeout)
+    if hosts:
+        key_replacement.adopt_over_ssh(hosts, api, options)
+    else:
+        key_replacement.adopt_through(ApiClient(api), options)
+    key_replacement.finish(api)

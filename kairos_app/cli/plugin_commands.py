@@ -4,8 +4,9 @@ A plugin declares a command in the entry point group `kairos.commands`, as `"NAM
 The optional SECTION is `hidden` or a key of `SECTIONS`; `[SECTION, linux]` marks a command that needs Linux, and
 `[SECTION, everyday]` one that `kairos --help` lists. The module implements `register_commands`, and is imported only
 when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos
-doctor` check other machines. `init.from` returns the cluster's file for `kairos init --from`, and
-`build-archive.for-upgrade` the archive for `kairos upgrade agent`.
+doctor` check other machines. `init.from` returns the cluster's file for `kairos init --from`,
+`build-archive.for-upgrade` the archive for `kairos upgrade agent`, and `deploy.operator-key` the SSH logins for `kairos
+operator adopt`.
 
 A plugin without commands repeats its entry point in the group `kairos.without_commands`. A plugin that is in neither
 group is imported to find out.

@@ -28,7 +28,8 @@ CONFIRMATION_TIME = 15.0
 
 LIMITS = (
     "A rotation changes no password or certificate of Kubernetes, and does not protect traffic that was recorded "
-    "before. For a stolen machine use: kairos revoke NODE"
+    "before. For a stolen machine use: kairos revoke NODE. It does not lock out anyone who has the operator "
+    "key; for that use: kairos operator create --replace"
 )
 
 

@@ -14,7 +14,7 @@ import click
 
 from kairos_app.api.client import ApiClient, Contact, NoAnswerError, NotFoundError
 from kairos_app.api.older_bridges import await_gossip, has_contact
-from kairos_app.cli.operator_key import VARIABLE, key_files, read_keys
+from kairos_app.cli.operator_key import VARIABLE, key_files, read_keys, successor_of
 from kairos_app.control.refusals import NO_CONTACT, UNCONFIRMED
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError, ProtocolError
@@ -30,6 +30,11 @@ __all__ = ["Order", "Signer"]
 
 AT_ONCE = 3
 """Orders per request: this many orders of the maximum size fit into a request body."""
+
+_FORMER_KEY = (
+    "Warning: this agent or bridge trusts an operator key that you have replaced. To finish the replacement, run: "
+    "kairos operator adopt USER@HOST..."
+)
 
 
 def read_book(client: ApiClient) -> OrderBook | None:
@@ -73,13 +78,15 @@ class Signer:
             if key.peer_id == book.operator:
                 if contact is Contact.NONE:
                     click.echo("Warning: no machine of the cluster answers, so its state may have changed.", err=True)
+                if successor_of(key.peer_id):
+                    click.echo(_FORMER_KEY, err=True)
                 return cls(client, book, key, contact=contact)
         found = f"{next(iter(keys))} is a different key" if keys else f"{key_files()[0]} does not exist"
         raise ControlError(
             f"the operator key {book.operator.short} is needed to {purpose}, and {found}. Do one of these: run the "
             f"command through `kairos bridge` on the machine where kairos create-config ran; set ${VARIABLE} to the "
             "key file; or enter the recovery phrase in: kairos operator recover. If the key and the phrase are lost, "
-            "see: kairos operator adopt --help"
+            "run: kairos operator create --replace"
         )
 
     @classmethod

@@ -52,7 +52,7 @@ def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> 
             SECRET,
             Severity.NOTE,
             message,
-            Remedy("with the new operator key, run against this agent: ", Command("kairos operator adopt")),
+            Remedy("with the new operator key, run ", Command("kairos operator adopt"), ", and name this machine"),
             code="orders-not-adopted",
         )
     yield from _examine_bundle(len(holder.bundle()))

@@ -1,12 +1,12 @@
-"""The interface with which a plugin protects its data when a machine, or the whole cluster, is lost."""
+"""The interface with which a plugin protects its data when a machine, the cluster or the operator key is lost."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-__all__ = ["Loss", "LossHandler", "Rebuild", "Recovery"]
+__all__ = ["Exposure", "KeyChange", "Loss", "LossHandler", "Rebuild", "Recovery"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +50,21 @@ class Recovery:
     rebuild: Rebuild | None = None
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeyChange:
+    """The end of `kairos operator adopt`: the agent at `api` trusts the new key, which has signed all orders again."""
+
+    api: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Exposure:
+    """Something that the holder of a former operator key still has, and the commands or steps that end it."""
+
+    what: str
+    remedy: str
+
+
 class LossHandler:
     """Runs within the operator's command, and may print and ask. Each method is optional, and may raise KairosError."""
 
@@ -61,6 +76,16 @@ class LossHandler:
 
     def recover(self, recovery: Recovery) -> None:
         """Bring back what was lost. The operator may repeat the command, so skip what is done."""
+
+    def change_key(self, change: KeyChange) -> None:
+        """Seal for the new operator key what only a former one opens. The command may be repeated: skip what is done.
+
+        `read_operator_keys` has the former keys too, unless they are lost.
+        """
+
+    def exposures(self, change: KeyChange) -> Sequence[Exposure]:
+        """Return what the holder of a former operator key still has. Change nothing."""
+        return ()
 
     def leaves_out(self, key: str, cluster: str) -> bool:
         """Return True for a signed value that a rebuild must not sign again, such as an order for work in progress.

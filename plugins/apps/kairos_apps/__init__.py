@@ -9,6 +9,7 @@ from kairos_apps.controller_jobs import LoadBalancersJob, ServicePortsJob, Zones
 from kairos_apps.job import AppsJob, AppsService, PrivatePortsJob
 from kairos_apps.settings import AppSettings
 from kairos_core import Job, PeerService, Register, VpnSettings, hookimpl
+from kairos_core.interfaces.loss import LossHandler
 
 
 @hookimpl
@@ -34,3 +35,8 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 def register_commands(register: Register[object]) -> None:
     register("open", lambda: import_module("kairos_apps.opening").open_application)
     register("https", lambda: import_module("kairos_apps.https").group)
+
+
+@hookimpl
+def register_loss_handler(register: Register[LossHandler]) -> None:
+    register("apps", lambda: import_module("kairos_apps.loss_handler").HttpsLossHandler())

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("deploy", lambda: import_module("kairos_deploy.deploy_command").deploy)
+    register("deploy.operator-key", lambda: import_module("kairos_deploy.key_change").log_in_for_key)
     register("build-archive", lambda: import_module("kairos_deploy.build_command").build_archive)
     register("build-archive.for-upgrade", lambda: import_module("kairos_deploy.build_command").for_upgrade)
     register("init", lambda: import_module("kairos_deploy.init_command").init)

@@ -48,7 +48,7 @@ async def check_machines(
     machines: Sequence[Machine], engine: str, config: ConfigFile | None, cgroups: MemoryCgroups, *, update: bool = False
 ) -> None:
     """Log in, gather each machine's facts, and ask about reboots. Raises DeployError with a line per unfit machine."""
-    errors = await _log_in(machines)
+    errors = await log_in_to_all(machines)
     errors |= await on_each([machine for machine in machines if machine not in errors], Machine.inspect)
     obstacles = await on_each([machine for machine in machines if machine not in errors], cgroups.plan)
     first_names: dict[str, str] = {}
@@ -87,7 +87,7 @@ async def find_seeds(machines: Sequence[Machine]) -> list[str]:
     return list(dict.fromkeys(seeds))
 
 
-async def _log_in(machines: Sequence[Machine]) -> dict[Machine, KairosError]:
+async def log_in_to_all(machines: Sequence[Machine]) -> dict[Machine, KairosError]:
     """Log in to all machines in parallel. On a terminal, then retry the logins that need a prompt, one at a time."""
 
     async def log_in(machine: Machine) -> None:

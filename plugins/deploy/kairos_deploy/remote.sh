@@ -366,6 +366,36 @@ set_role() {
     service_control restart >/dev/null
 }
 
+# replace_config FILE TEXT
+replace_config() {
+    file=$(readlink -f "$1")
+    (umask 077 && printf %s "$2" >"$file.new")
+    sync "$file.new"
+    mv "$file.new" "$file"
+}
+
+restart() {
+    trap '' HUP PIPE # finish even if the connection breaks
+    service_control restart >/dev/null
+}
+
+# call_agent REQUEST: passes an HTTP request to the agent's socket, which only root can open. Both ways are in base64.
+call_agent() {
+    python=$ROOT/current/bin/python
+    if [ ! -x "$python" ]; then python=python3; fi
+    answer=$(printf %s "$1" | "$python" -I -c '
+import base64, socket, sys
+try:
+    agent = socket.socket(socket.AF_UNIX)
+    agent.settimeout(60)
+    agent.connect("/run/kairos/api.sock")
+    agent.sendall(base64.b64decode(sys.stdin.read()))
+    print(base64.b64encode(agent.makefile("rb").read()).decode())
+except OSError as error:
+    sys.exit(f"its agent does not answer: {error}")')
+    say answer "$answer"
+}
+
 # begin_restic FILE SHA256
 begin_restic() {
     (umask 077 && mkdir -p "${1%/*}")

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from shlex import quote
+
 import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, GuestAccess
-from kairos_core.interfaces.loss import Loss, LossHandler, Recovery
+from kairos_core.interfaces.loss import Exposure, KeyChange, Loss, LossHandler, Recovery
 from kairos_net_vpn.approval import GUEST, guests_by_node
 from kairos_sdk.overlay.guests import MAX_GUESTS
 
@@ -19,6 +21,12 @@ class GuestsLossHandler(LossHandler):
     def plan(self, loss: Loss) -> None:
         for name in guests_by_node(ApiClient(loss.api)).get(loss.peer, ())[:MAX_GUESTS]:
             click.echo(f"It has added the WireGuard guest {name}. To end its approval: kairos vpn peer remove {name}")
+
+    def exposures(self, change: KeyChange) -> list[Exposure]:
+        approvals = Signer.require(ApiClient(change.api), "list the guests").book.of(GUEST).values()
+        names = sorted(str(each.body["name"]) for each in approvals if each.body.get("name"))
+        what = "The WireGuard guest {}, if it is theirs or they have seen its profile."
+        return [Exposure(what.format(name), f"kairos vpn peer remove {quote(name)}") for name in names]
 
     def recover(self, recovery: Recovery) -> None:
         if recovery.rebuild is None:

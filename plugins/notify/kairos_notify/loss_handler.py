@@ -9,10 +9,11 @@ import click
 
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.loss_handlers import before_loss_command
+from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.signing import Signer
-from kairos_core.interfaces.loss import Loss, LossHandler, Recovery
+from kairos_core.interfaces.loss import Exposure, KeyChange, Loss, LossHandler, Recovery
 from kairos_notify.commands import add_command, choose_senders
-from kairos_notify.destinations import Destination, parse_destinations
+from kairos_notify.destinations import Destination, parse_destinations, seal_key
 from kairos_notify.naming import NAME, prefix_of
 
 
@@ -39,6 +40,21 @@ class NotifyLossHandler(LossHandler):
                     f"and afterwards run: {add_command(each)}"
                 )
 
+    def change_key(self, change: KeyChange) -> None:
+        signer, prefix = _signer_and_prefix(change)
+        operator = signer.key.peer_id
+        for each in parse_destinations(signer.book.signed_values(prefix)):
+            if each.operator != str(operator) and (key := _open_key(each)):
+                sealed = replace(each, operator=str(operator), operator_key=seal_key(operator, key))
+                signer.set_value(prefix + each.name, sealed.to_value())
+
+    def exposures(self, change: KeyChange) -> list[Exposure]:
+        signer, prefix = _signer_and_prefix(change)
+        return [
+            Exposure(f"The URL of the notifications to {each.name}.", f"Make a new URL, and run: {add_command(each)}")
+            for each in parse_destinations(signer.book.signed_values(prefix))
+        ]
+
     def leaves_out(self, key: str, cluster: str) -> bool:
         return key.startswith(f"{NAME}/") and key != f"{prefix_of(cluster)}muted"
 
@@ -56,7 +72,7 @@ class NotifyLossHandler(LossHandler):
         for each in parse_destinations(lost):
             if each.id in present or signer.book.get("value", prefix + each.name):  # added or removed since
                 continue
-            key = each.open_key(signer.key, each.operator_key)
+            key = _open_key(each)
             if key is None:
                 click.echo(f"Not restored: the notifications to {each.name}. Run: {add_command(each)}")
             elif rebuild.is_drill:
@@ -64,6 +80,16 @@ class NotifyLossHandler(LossHandler):
             else:
                 signer.set_value(prefix + each.name, _with_new_senders(client, each, key).to_value())
                 click.echo(f"The notifications to {each.name} are on again. A test message follows.")
+
+
+def _open_key(destination: Destination) -> bytes | None:
+    keys = (destination.open_key(each, destination.operator_key) for each in read_operator_keys())
+    return next(filter(None, keys), None)
+
+
+def _signer_and_prefix(change: KeyChange) -> tuple[Signer, str]:
+    client = ApiClient(change.api)
+    return Signer.require(client, "read the destinations"), f"{prefix_of(client.status()['network_id'])}to/"
 
 
 def _with_new_senders(client: ApiClient, destination: Destination, key: bytes) -> Destination:

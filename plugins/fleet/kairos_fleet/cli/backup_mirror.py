@@ -50,7 +50,7 @@ UID_WAIT = 60.0
 """Seconds in which a master that has just become ready reports the UID of its cluster."""
 
 REBUILD_WAIT = 1800.0
-"""Seconds that a rebuild waits for its first copy."""
+"""Seconds that a rebuild, or a change of the operator key, waits for the first copy."""
 
 _EXAMPLES = examples(
     {
@@ -100,6 +100,11 @@ def continue_copy(api: ApiClient, copy: NewCopy) -> None:
         options = {} if present.settings.destination else copy.options
         given = Given(place=copy.place, **options)
         _set_up(client, given, copy.config, copy.node, Options(yes=True, timeout=REBUILD_WAIT))
+
+
+def renew_copy(client: RolloutClient) -> None:
+    """Set up the copy again for the current operator key, with the same place and options. Raises KairosError."""
+    _set_up(client, Given(), None, None, Options(yes=True, timeout=REBUILD_WAIT))
 
 
 def _set_up(client: RolloutClient, given: Given, config: Path | None, node: str | None, options: Options) -> None:

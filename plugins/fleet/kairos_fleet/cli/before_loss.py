@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 import click
 
@@ -10,8 +11,9 @@ from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.loss_handlers import before_loss_command
 from kairos_app.cli.output import printable
 from kairos_core import KairosError, PeerId
-from kairos_core.interfaces.loss import Loss, LossHandler
+from kairos_core.interfaces.loss import Exposure, KeyChange, Loss, LossHandler
 from kairos_fleet.backup.record import Listed
+from kairos_fleet.cli.key_change import exposed_settings, seal_for_new_key
 from kairos_fleet.client.backups import BackupClient
 from kairos_sdk.offsite_owner import OWNER_PREFIX
 
@@ -31,6 +33,15 @@ class FleetLossHandler(LossHandler):
             return
         if warning := last_backup_warning(backups, PeerId.parse(loss.peer)):
             click.echo(warning)
+
+    def change_key(self, change: KeyChange) -> None:
+        with suppress(NotFoundError):  # the agent lacks the plugin
+            seal_for_new_key(ApiClient(change.api))
+
+    def exposures(self, change: KeyChange) -> Sequence[Exposure]:
+        with suppress(NotFoundError):
+            return exposed_settings(ApiClient(change.api))
+        return ()
 
     def leaves_out(self, key: str, cluster: str) -> bool:
         return key.startswith(("fleet/", "rollout/", OWNER_PREFIX))

@@ -47,7 +47,7 @@ async def _describe(copies: Copies) -> list[Row]:
     files = await read_cluster_files(copies.place, copies.indexes, operator_keys(), warn=lambda _: None)
     async with Store(copies.place) as store:
         for index in copies.indexes:
-            search = await read_index(store, index.cluster_uid, "volumes", operator_keys())
+            search = await read_index(store, index.cluster_uid, "volumes", copies.keys or operator_keys())
             if search.refused:
                 warning = f"Warning: {search.refused[0]} is ignored. It is damaged, forged, or for another key."
                 click.echo(printable(warning), err=True)

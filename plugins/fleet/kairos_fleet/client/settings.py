@@ -8,10 +8,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.signing import Signer
 from kairos_core import PeerId
 from kairos_fleet.apply.layers import Layer, Selector
-from kairos_fleet.apply.sealing import blob_of, read_layers, seal_layers
+from kairos_fleet.apply.sealing import SealedLayer, blob_of, read_layers, seal_layers
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
@@ -57,16 +58,27 @@ def open_layers(
 
     Also return whether `machines` can decrypt all its layers between them.
     """
+    sealed = fetch_layers(signer, target)
+    keys = [(each, key_of(each, signer)) for each in sealed]
+    if not all(key for _, key in keys):
+        raise FormerKeyError("the settings are encrypted for a former operator key")
+    is_readable = all(any(str(each.peer) in layer.keys for each in machines) for layer in sealed)
+    return [each.open(key) for each, key in keys if key], is_readable
+
+
+def fetch_layers(signer: Signer, target: Mapping[str, Any]) -> list[SealedLayer]:
+    """Fetch a file of settings. Raises FleetError."""
     blob = blob_of(target)
     if blob is None:
-        return [], True
+        return []
     while not (answer := signer.client.post({"size": blob.size}, "blobs", blob.digest, "fetch"))["done"]:
         pass  # the agent waits some seconds before it answers
     content = b"".join(signer.client.download("blobs", blob.digest)) if not answer["result"] else b""
     if hashlib.sha256(content).hexdigest() != blob.digest:
         raise FleetError(answer["result"] or "the file does not match its hash")
-    keys = [(each, each.key_for(signer.key)) for each in read_layers(content)]
-    if not all(key for _, key in keys):
-        raise FormerKeyError("the settings are encrypted for a former operator key")
-    is_readable = all(any(str(each.peer) in layer.keys for each in machines) for layer, _ in keys)
-    return [each.open(key) for each, key in keys if key], is_readable
+    return read_layers(content)
+
+
+def key_of(layer: SealedLayer, signer: Signer) -> bytes | None:
+    """Return the key of a layer, if the signer's operator key or a former one opens it."""
+    return layer.key_for(signer.key) or next(filter(None, map(layer.key_for, read_operator_keys())), None)

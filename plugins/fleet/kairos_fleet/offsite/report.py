@@ -225,9 +225,9 @@ FORMER_KEY = Finding(
     Severity.WRONG,
     "the outside copy was set up with a former operator key, so the current recovery phrase cannot rebuild the cluster",
     Remedy(
-        "the new key cannot read the applied settings, so replace them: `",
+        "only if the former key is lost, replace the applied settings: `",
         Command("kairos apply --reset"),
-        "`, with a file of those that you still need. Then set up the copy again: ",
+        "`, with a file of those that you still need. In any case, set up the copy again: ",
         _CHANGE,
     ),
     kind=_BACKUP_OFFSITE_FORMER_KEY,

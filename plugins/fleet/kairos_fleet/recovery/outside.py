@@ -14,7 +14,7 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli.operator_key import read_operator_keys
+from kairos_app.cli.operator_key import preferred_keys, read_operator_keys
 from kairos_app.cli.output import printable, say
 from kairos_core import Identity
 from kairos_fleet.client.transfers import DownloadPrinter
@@ -74,6 +74,8 @@ class Copies:
     place: Destination
     indexes: Sequence[Index]
     setups: Mapping[str, Index] = field(default_factory=dict)
+    keys: Sequence[Identity] = field(default=(), kw_only=True, repr=False)
+    """The operator keys for which the indexes were read."""
 
     @property
     def superseded(self) -> set[str]:
@@ -272,12 +274,20 @@ async def _look_around(store: Store) -> tuple[Destination, str]:
 
 
 async def _read_named(store: Store, names: Sequence[str], keys: Sequence[Identity]) -> Copies:
-    indexes = await _indexes(store, names, keys)
+    preferred = preferred_keys(keys)
+    try:
+        indexes = await _indexes(store, names, preferred)
+        keys = preferred
+    except FleetError:
+        if len(preferred) == len(keys):
+            raise
+        indexes = await _indexes(store, names, keys)
+        say("Warning: this copy is for a former operator key. Whoever has that and the access key can have forged it.")
     setups = {}
     for each in indexes:
         if setup := (await read_index(store, each.cluster_uid, setup_files.KIND, keys)).index:
             setups[each.cluster_uid] = setup
-    return Copies(store.destination, indexes, setups)
+    return Copies(store.destination, indexes, setups, keys=keys)
 
 
 async def _indexes(store: Store, uids: Sequence[str], keys: Sequence[Identity]) -> list[Index]:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli.operator_key import read_operator_keys
+from kairos_app.cli.operator_key import preferred_keys, read_operator_keys
 from kairos_app.cli.output import print_line, printable
 from kairos_core import ControlError
 from kairos_sdk.blobs.store import Blob
@@ -118,9 +118,14 @@ class OutsideCopy:
 
     async def _read_indexes(self) -> None:
         keys = read_operator_keys()
+        preferred = preferred_keys(keys)
         async with Store(self.destination) as store:
             for uid in await list_clusters(store):
-                search = await read_index(store, uid, KIND, keys)
+                search = await read_index(store, uid, KIND, preferred)
+                if not search.index and len(preferred) < len(keys):
+                    search = await read_index(store, uid, KIND, keys)
+                    if search.index:
+                        print_line(f"Warning: a former operator key has signed the volumes of the cluster {uid}.")
                 if search.refused:
                     self._has_invalid_index = True
                     warning = f"Warning: {search.refused[0]} is ignored. It is damaged, forged, or for another key."
