@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
-from kairos_app.cli.key_holders import key_holder_reason
+from kairos_app.cli.key_holders import key_holder_reason, record_theft
 from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
@@ -36,11 +36,13 @@ Limits of a revocation:
 
 OF_A_MASTER = """\
 A master has the keys of the cluster's CA and all Secrets. Anyone who has it and can reach port 6443 is a cluster
-admin. Only a new CA or a new cluster removes that access: kairos cluster new-generation --force"""
+admin. Only a new CA or a new cluster removes that access, and a restore does not:
+kairos cluster new-generation --force"""
 
 OF_A_KEY_HOLDER = """\
 It has had the keys of the cluster's CA and all Secrets. Anyone who has copied them, or recovers them from its disk, is
-a cluster admin. Only a new CA or a new cluster removes that access: kairos cluster new-generation --force"""
+a cluster admin. Only a new CA or a new cluster removes that access, and a restore does not:
+kairos cluster new-generation --force"""
 
 OF_THE_HTTPS_CA = """\
 If HTTPS was enabled, it also had the key of the CA for .kairos names, which stays valid for up to five years, even
@@ -108,6 +110,7 @@ def revoke(  # noqa: PLR0913 - one for each option
     if plan is not None:
         rotate(signer, plan, timeout)
     signer.confirm_undisputed()
+    record_theft(signer, subject["peer"], subject["name"])
     click.echo("\n".join(map(printable, _outcome(subject, _await_report(signer, subject, timeout)))))
     click.echo(f"{LIMITS}\n{OF_A_MASTER}\n{OF_THE_HTTPS_CA}" if subject["is_master"] else LIMITS)
     if plan is None:

@@ -78,7 +78,7 @@ class Fleet:
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
         holdings = Holdings(host, self.blobs, self.directory, BackupDefinition(self.definitions, store))
         self.backups = Backups(holdings, self.inventory, backup)
-        self.key_holders = KeyHolders(holdings)
+        self.key_holders = KeyHolders(holdings, lambda: self.definitions.current().uid)
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
         self.drain_losses = DrainLosses(host, self.rollouts.view)
         self.etcd = EtcdWatch(host)

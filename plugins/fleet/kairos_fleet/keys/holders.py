@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity, safe_name
-from kairos_core.model import FindingKind
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.masters import NEVER
+from kairos_fleet.keys import theft
 from kairos_fleet.restore_requests import PREFIX, Request, Task
 
 logger = logging.getLogger(__name__)
@@ -19,12 +20,14 @@ CHECK = "cluster keys"
 MASTER = "is a master"
 
 _OLD_DATA_NOT_ENCRYPTED = FindingKind("old-data-not-encrypted", is_per_machine=True)
+_KEYS_STOLEN = FindingKind("cluster-keys-stolen")
 
 
 class KeyHolders:
     """The machines that have or had the CA's keys and all Secrets. It also encrypts a former master's old data."""
 
-    def __init__(self, holdings: Holdings) -> None:
+    def __init__(self, holdings: Holdings, cluster_uid: Callable[[], str] = str) -> None:
+        self._cluster_uid = cluster_uid
         self._holdings = holdings
         self._host = holdings.host
         self._problem = ""
@@ -45,21 +48,27 @@ class KeyHolders:
                 was_ready = is_ready
 
     def rows(self) -> list[dict[str, str]]:
-        """Return each machine of the list: its peer id, its name, and why it is listed."""
+        """Return each machine of the list: its peer id, its name, why it is listed, and the cluster's UID."""
         seen = self._holdings.announcements
         seen.update()
         names = {member.peer: safe_name(member.name, member.peer) for member in self._host.members()}
+        newest = max(seen.newest.values(), key=lambda record: record.rank, default=None)
+        uid = self._cluster_uid() or (newest.snapshot.cluster_uid if newest else "")
         rows = []
         for peer, generation in self._holdings.masters.generations.items():
             past = "was given a decrypted backup" if generation == NEVER else "is a former master"
             reason = MASTER if seen.is_master(peer) else past
-            rows.append({"peer": str(peer), "name": names.get(peer, peer.short), "reason": reason})
+            rows.append({"peer": str(peer), "name": names.get(peer, peer.short), "reason": reason, "uid": uid})
         return sorted(rows, key=lambda row: row["name"])
 
     def examine(self) -> Sequence[Finding]:
         """Name the listed machines that are no masters, and warn if this machine's old data could not be encrypted."""
         listed = "; ".join(f"{row['name']} {row['reason']}" for row in self.rows() if row["reason"] != MASTER)
         findings = [Finding(CHECK, Severity.OK, f"not only the masters have had them: {listed}")] if listed else []
+        if stolen := theft.revoked_holders(self._host.signed_values(theft.PREFIX), self._cluster_uid()):
+            remedy = Remedy("only a new, empty cluster has new keys: ", Command(theft.NEW_CLUSTER))
+            # A note, because the machine may only have been lost, and nothing else would end a warning.
+            findings = [Finding(CHECK, Severity.NOTE, theft.describe(stolen), remedy, kind=_KEYS_STOLEN)]
         if self._problem:
             message = f"this former master's old data is not encrypted: {self._problem}"
             findings.append(

@@ -34,6 +34,7 @@ from kairos_fleet.recovery.steps import (
     hand_over,
     print_lines,
     side_effects,
+    stolen_keys,
 )
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.text import format_age
@@ -212,6 +213,7 @@ def _restore_backup(
         database.require_support(session, target)
         lines += [database.OLDER_BACKUP] if newest and newest.record.time > backup.time else []
     lines += [*rollback.plan(), *(steps.plan() if steps else ()), *side_effects(session, target)]
+    lines += stolen_keys(session, snapshot.cluster_uid)
     if not (uid or snapshot.is_external):
         lines.append(
             "- No backup is listed for comparison. If this file is from another cluster, all pods are replaced."
@@ -270,6 +272,7 @@ def _restore_survivor(
         f"This makes {target.name} the only master, with the data that is now on {survivor.name}.",
         f"- Changes that {survivor.name} had not received from other masters are lost. Workers keep their pods.",
         *side_effects(session, target),
+        *stolen_keys(session),
     ]
     confirm_plan(session, lines, "Restore the cluster?", options)
     with session.paused():

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import click
 
 from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.output import say
 from kairos_app.cli.progress import confirm
-from kairos_core import PeerId
+from kairos_core import ControlError, PeerId
 from kairos_fleet.client.rollouts import Options
+from kairos_fleet.keys import theft
 from kairos_fleet.recovery.choices import Machine, restarted_pods
 from kairos_fleet.recovery.colleagues import Colleagues
 from kairos_fleet.recovery.definition import Rollback
@@ -51,6 +53,26 @@ def side_effects(session: Session, target: Machine) -> list[str]:
         *(f"- {name} keeps {kept} on disk, and rejoins as a worker when it is online." for name in others),
         *(f"- The role that was set for {name} goes back to auto." for name in forced.values()),
         *Colleagues(session).plan(target),
+    ]
+
+
+def stolen_keys(session: Session, uid: str | None = None) -> list[str]:
+    """Return the line of a plan if a revoked machine has the keys of the cluster `uid`, by default the current one."""
+    if session.signer is None or not (revocations := session.signer.book.of("revoke")):
+        return []
+    holders = []
+    with suppress(ControlError):  # an older agent
+        holders = session.client.get("key-holders")["machines"]
+    if uid is None:
+        uid = next((row.get("uid", "") for row in holders), "")
+    records = session.signer.book.signed_values(theft.PREFIX)
+    # Kairos 0.6.0 has not recorded which cluster's keys a revoked machine had.
+    unrecorded = (row["peer"] for row in holders if row["peer"] in revocations and row["peer"] not in records)
+    names = [*theft.revoked_holders(records, uid), *(str(revocations[peer].body.get("name")) for peer in unrecorded)]
+    if not names:
+        return []
+    return [
+        f"- A restore keeps the cluster's keys: {theft.describe(names)}. If it was stolen, run: {theft.NEW_CLUSTER}"
     ]
 
 
