@@ -25,7 +25,7 @@ from kairos_testing.lifecycle.membership import form_cluster, replace_or_remove
 from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.neighbour import Neighbour
 from kairos_testing.lifecycle.sequence import Move, without
-from kairos_testing.lifecycle.steps import STEPS
+from kairos_testing.lifecycle.steps import PLAYABLE
 from kairos_testing.lifecycle.steps.objects import create_object
 from kairos_testing.lifecycle.time_faults import NEEDS_VIRTUAL_TIME
 from kairos_testing.lifecycle.world import World
@@ -35,6 +35,7 @@ SERVICES_EVERY = 4
 """In every such seed the agents are services of systemd. Elsewhere they are forked, which takes less CPU time."""
 
 RESTARTING_STEPS = (
+    "replace-key",
     "upgrade-kairos",
     "apply",
     "apply-bad",
@@ -185,10 +186,10 @@ async def play_move(world: World, move: Move) -> None:
     old_halt = model.halt
     began = time.time()
     is_broken = model.tolerates_halt
-    if move.name in STEPS:
+    if move.name in PLAYABLE:
         await create_object(world)
         world.fault = DURING.get(move.fault)
-        await STEPS[move.name](world)
+        await PLAYABLE[move.name](world)
         fault = world.fault
         world.fault = None
         if fault is not None:  # the step had no command for it
@@ -201,10 +202,10 @@ async def play_move(world: World, move: Move) -> None:
         await replace_or_remove(world, world.lost.pop())
     is_broken = is_broken or model.may_need_repair
     await check(world)
-    if move.name in STEPS:
+    if move.name in PLAYABLE:
         world.absent = {name: steps - 1 for name, steps in world.absent.items()}
         await _catch_up(world, ends_halt=model.halt is old_halt)
-    is_troubled = is_broken or bool(move.fault) or move.name not in STEPS
+    is_troubled = is_broken or bool(move.fault) or move.name not in PLAYABLE
     restarts_agents = is_broken or move.name in RESTARTING_STEPS  # a repair is a rollout too
     notifications.record_move(world, began, is_troubled=is_troubled, restarts_agents=restarts_agents)
     notifications.require_reports(world)

@@ -9,7 +9,7 @@ from random import Random
 
 from kairos_testing.lifecycle.faults import BETWEEN, DURING, LASTING
 from kairos_testing.lifecycle.lasting_faults import OVERLAPPING
-from kairos_testing.lifecycle.steps import STEPS
+from kairos_testing.lifecycle.steps import PLAYABLE, STEPS
 
 FAULT_BEFORE = 0.25
 """The share of steps with a fault before them."""
@@ -35,8 +35,8 @@ class Move:
         """Read `NAME[:VARIANT][+FAULT]`. Raises ValueError."""
         rest, _, fault = text.partition("+")
         name, _, variant = rest.partition(":")
-        if name not in STEPS and name not in BETWEEN:
-            raise ValueError(f"{name!r} is not a step or fault. Use one of: {', '.join([*STEPS, *BETWEEN])}")
+        if name not in PLAYABLE and name not in BETWEEN:
+            raise ValueError(f"{name!r} is not a step or fault. Use one of: {', '.join([*PLAYABLE, *BETWEEN])}")
         faults = OVERLAPPING if name in LASTING else DURING
         if fault and fault not in faults:
             raise ValueError(f"{fault!r} is not a fault during {name}. Use one of: {', '.join(faults)}")

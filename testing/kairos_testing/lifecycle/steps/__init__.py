@@ -6,6 +6,7 @@ To add one, write such a function and name it in `STEPS`.
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Awaitable, Callable
 
 from kairos_testing.lifecycle.steps import (
@@ -18,6 +19,7 @@ from kairos_testing.lifecycle.steps import (
     masters,
     notifications,
     objects,
+    operator_key,
     outside_copy,
     overlaps,
     rebuilds,
@@ -27,7 +29,9 @@ from kairos_testing.lifecycle.steps import (
 )
 from kairos_testing.lifecycle.world import World
 
-STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
+_Step = Callable[[World], Awaitable[None]]
+
+STEPS: dict[str, _Step] = {
     "add": machines.add,
     "replace": machines.replace,
     "remove": machines.remove,
@@ -67,3 +71,6 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "during-rollout": overlaps.during_rollout,
     "during-volume-move": overlaps.during_volume_move,
 }
+
+PLAYABLE = ChainMap[str, _Step](STEPS, {"replace-key": operator_key.replace_key})
+"""Also has the steps that no seed chooses, for `--play`."""

@@ -1,0 +1,78 @@
+"""The step that ends an administrator's access. Play it without a neighbour, and without the condition `team`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kairos_app.cli.operator_key import parse_phrase
+from kairos_app.cli.renew_config import config_with_operator
+from kairos_core import Identity, PeerId
+from kairos_testing.agents import CONFIG
+from kairos_testing.fleets import KEY_FILE
+from kairos_testing.lifecycle.commands import perform
+from kairos_testing.lifecycle.hosts import CLUSTER_FILE, Host
+from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.world import World
+
+_SEAL_TIME = 25.0
+
+
+async def replace_key(world: World) -> None:
+    """The operator replaces the key. The machines have no SSH, so their files are changed by hand."""
+    await world.terminal.run("operator", "create", "--replace")
+    phrase = world.laptop.machine.path(KEY_FILE).read_text()
+    key = Identity(parse_phrase(phrase))
+    world.network = replace(world.network, operator_key=phrase)
+    world.settings["operator"] = str(key.peer_id)
+    if world.bucket:
+        world.bucket.operator_keys.append(key)
+    await world.refuse("operator", "adopt", "--yes")
+    masters = await world.masters()
+    for host in sorted(world.hosts.values(), key=lambda each: each not in masters):
+        await _switch(world, host, key.peer_id)
+    await _adopt_on(world, masters[0], phrase)
+    _edit(world.laptop, CLUSTER_FILE, key.peer_id)
+    await _switch(world, world.laptop, key.peer_id)
+    await world.until("the laptop reaches a master", world.has_ready_master)
+    said = await perform(world, "operator", "adopt", seconds=_SEAL_TIME)
+    mirror = world.model.definition.mirror
+    for text in ("kairos cluster new-generation --force", f"kairos backup mirror {mirror.url}" if mirror else ""):
+        if text not in said:
+            raise Violation(f"`kairos operator adopt` does not name `{text}`:\n{said}")
+    world.model.undoable.pop("settings", None)  # the last rollout may only have sealed them again
+
+
+async def _switch(world: World, host: Host, operator: PeerId) -> None:
+    async def trusts_key() -> bool:
+        return bool((orders := await host.get("orders")) and orders["operator"] == str(operator))
+
+    async def answers() -> bool:
+        return await host.get("orders") is not None
+
+    if not host.is_on:
+        world.absent.pop(host.name, None)
+        await host.power_on()
+    await world.until(f"the agent of {host.name} answers", answers)
+    _edit(host, CONFIG, operator)
+    await host.restart_agent()
+    await world.until(f"{host.name} trusts the new key", trusts_key)
+
+
+def _edit(host: Host, name: str, operator: PeerId) -> None:
+    file = host.machine.path(name)
+    file.write_text(config_with_operator(file.read_text(), operator, name))
+
+
+async def _adopt_on(world: World, master: Host, phrase: str) -> None:
+    """Adopt the orders at the master's own socket. Only the laptop has the former key, so it must do the rest."""
+
+    async def have_switched() -> bool:
+        state = await master.get("members")
+        return bool(state) and all(row["can_follow"] for row in state["members"] if row["name"] in world.hosts)
+
+    await world.until("the master knows that all machines trust the new key", have_switched)
+    world.terminal.note(f"  {master.name}$ kairos operator adopt --yes")
+    words = ("kairos", "operator", "adopt", "--yes")
+    done = await master.machine.run(*words, env={"KAIROS_OPERATOR_KEY": phrase.strip()}, check=False, timeout=300)
+    if done.code:
+        raise Violation(f"`kairos operator adopt` has failed on {master.name}: {done.stderr}")
