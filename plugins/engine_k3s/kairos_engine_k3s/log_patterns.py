@@ -99,9 +99,10 @@ JOURNAL = LogParser(
     join_token=re.compile(r"(?<=K10)[0-9a-f]{8,}::\S+"),
 )
 
+# The status cuts a long message after a sentence, and must not show only the advice that deletes data.
 _USED_DATABASE = (
-    "the external database holds a cluster with another token. For a new cluster, empty the database. To continue the "
-    "old one, run kairos restore with its backup, or set its K3S_TOKEN in k3s.env"
+    "the external database holds a cluster with another token: to continue it, run kairos restore with its backup, or "
+    "set its K3S_TOKEN in k3s.env; for a new cluster, empty the database"
 )
 
 DATABASE_JOURNAL = replace(JOURNAL, hopeless=MappingProxyType({**JOURNAL.hopeless, "different token": _USED_DATABASE}))
