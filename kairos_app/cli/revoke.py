@@ -49,6 +49,11 @@ If HTTPS was enabled, it also had the key of the CA for .kairos names, which sta
 after a new cluster. Run `kairos https untrust` on each device that trusts the root certificate, and replace the
 operator key before you enable HTTPS again."""
 
+OF_THE_DATABASE = """\
+A master has the password of the external database, and so has a worker whose configuration names it. Whoever reaches
+the database with it can read and change all objects, including Secrets. Change the password in the database, put the
+new p2p.auto.ha.external_db into a file, and run: kairos apply FILE --role master"""
+
 
 @click.command()
 @click.argument("node", shell_complete=complete_nodes)
@@ -94,6 +99,8 @@ def revoke(  # noqa: PLR0913 - one for each option
     plan = _plan(signer, left_out)
     past = "" if subject["is_master"] else key_holder_reason(signer.client, subject["peer"])
     click.echo("\n".join(_announcement(subject, plan, past, other)))
+    if signer.client.status().get("has_external_datastore"):
+        click.echo(OF_THE_DATABASE)
     warn_of_erasure(signer.client, find_removal(signer.client, subject["peer"]))
     warn_of_losses(api, subject["peer"])
     if dry_run:

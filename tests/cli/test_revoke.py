@@ -32,7 +32,8 @@ def fake_signer() -> SimpleNamespace:
             raise NotFoundError("not found")
         return {"peer": PEER, "name": "", "node": ""}
 
-    return SimpleNamespace(book=SimpleNamespace(of=lambda _: {}), client=SimpleNamespace(get=get), subject=subject)
+    client = SimpleNamespace(get=get, status=dict)
+    return SimpleNamespace(book=SimpleNamespace(of=lambda _: {}), client=client, subject=subject)
 
 
 def test_the_name_of_two_machines_is_refused_even_if_only_one_is_online() -> None:

@@ -28,6 +28,7 @@ async def grow_and_lose_the_first_master(lab, settings):
     said = await cluster.kairos("doctor", code=1)
     assert "kairos node remove node-1" in said
     assert not [word for word in ("kairos restore", "majority", "quorum") if word in said]
+    assert "password of the external database" in await cluster.kairos("revoke", "node-1", "--force", "--dry-run")
     assert "etcd" not in await cluster.kairos("node", "remove", "node-1", "--yes")
     assert "does not answer" not in await cluster.kairos("status")
 
