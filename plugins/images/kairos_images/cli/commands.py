@@ -18,7 +18,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
-from kairos_app.cli.progress import timeout_option, yes_option
+from kairos_app.cli.progress import duration_option, timeout_option, yes_option
 from kairos_core import ControlError, KairosError
 from kairos_images.catalog import CURRENT, PREVIOUS, REGISTRY, Image, parse_name
 from kairos_images.cli.pushing import outdated, publish, remove_expired, upload
@@ -45,6 +45,7 @@ _EXAMPLES = examples(
     {
         "kairos image push shop:1 --update": "Push an image, and restart the workloads that use its tag.",
         "kairos image list": "List the images, and the workloads that use them.",
+        "kairos image prune --older-than 7d": "Remove the tags of over a week ago that nothing uses.",
     }
 )
 
@@ -170,20 +171,28 @@ def remove(names: tuple[str, ...], force: bool, api: str | None, yes: bool = Fal
 
 
 @group.command()
+@duration_option("--older-than", help="Remove the unused images that were pushed before that time, even whole tags.")
 @api_option
-def prune(api: str | None) -> None:
-    """Remove the earlier images of all tags, unless a workload uses them. Each tag keeps its current image."""
+def prune(api: str | None, older_than: float | None = None) -> None:
+    """Remove the images that neither a workload nor one of its earlier revisions uses.
+
+    Without --older-than, each tag keeps its current image.
+    """
     tags = Tags(ApiClient(api), "remove an image")
-    earlier = [image for image in tags.images() if image.state == PREVIOUS]
+    if older_than is None:
+        candidates = [image for image in tags.images() if image.state == PREVIOUS]
+    else:
+        candidates = [image for image in tags.images() if time.time() - image.time > older_than]
     try:
-        images = unused(earlier, find_users(tags)) if earlier else []
+        images = unused(candidates, find_users(tags)) if candidates else []
     except KairosError as error:
         raise ControlError(f"nothing was removed, because it is not known what is in use: {error}") from None
     tags.remove(images)
     for image in images:
         click.echo(f"Removed {image.name}@{image.id}.")
     if not images:
-        click.echo("No earlier image is unused.")
+        click.echo("No earlier image is unused." if older_than is None else "No image of that age is unused.")
+    tags.shorten_removals()
 
 
 def _clean_up(tags: Tags) -> Mapping[str, Users]:
