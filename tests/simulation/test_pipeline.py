@@ -96,8 +96,8 @@ class Pipeline:
 
 
 async def prune_by_age(lab):
-    pipeline = await Pipeline.form(lab, 2)
-    [worker] = pipeline.workers
+    pipeline = await Pipeline.form(lab, 3)
+    worker = pipeline.workers[0]
     prune = "kairos image prune --older-than 1d"
     for name in ("running", "rollback", "unused"):
         await pipeline.job(tag=f"shop:{name}")
