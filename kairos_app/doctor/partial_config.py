@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import secrets
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -12,6 +14,7 @@ from kairos_app.doctor.plugin_settings import PluginProblems, check_plugin_setti
 from kairos_core.config.parse import rewritten
 from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.token import format_token, new_token
+from kairos_core.errors import KairosError
 from kairos_core.host.files import read_documents
 from kairos_core.host.redaction import REDACTION
 from kairos_core.registry.configuration import parse_with_plugins
@@ -19,7 +22,7 @@ from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
 from kairos_core.yaml.tree import YamlNode, leaves
 
-__all__ = ["SettingText", "check_partial_plugins", "read_partial_config"]
+__all__ = ["SettingText", "check_partial_plugins", "read_partial_config", "shown_settings"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +64,17 @@ def check_partial_plugins(file: Path, *, engine: str = "") -> PluginProblems:
     """Check the choice of plugins in such a file, for machines with this Kubernetes engine. Raises ConfigError."""
     is_installed = engine in load_plugins().offers(Kind.ENGINE)
     return check_plugin_settings(_over_own_files(file, engine if is_installed else ""))
+
+
+def shown_settings(text: str, names: Iterable[str]) -> dict[str, str]:
+    """Return some settings of a cloud-config for display. A secret is `***`, and so is what Kairos cannot read."""
+    documents = [("the file", text)]
+    plugins = load_plugins()
+    settings: list[Setting] = []
+    with suppress(KairosError):
+        config = parse_with_plugins(documents, plugins, allow_missing=True)
+        settings, _ = effective_settings(documents, plugins.sections(), config=config)
+    return {name: _shown(name, settings) for name in names}
 
 
 def _over_own_files(file: Path, engine: str) -> list[tuple[str, str]]:

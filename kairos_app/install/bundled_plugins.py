@@ -20,7 +20,7 @@ from kairos_app.install.versions import build_of, running_tree
 from kairos_core.registry.builtin_names import EARLY_PLUGINS, OWN_PLUGINS
 from kairos_core.registry.loader import GROUP, plain
 
-__all__ = ["OFFICIAL", "WITH", "WITHOUT", "describe_plugins", "distribution_name", "third_party_versions"]
+__all__ = ["OFFICIAL", "WITH", "WITHOUT", "describe_plugins", "distribution_name", "is_older", "third_party_versions"]
 
 PACKAGES = "lib/python3/dist-packages"
 OMITTED_PACKAGES = "lib/python3/omitted"
@@ -54,6 +54,16 @@ def third_party_versions(dist_infos: Iterable[str]) -> dict[str, str]:
     """Return the version of each third party's distribution, for the names of `.dist-info` directories."""
     versions = {distribution_name(each): each.removesuffix(".dist-info").partition("-")[2] for each in dist_infos}
     return {name: version for name, version in versions.items() if name not in OFFICIAL}
+
+
+def is_older(version: str, other: str) -> bool:
+    """Compare two versions by PEP 440. Local labels, such as a commit, have no order."""
+    from packaging.version import InvalidVersion, Version  # noqa: PLC0415 - an idle agent does not need it
+
+    try:
+        return Version(version.partition("+")[0]) < Version(other.partition("+")[0])
+    except InvalidVersion:
+        return False
 
 
 def distribution_name(dist_info: str) -> str:

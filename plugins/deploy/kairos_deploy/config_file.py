@@ -14,6 +14,7 @@ from kairos_app.cli.token import token_for_nodes
 from kairos_app.doctor.config_summary import ConfigSummary, summarize_config
 from kairos_core import ConfigError, load_yaml
 from kairos_core.host.files import read_text_file, write_whole
+from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles, deployed_mark
 from kairos_sdk.host.files import create_file, read_or_empty
 
 RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
@@ -67,7 +68,7 @@ class ConfigFile:
 
     @property
     def _deployed_mark(self) -> Path:
-        return self.path.with_name(f".{self.path.name}.deployed")
+        return deployed_mark(self.path)
 
     def save(self, *, replace: bool = False) -> None:
         """Write the file atomically, readable only by its owner. Raises ConfigError."""
@@ -77,6 +78,7 @@ class ConfigFile:
             (write_whole if replace else create_file)(target, self.text.encode())
         except OSError as error:
             raise ConfigError(f"cannot write {self.path}: {error.strerror}. Name another file with --config.") from None
+        DeployedFiles(self.path).record({ANY_MACHINE: self.text})
 
     def install_setting(self, key: str) -> str:
         """Return a key of the engine's `install` section, such as `version`, or "" if it is unset."""

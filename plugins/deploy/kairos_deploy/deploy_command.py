@@ -70,7 +70,10 @@ _EXAMPLES = examples(
 @without_option
 @click.option("--bring-k3s", is_flag=True, help="Copy k3s and its images even to machines that can download them.")
 @click.option("--update", is_flag=True, help="Also replace the file and Kairos on installed machines, one at a time.")
-@yes_option("Let a blank machine replace its offline namesake, and do not ask for the number of masters.")
+@yes_option(
+    "Let a blank machine replace its offline namesake, let --update install older versions and replace a changed "
+    "file, and do not ask for the number of masters."
+)
 @click.option("--open-firewall", is_flag=True, help="Let the cluster through the machines' firewalls, without asking.")
 @click.option(
     "--enable-cgroup", is_flag=True, help="Turn on the memory cgroup of Raspberry Pis and reboot them, without asking."

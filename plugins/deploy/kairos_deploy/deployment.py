@@ -22,6 +22,7 @@ from kairos_core import KairosError
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.cluster_plugins import ClusterPlugins
 from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.growth import advise, count_masters, remember
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
@@ -34,6 +35,7 @@ from kairos_deploy.new_config import Choices, new_config
 from kairos_deploy.preflight import NOT_INSTALLED, UNCHANGED, check_machines, examine_machines, find_seeds, is_installed
 from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
+from kairos_deploy.replacements import confirm_replacements
 from kairos_deploy.restic_supply import bring_restic
 from kairos_deploy.shipping.plugins import distribution_names
 from kairos_sdk.host.blocking import finish_in_thread
@@ -123,6 +125,7 @@ class Deployment:
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
             changing = [machine for machine in self._machines if self._needs_change(machine, config)]
+            self._confirm(changing, config)
             if has_cluster and not all(map(is_installed, changing)):
                 self._cluster_plugins = await ClusterPlugins.read(bridge)
             await self._stage(changing, config, has_cluster=has_cluster)
@@ -271,6 +274,13 @@ class Deployment:
         machine.say(f"already installed{hint}")
         return False
 
+    def _confirm(self, changing: Sequence[Machine], config: ConfigFile) -> None:
+        deployed = DeployedFiles(config.path)
+        deployed.record(
+            {each.name: config.text for each in self._machines if each.facts.files.get(CONFIG) == config.text}
+        )
+        confirm_replacements(changing, config, self._kairos, deployed, yes=self._options.yes)
+
     async def _stage(self, machines: Sequence[Machine], config: ConfigFile, *, has_cluster: bool) -> None:
         k3s = K3sSupply(config, self._options.choices, always_bring=self._options.bring_k3s)
         newcomers = [machine for machine in self._machines if not machine.status.cluster_id]
@@ -300,6 +310,13 @@ class Deployment:
 
     async def _install(self, changing: Sequence[Machine], config: ConfigFile, bridge: Bridge) -> None:
         """Start new machines together. Restart working nodes one at a time, masters first, as upgrades require."""
+        deployed = DeployedFiles(config.path)
+
+        async def commit(machine: Machine) -> None:
+            deployed.record({ANY_MACHINE: config.text})
+            await machine.commit()
+            deployed.record({machine.name: config.text})
+
         working = sorted((each for each in changing if each.status.is_ready), key=lambda each: each.status.role)
         others = [machine for machine in changing if machine not in working]
         stopped = [machine for machine in self._machines if machine not in changing and not machine.status.peer]
@@ -307,9 +324,9 @@ class Deployment:
         raise_for(await on_each(stopped, lambda machine: machine.ssh.step("start")), failure)
         await self._masters.election.update_installed()
         for machine in working:
-            raise_for(await on_each([machine], Machine.commit), failure)
+            raise_for(await on_each([machine], commit), failure)
             await wait_until_ready([machine], bridge, self._options.timeout)
-        if errors := await on_each(others, Machine.commit):
+        if errors := await on_each(others, commit):
             await self._masters.election.continue_without(errors, config.summary.nodes_to_start)
             raise_for(errors, failure)
 

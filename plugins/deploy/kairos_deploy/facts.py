@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network
 
 from kairos_app.doctor.config_summary import summarize_config
+from kairos_app.install.bundled_plugins import third_party_versions
 from kairos_core import KairosError
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.ssh import Report
@@ -87,6 +88,19 @@ class Facts:
             elif key == "line":
                 current.append(f"{value}\n")
         return {path: "".join(each) for path, each in lines.items()}
+
+    @property
+    def config_age(self) -> int | None:
+        """Seconds since the machine's kairos.yaml was written, or None if that is unknown."""
+        age = self.get("config-age")
+        return int(age) if re.fullmatch(r"[0-9]{1,12}", age) else None
+
+    @property
+    def plugin_versions(self) -> dict[str, str]:
+        """The version of each third party's plugin in the installed archive."""
+        versions = third_party_versions(self.all("plugin"))
+        versions.pop("kairos-core", None)  # it has the built-in plugins
+        return versions
 
     @property
     def routes(self) -> Iterator[IPv4Network]:

@@ -12,6 +12,7 @@ from packaging.utils import canonicalize_name
 from kairos_deploy.archives import Archive, describe_archive, find_archive
 from kairos_deploy.machine import Machine, SelfTestError
 from kairos_deploy.shipping.plugins import add_plugins
+from kairos_deploy.shipping.repacking import Contents, read_contents
 from kairos_sdk.host.releases import Release
 
 
@@ -25,6 +26,7 @@ class KairosSupply:
         self._originals: dict[str, Archive] = {}
         self._archives: dict[str, Archive] = {}
         self._added: dict[str, list[str]] = {}
+        self._contents: dict[str, Contents] = {}
 
     async def prepare(self, arch: str) -> None:
         """Find or build the archive for an architecture, and print its plugins. Raises DeployError."""
@@ -42,6 +44,15 @@ class KairosSupply:
 
     def build_for(self, machine: Machine) -> str:
         return self._archives[machine.facts.arch].build
+
+    def version_for(self, machine: Machine, distribution: str) -> str:
+        """Return the version of a package in a machine's archive, or "" if it lacks that. Raises DeployError."""
+        arch = machine.facts.arch
+        if arch not in self._contents:
+            self._contents[arch] = read_contents(self._archives[arch].path)
+        contents = self._contents[arch]
+        package = contents.packages.get(distribution)
+        return package.version if package and distribution not in contents.dropped else ""
 
     async def stage(self, machine: Machine, omitted: Collection[str]) -> None:
         """Copy Kairos to a machine, and again without the added plugins that fail there. Raises DeployError.

@@ -131,6 +131,10 @@ inspect_kairos() {
     if [ -e "$STAGE/installing" ]; then say has unfinished; fi
     if [ -d "$ROOT/k3s" ]; then say has brought-k3s; fi
     say build "$(cat "$ROOT/current/BUILD" 2>/dev/null)"
+    for info in "$ROOT"/current/lib/python3/dist-packages/*.dist-info "$ROOT"/current/lib/python3/kept/*.dist-info; do
+        if grep -qsF '[kairos.plugins]' "$info/entry_points.txt"; then say plugin "${info##*/}"; fi
+    done
+    if written=$(date -r /etc/kairos/kairos.yaml +%s 2>/dev/null); then say config-age $(($(date +%s) - written)); fi
     for file in /var/lib/kairos/election-*.json; do
         if [ -f "$file" ]; then say election "${file##*/election-}"; fi
     done

@@ -14,9 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from packaging.version import InvalidVersion, Version
-
-from kairos_app.install.bundled_plugins import OFFICIAL, WITH, WITHOUT
+from kairos_app.install.bundled_plugins import OFFICIAL, WITH, WITHOUT, is_older
 from kairos_fleet.agent.archive import LIMITS, Archive
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
@@ -49,7 +47,7 @@ class PluginChanges:
             offered = archive.plugin_versions[name]
             for inventory in inventories:
                 running = inventory.get("plugin_versions", {}).get(name, "")
-                if _is_older(offered, running):
+                if is_older(offered, running):
                     raise FleetError(
                         f"nothing was changed, because {inventory['name']} has the plugin {name} {running}, and would "
                         f"get {offered}. Upgrade the plugin on this computer, or in the archive. "
@@ -106,14 +104,6 @@ def find_plugins(
         else:
             raise FleetError(f"no plugin is called {word!r}. Name one of these: {', '.join(sorted(matches or known))}")
     return frozenset(found)
-
-
-def _is_older(version: str, other: str) -> bool:
-    """Compare two versions by PEP 440. Local labels, such as a commit, have no order."""
-    try:
-        return Version(version.partition("+")[0]) < Version(other.partition("+")[0])
-    except InvalidVersion:
-        return False
 
 
 def _copy_archive(source: Path, target: Path, files: Mapping[str, list[str]]) -> None:

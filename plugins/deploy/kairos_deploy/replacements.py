@@ -1,0 +1,99 @@
+"""Shows what a deployment replaces on installed machines, and asks before anything goes back."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import yaml
+
+from kairos_app.cli.progress import confirm
+from kairos_app.doctor.partial_config import shown_settings
+from kairos_app.install.bundled_plugins import is_older
+from kairos_core import load_yaml
+from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.deployed_files import DeployedFiles
+from kairos_deploy.facts import CONFIG
+from kairos_deploy.kairos_supply import KairosSupply
+from kairos_deploy.machine import Machine
+from kairos_deploy.processes import DeployError, interruptible
+
+MAX_SETTINGS = 10_000
+"""Nodes of a machine's file that are compared. YAML's aliases let a small file have any number of them."""
+
+
+def confirm_replacements(
+    machines: Sequence[Machine], config: ConfigFile, kairos: KairosSupply, deployed: DeployedFiles, *, yes: bool
+) -> None:
+    """Print the changes. Ask if a machine would lose a newer program, or somebody else's edit. Raises KairosError."""
+    remedies: dict[str, str] = {}
+    for machine in machines:
+        for line in _downgrades(machine, kairos):
+            machine.say(line)
+            remedies["programs"] = "To keep the newer version, install it on this computer, or name it with --release."
+        text = machine.facts.files.get(CONFIG, config.text)
+        if text == config.text:
+            continue
+        if deployed.is_own(machine.name, text, machine.facts.config_age):
+            machine.say("its file gets your changes:")
+        else:
+            machine.say("its file has changes that this computer has not deployed. Replacing it would do this:")
+            remedies.setdefault(
+                "file", f"To keep the changes, copy them from {machine.name}:{CONFIG} to {config.path}."
+            )
+        for line in describe_changes(text, config.text) or ["only comments or the layout change"]:
+            machine.say(f"  {line}")
+    if not remedies or yes:
+        return
+    advice = " ".join([*remedies.values(), "To go back anyway, add --yes."])
+    if not sys.stdin.isatty():
+        raise DeployError(f"nothing was changed, because this computer may be outdated. {advice}")
+    with interruptible():
+        confirm("This computer may be outdated. Replace what the machines have?", yes=False, advice=advice)
+
+
+def _downgrades(machine: Machine, kairos: KairosSupply) -> Iterator[str]:
+    installed = machine.facts.get("build")
+    offered = kairos.build_for(machine)
+    if is_older(offered.partition("-")[0], installed.partition("-")[0]):
+        yield f"Kairos would go back from {installed} to {offered}"
+    for name, version in machine.facts.plugin_versions.items():
+        if is_older(offered := kairos.version_for(machine, name), version):
+            yield f"the plugin {name} would go back from {version} to {offered}"
+
+
+def describe_changes(old: str, new: str) -> list[str]:
+    """Return a line for each setting that differs between two files, without secrets."""
+    before = _settings(old)
+    after = _settings(new)
+    names = [name for name in sorted(before | after) if before.get(name, ...) != after.get(name, ...)]
+    shown_before = shown_settings(old, names)
+    shown_after = shown_settings(new, names)
+    lines = []
+    for name in names:
+        if name not in after:
+            lines.append(f"- {name}: {shown_before[name]}")
+        elif name not in before:
+            lines.append(f"+ {name}: {shown_after[name]}")
+        else:
+            lines.append(f"~ {name}: {shown_before[name]} -> {shown_after[name]}")
+    return lines
+
+
+def _settings(text: str) -> dict[str, Any]:
+    """Return the values of a file by their dotted names. One that is not valid YAML has none."""
+    found = {}
+    pending: list[tuple[str, Any]] = []
+    with suppress(yaml.YAMLError):
+        pending.append(("", load_yaml(text)))
+    for _ in range(MAX_SETTINGS):
+        if not pending:
+            break
+        name, value = pending.pop()
+        if isinstance(value, Mapping):
+            pending += [(f"{name}.{key}" if name else str(key), child) for key, child in value.items()]
+        elif name:
+            found[name] = value
+    return found
