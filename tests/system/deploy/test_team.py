@@ -171,7 +171,7 @@ async def check_alice_is_out(alice, bob):
     before = await bob.sh("kairos operator orders | grep -E '^(era|lead|role) '")
     for _ in ("with her own file", "with the new one"):
         for line in ("role spare node-2", "rotate --yes"):
-            await alice.sh(f"kairos {line}", check=False)
+            await alice.sh(f"kairos {line}", check=None)
         await alice.sh("kairos backup download --timeout 10", check=None)
         await alice.sh("timeout 20 kubectl get nodes", check=None)
         shutil.copy(bob.machine.path(f"{FILES}/kairos.yaml"), alice.machine.path(FILES))
