@@ -162,6 +162,7 @@ class _Endpoint:
             is_remote=is_remote(request),
             caller=caller,
         )
+        await self.control.refresh_after_sleep()
         return await operation.handler(call)
 
 

@@ -13,12 +13,13 @@ from kairos_app.control.generations import request_adoption, request_generation
 from kairos_app.control.guests import await_inheritance, guests_of
 from kairos_app.control.interface import NO_KEY, Control, MachineStatus, NodeStatus
 from kairos_app.control.kubeconfig import admin_kubeconfig
-from kairos_app.control.machine_contact import SleepCheck, catch_up
+from kairos_app.control.machine_contact import catch_up
 from kairos_app.control.node_report import NodeReport
 from kairos_app.control.order_service import SERVICE, OrderService
 from kairos_app.control.other_clusters import machines_of_other_clusters
 from kairos_app.control.ping import ping
 from kairos_app.control.refusals import NEEDS_ORDER, RoleRefusal
+from kairos_app.control.sleep_check import SleepCheck
 from kairos_app.control.tunnel_meter import TunnelMeter
 from kairos_app.load_balancer.failover import PortReadiness, failover_of
 from kairos_core.agent.agent import Node
@@ -261,12 +262,11 @@ class AgentControl(Control):
         return self._node.enrollment.describe() if self._node.enrollment else super().members()
 
     async def catch_up(self) -> bool:
-        if self._node.kind == "node":
-            return True
-        has_contact = await catch_up(self._node)
-        if has_contact:
+        return self._node.kind == "node" or await catch_up(self._node)
+
+    async def refresh_after_sleep(self) -> None:
+        if self._node.kind != "node":
             await self._sleep_check.run()
-        return has_contact
 
     async def submit_orders(self, raws: Sequence[bytes]) -> None:
         trust = self._trust_for(raws)

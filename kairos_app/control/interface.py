@@ -275,6 +275,9 @@ class Control(ABC):
         """On a bridge, fetch the present state from a machine. Return False if none answers."""
         return True
 
+    async def refresh_after_sleep(self) -> None:  # noqa: B027 - most agents never sleep
+        """On a bridge whose computer has slept, fetch the present state. This takes a few seconds at most."""
+
     async def submit_orders(self, raws: Sequence[bytes]) -> None:
         """Accept signed orders (all or none), and wait until a machine has saved them.
 

@@ -13,7 +13,6 @@ from kairos_core.agent.agent import Node
 from kairos_core.errors import ProtocolError, TransportError
 from kairos_core.model import PeerId
 from kairos_core.runtime.relay_search import confirm_alive
-from kairos_sdk.system.processes import seconds_since_boot
 
 logger = logging.getLogger(__name__)
 
@@ -34,14 +33,6 @@ ROLL_CALL = 1.0
 
 MAX_CALLED = 64
 """Machines in that roll call. A higher value sends a larger burst of pings."""
-
-SHORTEST_SLEEP = 1.0
-"""Seconds of sleep from which a bridge doubts what it knows about the machines."""
-
-DETECTION_TIME = 4.0
-"""Seconds for the failure detector to declare a silent machine dead. It needs three, or more on a slow link."""
-
-LOOK = 0.02
 
 
 def known_machines(node: Node) -> list[PeerId]:
@@ -118,37 +109,6 @@ async def catch_up(node: Node) -> bool:
     if was_away:
         await _call_roll(node)
     return True
-
-
-class SleepCheck:
-    """Lets a bridge whose computer has slept find the machines that were lost meanwhile, before a command plans."""
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._slept = _seconds_asleep()
-
-    async def run(self) -> None:
-        """Return when each machine has answered or counts as offline. Return at once if the computer has not slept."""
-        slept = _seconds_asleep()
-        if slept - self._slept < SHORTEST_SLEEP:
-            return
-        driver = self._node.driver
-        states = driver.gossip.membership.members
-        members = [states[peer] for peer in known_machines(self._node) if peer in states and states[peer].alive]
-        driver.tick()
-        began = driver.replica.now
-        for member in members:
-            driver.gossip.probe_now(member, began)
-        driver.flush()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(DETECTION_TIME):
-                while any(each.alive and each.heard < began for each in members):  # noqa: ASYNC110 - answers wake nobody
-                    await asyncio.sleep(LOOK)
-        self._slept = slept
-
-
-def _seconds_asleep() -> float:
-    return seconds_since_boot() - time.monotonic()
 
 
 async def _call_roll(node: Node) -> None:

@@ -114,6 +114,7 @@ async def laptop_wakes_up(lab):
     await fleet.nodes[1].machine.power_off()
     await asyncio.sleep(NOTICED)
     await fleet.laptop.machine.resume()
+    assert "node-2 does not answer" in await fleet.kairos("status")
     assert "is offline" in await fleet.kairos("node", "remove", "node-2", "--dry-run")
 
 
