@@ -3,6 +3,8 @@
 import asyncio
 import json
 import sys
+from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -181,3 +183,48 @@ async def upgrade_and_undo(lab):
 
 def test_kubernetes_goes_back_only_together_with_the_database():
     run(upgrade_and_undo, seed=1)
+
+
+async def undo_on_a_terminal(lab):
+    cluster = await Cluster.start(lab, 1)
+    [master] = cluster.nodes
+    dump = cluster.database.read_bytes()
+    FakeK3s().release(NEW, lab.directory / NEW)
+    await cluster.kairos("upgrade", "kubernetes", NEW, "--from", f"/lab/{NEW}", "--yes")
+    await note(master, "later")
+    has_dump = False
+
+    def answer(question, **_):
+        if "dump" in question and has_dump:
+            Path("/lab/objects.db").write_bytes(dump)
+        return has_dump or "dump" not in question
+
+    with patch("click.confirm", answer), patch("kairos_fleet.recovery.database.sys"):  # simulated commands have no tty
+        assert "the upgrade is not undone" in await cluster.kairos("rollout", "undo", code=1)
+        await asyncio.sleep(30)
+        assert (await version(master), "later" in await notes(master)) == (NEW, True)
+        has_dump = True
+        assert "The API is stopped" in await cluster.kairos("rollout", "undo")
+    assert (await version(master), "later" in await notes(master)) == (OLD, False)
+
+
+@pytest.mark.thorough
+def test_the_undo_on_a_terminal_keeps_the_api_stopped_until_the_dump_is_restored():
+    run(undo_on_a_terminal, seed=1)
+
+
+async def use_an_older_command(lab):
+    cluster = await Cluster.start(lab, 2)
+    master, worker = cluster.nodes
+    with patch("kairos_fleet.recovery.session.Source.is_external", False):  # so the request is that of 0.6.0
+        assert "this command is too old" in await cluster.kairos("restore", await cluster.newest(), "--yes", code=1)
+        assert "kairos backup verify" in await cluster.kairos("backup", "test", code=1)
+        await note(master, "later")
+        await cluster.lose(master)
+        await cluster.kairos("restore", "--yes")
+    assert "later" in await notes(worker)
+
+
+@pytest.mark.thorough
+def test_an_older_command_may_use_the_backup_only_for_a_lost_master():
+    run(use_an_older_command, seed=1)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core import EngineState, Join, Role
+from kairos_core import EngineError, EngineState, Join, Role, SecretStr
 from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_testing.database_files import write_database
 from kairos_testing.machines import begun, joined, reached
@@ -22,6 +22,27 @@ async def test_a_worker_is_restarted_only_when_its_masters_address_changes(machi
     assert f"https://localhost:{master.port}" in (worker.root / "var/lib/k0s/kubelet.conf").read_text()
     assert worker.pid("k0sworker") != pid
     await reached(engine, EngineState.READY)
+
+
+@pytest.mark.system
+async def test_the_snapshot_of_an_external_database_gives_another_master_the_clusters_keys(machine, tmp_path):
+    master, heir = machine("master"), machine("heir")
+    engine, other, database = master.engine(), heir.engine(), SecretStr(f"sqlite://{tmp_path}/external")
+    await engine.apply(replace(master.plan(Role.MASTER), datastore=database))
+    await reached(engine, EngineState.READY)
+    snapshot = await engine.datastore().snapshot(tmp_path / "backup")
+    assert snapshot.is_external
+    assert await engine.datastore().final_snapshot(tmp_path / "final") == snapshot
+
+    with pytest.raises(EngineError, match="this machine has no setting for it"):
+        await other.datastore().restore(tmp_path / "backup", snapshot, heir.plan(Role.MASTER))
+    plan = replace(heir.plan(Role.MASTER), datastore=database)
+    plan = await other.datastore().restore(tmp_path / "backup", snapshot, plan)
+    key = "var/lib/k0s/pki/ca.key"
+    assert (heir.root / key).read_text() == (master.root / key).read_text()
+    await other.apply(plan)
+    await reached(other, EngineState.READY)
+    assert (await other.datastore().snapshot(tmp_path / "again")).cluster_uid == snapshot.cluster_uid
 
 
 @pytest.mark.system

@@ -170,6 +170,7 @@ def _arguments(options: K0sOptions, places: K0sPlaces, spec: dict[str, Any]) -> 
         argv.append(f"--bind-address={api['address']}")
     if storage.get("type") == "kine":
         argv.append(f"--datastore-endpoint={storage.get('kine', {}).get('dataSource', '')}")
+        argv.append("--token=kine")  # unlike k3s, k0s does not lock its database with a token
     if not (options.is_on("enable-worker") or options.is_on("single")):
         argv.append("--disable-agent")
     return argv

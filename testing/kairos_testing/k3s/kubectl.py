@@ -120,6 +120,8 @@ class Cluster:
         status, text = self._administrator.ask(method, path, body)
         if status == 404 and path.startswith("/api/v1/nodes/"):
             raise KubectlError(f'Error from server (NotFound): nodes "{path.rpartition("/")[2]}" not found')
+        if status == 404:
+            raise KubectlError(f"Error from server (NotFound): {text.strip()} ({method} {path}: {status})")
         if status >= 400:
             raise KubectlError(f"Error from server: {text.strip()} ({method} {path}: {status})")
         return text
@@ -156,7 +158,8 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:  # noqa:
             with _Tolerance(line):
                 raise KubectlError(f'Error from server (NotFound): {kind} "{name}" not found')
         case ["get" | "delete" | "label" | "annotate", kind, *_] if kind in _OBJECTS:
-            _act_on_object(line, cluster)
+            with _Tolerance(line):
+                _act_on_object(line, cluster)
         case ["create"] if "filename" in line.flags:
             _create(line, cluster)
         case ["create", "namespace", name]:

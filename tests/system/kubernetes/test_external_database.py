@@ -9,7 +9,7 @@ from tests.system.backups.test_restore import KEY, TIMEOUT, create, kairos, name
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)]
 
 
-async def test_masters_can_be_added_without_a_backup(lab: Lab) -> None:
+async def test_masters_can_be_added(lab: Lab) -> None:
     install_engine(lab)
     network, machines = Network.new(3, operator=True), [await lab.add(f"node-{number}") for number in (1, 2, 3)]
     agents = await launch(machines, network, auto={"ha": {"external_db": f"sqlite://{lab.directory}/shared.db"}})

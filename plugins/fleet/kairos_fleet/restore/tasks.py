@@ -81,7 +81,7 @@ def _check_command(request: Request, host: JobHost) -> None:
 
     It would report an earlier state of the objects, downgrade Kubernetes under newer ones, or use them in a drill.
     """
-    is_lost = host.cluster is not None and not any(map(host.is_alive, host.cluster.masters))
+    is_lost = host.cluster is not None and not any(map(host.is_online, host.cluster.masters))
     if not (request.expects_no_objects or request.operation is Operation.MOVE_MASTER or is_lost):
         raise ControlError(
             "the backup has no objects, because they are in an external database, and this command is too old for "
