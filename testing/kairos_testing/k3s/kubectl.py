@@ -157,9 +157,11 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:  # noqa:
         case ["delete", kind, name] if kind in others:
             with _Tolerance(line):
                 raise KubectlError(f'Error from server (NotFound): {kind} "{name}" not found')
-        case ["get" | "delete" | "label" | "annotate", kind, *_] if kind in _OBJECTS:
+        case ["get", kind, _] if kind in _OBJECTS:
             with _Tolerance(line):
                 _act_on_object(line, cluster)
+        case ["get" | "delete" | "label" | "annotate", kind, *_] if kind in _OBJECTS:
+            _act_on_object(line, cluster)
         case ["create"] if "filename" in line.flags:
             _create(line, cluster)
         case ["create", "namespace", name]:
