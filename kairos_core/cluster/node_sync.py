@@ -14,20 +14,21 @@ from functools import cached_property
 from math import inf
 from typing import Any
 
-from kairos_core.cluster import leave_requests, node_removal, roles, succession
+from kairos_core.cluster import datastore, leave_requests, node_removal, roles, succession
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
-from kairos_core.model import EngineState, PeerId
+from kairos_core.model import EngineState, PeerId, Role
 
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 
 KEEP = "node-restriction.kubernetes.io/kairos-keep"
 """The label of a Node that may join without Kairos after a revocation. The plugin NodeRestriction guards it."""
 
+_MASTER_LABELS = (CONTROL_PLANE, "node-role.kubernetes.io/master")
 _CORDONED_BY = "kairos.io/cordoned-by-"
 _AUTOMATIC = (
     *("kubernetes.io/", "beta.kubernetes.io/", "node.kubernetes.io/", "node.cloudprovider.kubernetes.io/"),
-    *(CONTROL_PLANE, "node-role.kubernetes.io/master", "node-role.kubernetes.io/etcd"),
+    *(*_MASTER_LABELS, "node-role.kubernetes.io/etcd"),
     *("node.k0sproject.io/", "kairos.io/lost", _CORDONED_BY),
 )
 """Prefixes of the labels and taints that describe a machine's hardware, role or state, and so are not passed on."""
@@ -155,7 +156,9 @@ class Machines:
 def is_in_step(it: Machines, node: Node, record: Record | None) -> bool:
     """Return True if `decide` would change nothing. This needs only the Node's metadata, which is cheap to list."""
     member = it.member_for(node, record)
-    return not it.is_just_restored and member is not None and record == _record(it, node, member)
+    if it.is_just_restored or member is None:
+        return False
+    return record == _record(it, node, member) and not _has_stale_role(it, node, member)
 
 
 def decide(it: Machines, node: Node, record: Record | None, *, is_settled: bool) -> Verdict:
@@ -166,6 +169,8 @@ def decide(it: Machines, node: Node, record: Record | None, *, is_settled: bool)
     member = it.member_for(node, record)
     if verdict.action is Action.DELETE or verdict.patch or member is None:
         return verdict
+    if verdict.record == _record(it, node, member) and _has_stale_role(it, node, member):
+        return replace(verdict, patch={"metadata": {"labels": dict.fromkeys(_MASTER_LABELS)}})
     if record is None or not has_stale_cordon(it, node, record):
         return verdict
     # The machine has joined again since the backup. Its pods need not wait until the Node is proved to be its own.
@@ -201,6 +206,17 @@ def has_stale_cordon(it: Machines, node: Node, record: Record | None) -> bool:
         return not any(record.machine in each for each in (view.nodes, view.leave_requests, view.revoked))
     is_other_online = record.machine != member.peer and record.machine in view.alive
     return it.is_staying(member.peer) and not is_other_online
+
+
+def _has_stale_role(it: Machines, node: Node, member: NodeEntry) -> bool:
+    """Return True if a worker's Node has the labels of a master.
+
+    A former master that returns can serve an external database, and register its Node, before it learns its new role.
+    """
+    if CONTROL_PLANE not in node.labels or it.decision is None or member.peer in it.masters:
+        return False
+    is_worker = it.is_ready(member.peer) and it.view.reports[member.peer].role == Role.WORKER
+    return is_worker and datastore.is_external(it.view, it.decision)
 
 
 def _decide_owner(it: Machines, node: Node, record: Record | None, *, is_settled: bool) -> Verdict:

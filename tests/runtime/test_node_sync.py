@@ -6,7 +6,7 @@ import pytest
 
 from kairos_core import ClusterObjects, EngineError, EngineState, EngineStatus, PeerId, Role, SecretStr
 from kairos_core.cluster.node_removal import NodeRemoval
-from kairos_core.cluster.node_sync import Machines
+from kairos_core.cluster.node_sync import CONTROL_PLANE, Machines, Node, Record, decide, is_in_step
 from kairos_core.cluster.paxos import Continuation, Decision
 from kairos_core.cluster.view import Departure, NodeEntry, OrderedState, RemovalStatus, Replacement, Report, View
 from kairos_core.crypto.identity import Identity
@@ -420,3 +420,23 @@ async def test_the_name_of_a_revoked_machine_passes_on_with_the_record_of_its_no
     assert await cluster.sync.has_passed_on(removal)
     cluster.view = replace(cluster.view, mandate=SimpleNamespace(revoked={OLD: "shop", NEW: "shop"}))
     assert not await cluster.sync.has_passed_on(removal)
+
+
+@pytest.mark.parametrize(
+    ("database_users", "role", "is_stale"),
+    [({MASTER}, "worker", True), ({MASTER}, "master/ha", False), ((), "worker", False)],
+)
+def test_a_former_master_that_has_registered_in_the_external_database_loses_its_label(database_users, role, is_stale):
+    view = View(
+        MASTER,
+        nodes={MASTER: NodeEntry(MASTER, node="one"), OLD: NodeEntry(OLD, node="two")},
+        alive=frozenset([MASTER, OLD]),
+        reports={MASTER: Report(role="master", engine="ready"), OLD: Report(role=role, engine="ready")},
+        database_users=frozenset(database_users),
+    )
+    it = Machines(view=view, decision=Decision("c", MASTER, "", (), None, 1))
+    node = Node(name="two", uid="u", labels={CONTROL_PLANE: "true"})
+    record = Record(uid="u", machine=OLD, cluster="c")
+    labels = decide(it, node, record, is_settled=True).patch.get("metadata", {}).get("labels", {})
+    assert (labels.get(CONTROL_PLANE, "kept") is None) == is_stale
+    assert is_in_step(it, node, record) != is_stale
