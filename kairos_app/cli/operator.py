@@ -5,10 +5,11 @@ from __future__ import annotations
 import secrets
 import sys
 from pathlib import Path
+from typing import Any
 
 import click
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, Contact
 from kairos_app.api.clusters import selected_name
 from kairos_app.cli import key_replacement
 from kairos_app.cli.group import CommandGroup
@@ -32,6 +33,8 @@ from kairos_app.cli.signing import read_book
 from kairos_app.cli.status_text import machine_names
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError, ControlError
+from kairos_core.trust.order_authors import AUTHOR, Author, author_of
+from kairos_core.trust.signed_orders import Order
 
 NEXT_STEP = """\
 The machines still obey the former key. To end that:
@@ -105,21 +108,34 @@ def recover(*, replace: bool = False) -> None:
 @api_option
 @json_option
 def orders(api: str | None, as_json: bool = False) -> None:
-    """List the signed orders that are in effect in the network."""
+    """List the signed orders that are in effect in the network, and who claims to have given them."""
     client = ApiClient(api)
+    if client.catch_up() is Contact.NONE:
+        click.echo("Warning: no machine of the cluster answers, so this list may be incomplete.", err=True)
     book = read_book(client)
     if book is None:
         raise ControlError(
             "this network has no operator key, so there are no orders signed with such a key to list. See: kairos "
             "operator create"
         )
-    rows = sorted((order.kind, order.subject, order.serial) for order in book)
+    listed = sorted((order for order in book if order.kind != AUTHOR), key=lambda order: (order.kind, order.subject))
+    rows = [_order_row(order, author_of(order, book)) for order in listed]
     if as_json:
-        print_json([{"kind": kind, "subject": subject, "serial": serial} for kind, subject, serial in rows])
+        print_json(rows)
         return
     names = machine_names(client.get("machines"))
-    named = [(kind, names.get(subject, subject), serial) for kind, subject, serial in rows]
-    click.echo(format_columns(("KIND", "SUBJECT", "SERIAL"), named))
+    named = [row | {"subject": names.get(row["subject"], row["subject"])} for row in rows]
+    click.echo(format_columns(("KIND", "SUBJECT", "SERIAL", "AUTHOR", "DATE"), [list(row.values()) for row in named]))
+
+
+def _order_row(order: Order, author: Author | None) -> dict[str, Any]:
+    return {
+        "kind": order.kind,
+        "subject": order.subject,
+        "serial": order.serial,
+        "author": author.name if author else None,
+        "date": author.date if author else None,
+    }
 
 
 @operator.command()

@@ -13,7 +13,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
-from kairos_app.cli.signing import Signer
+from kairos_app.cli.signing import Signer, this_author
 from kairos_core.cluster.machine_lookup import MachineNames, UnknownMachineError, find_machine
 from kairos_core.cluster.machine_names import name_suggestion
 from kairos_core.errors import ControlError
@@ -143,7 +143,8 @@ def rotate(signer: Signer, plan: RotationPlan, timeout: float = CONFIRMATION_TIM
     """Sign and send a new network secret, await the live machines' replies, and print a report. Raises ControlError."""
     machines, bridges = ([_peer(row) for row in plan.members if row["is_bridge"] is kind] for kind in (False, True))
     try:
-        orders = SecretVersionSigner(signer.key, signer.book, secrets.token_bytes).rotate(machines, bridges, plan.eras)
+        versions = SecretVersionSigner(signer.key, signer.book, secrets.token_bytes, author=this_author())
+        orders = versions.rotate(machines, bridges, plan.eras)
     except ValueError as error:
         raise ControlError(
             f"{error}. This network has had too many secret rotations; create a new network token"

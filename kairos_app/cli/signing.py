@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import getpass
+import os
 import secrets
+import socket
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
@@ -20,6 +23,7 @@ from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError, ProtocolError
 from kairos_core.ledger.entry import unpack
 from kairos_core.model import PeerId
+from kairos_core.trust.order_authors import AUTHOR, Author, with_author, withdrawal_author
 from kairos_core.trust.secret_versions import SecretVersionSigner, has_inherited_secret, is_admission
 from kairos_core.trust.signed_orders import GENERATION, SEAL, VALUE, Order, OrderBook, decode_order, sign_order
 
@@ -50,6 +54,16 @@ def read_book(client: ApiClient) -> OrderBook | None:
     for order in (*answer["orders"], *answer.get("inherited", ())):
         book.restore(b64decode(order["signed"]))
     return book
+
+
+def this_author() -> Author:
+    """Return the user and the computer that run this command, and the time."""
+    try:
+        user = os.environ.get("SUDO_USER") or getpass.getuser()
+    except (KeyError, OSError, ImportError):  # a container's user may have no name
+        user = "unknown"
+    name = f"{user}@{socket.gethostname()}"
+    return Author(name.encode(errors="replace").decode(), int(time.time()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,17 +125,23 @@ class Signer:
             raise ControlError(
                 "the current network secret was created with a previous operator key. First run: kairos operator adopt"
             )
-        return SecretVersionSigner(self.key, self.book, secrets.token_bytes)
+        return SecretVersionSigner(self.key, self.book, secrets.token_bytes, author=this_author())
 
     def sign(self, kind: str, subject: str, body: Mapping[str, Any]) -> Order:
         """Sign an order that replaces any earlier one on the same subject. Raises ControlError if it is too large.
 
-        The serial is the time in milliseconds, so the later order wins even if the agent missed the earlier one.
+        The serial is the time in milliseconds, so the later order wins even if the agent missed the earlier one. A
+        body that is not empty gets the field `author`, with this user, this computer and the time.
         """
         held = self.book.get(kind, subject)
         serial = max(int(time.time() * 1000), held.serial + 1 if held and not self.book.is_inherited(held) else 0)
+        return self._sign(Order(kind, subject, serial, body))
+
+    def _sign(self, order: Order) -> Order:
+        with suppress(ValueError):  # an order that is nearly full goes without its author
+            return sign_order(with_author(order, this_author()), self.key, self.network)
         try:
-            return sign_order(Order(kind, subject, serial, body), self.key, self.network)
+            return sign_order(order, self.key, self.network)
         except ValueError as error:
             raise ControlError(str(error)) from error
 
@@ -152,6 +172,8 @@ class Signer:
             raise ControlError(f"the contact with the cluster was lost. {UNCONFIRMED}")
 
     def _send_batch(self, orders: Sequence[Order]) -> None:
+        authors = (withdrawal_author(order, this_author()) for order in orders if not order.body)
+        orders = (*map(self._sign, authors), *orders)
         try:
             self.client.put({"orders": [b64encode(order.raw).decode() for order in orders]}, "orders")
         except NoAnswerError as error:
@@ -205,7 +227,8 @@ class Signer:
         for order in orders:
             held = self.book.get(order.kind, order.subject)
             if held.serial < order.serial if held else order.body:
-                newer.append(sign_order(order, self.key, self.network))
+                has_author = AUTHOR in order.body
+                newer.append(sign_order(order, self.key, self.network) if has_author else self._sign(order))
         self.send(*newer)
 
     def amend_value(self, key: str, old: Any, new: Any, *, priority: int) -> bool:
@@ -217,10 +240,7 @@ class Signer:
         held = self.book.get(VALUE, key)
         if held is None or held.body.get("value") != old:
             return False
-        try:
-            order = sign_order(Order(VALUE, key, held.serial + priority, {"value": new}), self.key, self.network)
-        except ValueError as error:
-            raise ControlError(str(error)) from error
+        order = self._sign(Order(VALUE, key, held.serial + priority, {"value": new}))
         self.send(order)
         book = read_book(self.client)
         return book is not None and order.raw in (each.raw for each in book)
@@ -257,4 +277,4 @@ class Signer:
         """
         if draft := self.client.get("drafts", "cluster"):
             order = Order(GENERATION, draft["subject"], (1 << 40) - int(time.time()), unpack(b64decode(draft["body"])))
-            self.send(sign_order(order, self.key, self.network))
+            self.send(self._sign(order))

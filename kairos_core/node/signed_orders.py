@@ -9,9 +9,11 @@ from kairos_core.errors import ControlError, ProtocolError
 from kairos_core.ledger.buckets import ORDERS
 from kairos_core.ledger.entry import Entry
 from kairos_core.net.drops import Drop
+from kairos_core.node.ready import Level
 from kairos_core.node.replica import HOUSEKEEPING, Replica
+from kairos_core.trust.order_authors import log_line
 from kairos_core.trust.order_publisher import OrderPublisher
-from kairos_core.trust.signed_orders import REVOKE, OrderBook
+from kairos_core.trust.signed_orders import REVOKE, Order, OrderBook
 
 REST = 0.2
 """Minimum seconds between two checks of the orders. Limits the work caused by a member that keeps changing its copies;
@@ -37,6 +39,10 @@ class SignedOrders:
     def is_saved(self) -> bool:
         """Whether all orders in the book are on disk."""
         return self._saved == self.book.version
+
+    def log_new_orders(self) -> None:
+        """From now on, log each order that this node learns of. Those that it has loaded from its disk are not new."""
+        self.book.on_new = self._log
 
     def take(self, raws: Iterable[bytes]) -> None:
         """Verify and store signed orders from an untrusted source.
@@ -92,6 +98,11 @@ class SignedOrders:
         self._is_due = False
         self._publish()
         self._save()
+
+    def _log(self, order: Order) -> None:
+        is_over = order.is_over(self._replica.unix_now)  # any member could repeat such an order without end
+        if not is_over and (line := log_line(order, self.book)):
+            self._replica.log(Level.INFO, line)
 
     def _save(self) -> None:
         if not self.is_saved:

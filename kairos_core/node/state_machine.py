@@ -73,6 +73,8 @@ class PureNode:
         from kairos_core.node.signed_orders import SignedOrders  # noqa: PLC0415
 
         self.signed_orders = SignedOrders(self.replica, trust.holder.book, self._follow_orders)
+        if spec.kind == "node":  # to a bridge, all orders are new at each start
+            self.signed_orders.log_new_orders()
         self.gate = enrollment = Enrollment(self.replica, trust, spec.name, sources.random, self.signed_orders.take)
         reader = OrderedStateReader(trust.holder.book, spec.rules.network_id)
         return replace(sources, marks=lambda: {**sources.marks(), **enrollment.marks}, mandate=reader.read)

@@ -24,6 +24,7 @@ from kairos_core.crypto.identity import Identity, recipient_key_of
 from kairos_core.crypto.seal import is_exchange_key, open_sealed, seal_to
 from kairos_core.errors import ProtocolError
 from kairos_core.model import PeerId
+from kairos_core.trust.order_authors import Author, with_author
 from kairos_core.trust.signed_orders import (
     ADMIT,
     ERA,
@@ -156,7 +157,10 @@ _SEALS = (SEAL, ADMIT)
 class SecretVersionSigner:
     """Signs the orders that create a secret version or approve a machine. `random` returns secure random bytes."""
 
-    def __init__(self, key: Identity, book: OrderBook, random: Callable[[int], bytes]) -> None:
+    def __init__(
+        self, key: Identity, book: OrderBook, random: Callable[[int], bytes], *, author: Author | None = None
+    ) -> None:
+        self._author = author
         self._key = key
         self._network = book.network
         self._random = random
@@ -213,7 +217,10 @@ class SecretVersionSigner:
         )
 
     def _sign(self, kind: str, subject: str, body: Mapping[str, Any]) -> Order:
-        return sign_order(Order(kind, subject, 1, body), self._key, self._network)
+        order = Order(kind, subject, 1, body)
+        if self._author is not None and kind != SEAL:
+            order = with_author(order, self._author)
+        return sign_order(order, self._key, self._network)
 
 
 def _secret(operator: Identity, network: bytes, nonce: bytes) -> bytes:

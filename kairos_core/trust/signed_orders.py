@@ -14,7 +14,7 @@ accepted from the network, and any order of the current key replaces an inherite
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -126,6 +126,8 @@ class OrderBook:
         self.revoked: frozenset[PeerId] = frozenset()
         self.version = 0
         """Increases with each change, so that callers can detect changes."""
+        self.on_new: Callable[[Order], None] = lambda order: None
+        """Called for each order that `take` stores."""
         self._past_versions: frozenset[str] = frozenset()
         self._orders: dict[str, dict[str, Order]] = {}
 
@@ -184,6 +186,7 @@ class OrderBook:
         order = self.check(raw)
         if order is not None:
             self._keep(order)
+            self.on_new(order)
         return order
 
     def retire(self, past_eras: frozenset[str]) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import time
 
 import pytest
@@ -31,6 +32,12 @@ signer.set_value("counter/count", count + 1)
 print(count + 1)
 """
 """A plugin's command that reads a value, and then changes it."""
+
+WITHDRAW = """
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.signing import Signer
+Signer.require(ApiClient(None), "count").set_value("counter/count", None)
+"""
 
 
 async def form(lab, count):
@@ -188,3 +195,37 @@ async def speed(lab):
 
 def test_a_command_waits_for_no_other_machine_if_a_master_answers():
     run(speed)
+
+
+async def history(lab):
+    fleet = await form(lab, 2)
+    fleet.environment["LOGNAME"] = "alice"
+    await fleet.kairos("role", "set", "node-2", "worker")
+    await add_one(fleet)
+    fleet.environment["LOGNAME"] = "bob\nE forged"
+    await fleet.laptop.machine.run("python", "-c", WITHDRAW, env=fleet.environment)
+    await fleet.kairos("rotate", "--yes")
+    rows = json.loads(await fleet.kairos("operator", "orders", "--json"))
+    authors = {row["kind"]: row["author"] for row in rows if row["kind"] != "seal"}
+    assert authors == {"role": "alice@laptop"} | dict.fromkeys(("value", "era"), "bob\nE forged@laptop"), authors
+    assert "bob\\nE forged@laptop" in await fleet.kairos("operator", "orders")
+    await asyncio.sleep(NOTICED)
+    for node in fleet.nodes:
+        lines = re.findall(r"new order: (\w+) .*?(\(\w+\))?, by (.*) at \d{4}-", node.process.last_lines(1000))
+        bob = "'bob\\nE forged@laptop'"
+        assert lines == [
+            ("role", "(worker)", "'alice@laptop'"),
+            ("value", "", "'alice@laptop'"),
+            ("value", "(withdrawn)", bob),
+            ("era", "", bob),
+        ], lines
+    worker = fleet.nodes[1]
+    assert "new order: role node-2 (worker)" in worker.process.last_lines(1000)
+    await worker.stop()
+    await worker.start()
+    await asyncio.sleep(NOTICED)
+    assert worker.process.last_lines(1000).count("new order: role") <= 1, "a restart repeats no line"
+
+
+def test_each_machine_logs_who_has_given_an_order():
+    run(history)
