@@ -7,9 +7,16 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-COMMITS = {"0.1.0": "a69363a0", "0.2.0": "d64500a3", "0.3.0": "672f4b32", "0.4.0": "52c48c7f", "0.5.0": "ec144f2b"}
+COMMITS = {
+    "0.1.0": "a69363a0",
+    "0.2.0": "d64500a3",
+    "0.3.0": "672f4b32",
+    "0.4.0": "52c48c7f",
+    "0.5.0": "ec144f2b",
+    "0.6.0": "747f0d93",
+}
 
-RECENT = ("0.3.0", "0.4.0", "0.5.0")
+RECENT = ("0.3.0", "0.4.0", "0.5.0", "0.6.0")
 """The releases whose flags, routes and manuals are checked."""
 
 
