@@ -158,6 +158,9 @@ def complete_nodes(context: click.Context, _: click.Parameter, incomplete: str) 
 class SecretFile(click.Path):
     """Like `click.Path`, but a file's content in place of its name gets an error that does not quote it."""
 
+    def to_info_dict(self) -> Any:
+        return {**super().to_info_dict(), "param_type": "Path"}  # tools that describe commands know only click's types
+
     def split_envvar_value(self, rv: str) -> Sequence[str]:
         return [rv] if is_content(rv) else super().split_envvar_value(rv)
 
