@@ -175,7 +175,6 @@ async def upgrade_and_undo(lab):
 
     await master.machine.run("kairos", "engine", "stop")
     cluster.database.write_bytes(dump)
-    await asyncio.sleep(10)
     await cluster.kairos("rollout", "undo", "kubernetes", "--yes")
     assert [await version(master), await version(worker)] == [OLD, OLD]
     assert "later" not in await notes(master)

@@ -15,6 +15,9 @@ from kairos_fleet.settings import EXTERNAL_BACKUPS
 UID_WAIT = 60.0
 """Seconds in which a master that has just become ready reports the UID of its cluster."""
 
+STOP_REPORT_WAIT = 10.0
+"""Seconds in which a master reports a `kairos engine stop`. Its agent looks at Kubernetes every three."""
+
 NO_OBJECTS = "The objects are in the external database, and the backup has only the tokens, keys and settings."
 
 OLDER_BACKUP = "- This is not the newest backup. If the database's password or k3s' token has changed since, it fails."
@@ -49,20 +52,21 @@ def require_objects(session: Session, snapshot: Snapshot) -> None:
         )
 
 
-def plan_for_dump(cluster: Cluster, version: str, options: Options) -> list[str]:
+def plan_for_dump(session: Session, version: str, options: Options) -> list[str]:
     """Return the lines of a plan that takes Kubernetes back to an earlier minor version.
 
     Raises ControlError if nobody can be asked for the dump, and a master still uses the database.
     """
     dump = f"your dump of the external database from Kubernetes {version}"
-    if is_stopped(cluster):
-        return [f"- You must have restored {dump}. Kairos cannot check that."]
     if not options.dry_run and (options.yes or not sys.stdin.isatty()):
-        raise ControlError(
+        refusal = (
             "nothing was changed, because the older Kubernetes needs the objects from before the upgrade, and they "
             "are in no backup of Kairos. Run this command on a terminal, without --yes. Or run `kairos engine stop` "
             f"on each master, restore {dump}, and run this command again"
         )
+        session.wait_until(is_stopped, refusal, STOP_REPORT_WAIT)
+    if is_stopped(session.cluster):
+        return [f"- You must have restored {dump}. Kairos cannot check that."]
     return [f"- The API stops first. Then you restore {dump}, which loses later changes."]
 
 

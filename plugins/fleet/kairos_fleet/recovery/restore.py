@@ -208,7 +208,7 @@ def _restore_backup(
         steps = SameToken(session.signer)
     lines = _describe(session, choice, backup, target, is_foreign=is_foreign)
     if choice.version:
-        lines += database.plan_for_dump(session.cluster, choice.version, options)
+        lines += database.plan_for_dump(session, choice.version, options)
     if snapshot.is_external:
         database.require_support(session, target)
         lines += [database.OLDER_BACKUP] if newest and newest.record.time > backup.time else []

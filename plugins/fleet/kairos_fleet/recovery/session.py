@@ -244,9 +244,9 @@ class Session:
                 if waited >= timeout and (not states or "failed" in states):
                     raise ControlError(failure.format(waited))
 
-    def wait_until(self, holds: Callable[[Cluster], bool], failure: str) -> None:
-        """Wait until the cluster is in a state. Raises ControlError(`failure`) after `START` seconds."""
-        for _ in self._polls(START, failure):
+    def wait_until(self, holds: Callable[[Cluster], bool], failure: str, timeout: float | None = None) -> None:
+        """Wait until the cluster is in a state. Raises ControlError(`failure`) after `timeout` or `START` seconds."""
+        for _ in self._polls(START if timeout is None else timeout, failure):
             if holds(self.cluster):
                 return
 
