@@ -55,6 +55,30 @@ async def until_stopped(laptop: Laptop) -> None:
     await eventually(check, 90)
 
 
+async def test_a_job_needs_only_two_variables_and_leaves_its_workspace_clean(lab, laptop):
+    node = await lab.add("node")
+    network = Network.new(1, operator=True)
+    await until(await launch([node], network), lambda seen: seen[0]["phase"] == "ready", 120, "the cluster")
+    laptop.file("shop.tar").write_bytes(oci_archive("shop:1", [{"/app": b"1"}]))
+    before = set(laptop.file("").rglob("*"))
+    job = await laptop.sh(f"""set -e
+        export KAIROS_CLUSTER_CONFIG={shlex.quote(network.cloud_config())}
+        export KAIROS_OPERATOR_KEY={shlex.quote(network.operator_key)}
+        export HOME=/nonexistent KUBECONFIG="$(mktemp -d)/config"
+        kairos get-kubeconfig --merge
+        {NODES}
+        kairos image push shop.tar --no-update
+        kairos apply --json
+        cat "$KUBECONFIG"
+    """)
+    await pull(node, "shop:1", 60)
+    assert '"has_changes": false' in job.stdout
+    assert "Warning" not in job.stderr
+    for secret in (network.operator_key.strip(), network.token[-40:]):
+        assert secret not in job.stdout + job.stderr
+    assert set(laptop.file("").rglob("*")) == before
+
+
 @pytest.mark.smoke("bridge")
 async def test_kubectl_works_after_a_reboot_with_no_other_command(lab, laptop):
     await add_cluster(lab, laptop, "kairos")
