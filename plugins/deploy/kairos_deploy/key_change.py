@@ -14,7 +14,9 @@ import click
 
 from kairos_app.cli.renew_config import config_with_operator
 from kairos_core import PeerId
-from kairos_deploy.facts import Facts
+from kairos_deploy.config_file import default_path
+from kairos_deploy.deployed_files import DeployedFiles
+from kairos_deploy.facts import CONFIG, Facts
 from kairos_deploy.machine import Machine, on_each, raise_for
 from kairos_deploy.preflight import UNCHANGED, log_in_to_all
 from kairos_deploy.processes import DeployError
@@ -68,8 +70,12 @@ class Login:
 
     def write_key(self) -> None:
         """Put the operator key into the machine's files."""
+        facts = self._machine.facts
+        deployed = DeployedFiles(default_path())
         for path, text in self._edits.items():
             self._runner.run(self._machine.ssh.step("replace_config", path, text))
+            if path == CONFIG and deployed.is_own(self.name, facts.files[path], facts.config_age):
+                deployed.record({self.name: text})  # or `deploy --update` would take this for a colleague's edit
 
     def restart(self) -> None:
         """Restart the machine's agent."""
