@@ -88,7 +88,7 @@ async def _reboot_after_updates(world: World) -> None:
 
 
 async def apply(world: World) -> None:
-    """A setting is applied to all machines or to one role, or all applied settings are removed."""
+    """A setting is applied to all machines or to one role, or all but those of the outside copy are removed."""
     await _complete(world, await settings_change(world))
 
 
@@ -211,8 +211,8 @@ async def settings_change(world: World, roles: tuple[str, ...] = ("", "master", 
     definition = world.model.definition
     role = world.random.choice(roles)
     count = 110 + world.number()
-    if role == "reset" and definition != Definition(version=definition.version):
-        return Change("settings", ("apply", "--reset", "--yes"), Definition(version=definition.version))
+    if role == "reset" and definition != (plain := Definition(version=definition.version, mirror=definition.mirror)):
+        return Change("settings", ("apply", "--reset", "--yes"), plain)
     if role == "worker":
         await ensure_workers(world, 1)
     if role != "worker":
