@@ -224,16 +224,14 @@ async def _rehearse(world: World, rehearsal: World, copy: _Copy) -> None:
     spare = await membership.new_host(rehearsal)
     (await outside_copy.bucket_of(world)).readers.update(map(_address, rehearsal.every_host))
     await _form_new_network(rehearsal, copy, [spare])
+    if world.model.database:
+        await _rehearse_without_database(rehearsal, copy, spare)
+        return
     if fault := world.fault:
         workers = await world.workers()
         world.fault = None
         rehearsal.fault = lambda _, command, __: fault(world, command, workers)
-    output = await perform(rehearsal, *copy.command(spare), "--drill", seconds=15)
-    if world.model.database:
-        await asyncio.sleep(SIDE_BY_SIDE)
-        if world.engine.starts(spare.machine) or "Not tested: the database" not in output:
-            raise Violation(f"a drill has used the live database, or does not say that it has not:\n{output}")
-        return
+    await perform(rehearsal, *copy.command(spare), "--drill", seconds=15)
     await backups.require_restored(rehearsal, copy.backup, spare)
     await volumes.require_data(rehearsal, copy.claim, copy.saved)
 
@@ -249,6 +247,13 @@ async def _rehearse(world: World, rehearsal: World, copy: _Copy) -> None:
     await rehearsal.terminal.run("backup", "create")
     await asyncio.sleep(SIDE_BY_SIDE)
     await used.require_unchanged()
+
+
+async def _rehearse_without_database(rehearsal: World, copy: _Copy, spare: Host) -> None:
+    output = await rehearsal.terminal.run(*copy.command(spare), "--drill")
+    await asyncio.sleep(SIDE_BY_SIDE)
+    if rehearsal.engine.starts(spare.machine) or "Not tested: the database" not in output:
+        raise Violation(f"a drill has used the live database, or does not say that it has not:\n{output}")
 
 
 def _address(host: Host) -> str:
