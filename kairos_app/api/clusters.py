@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING
 
 from kairos_core.errors import ConfigError, KairosError
 from kairos_sdk.system import directories
-from kairos_sdk.system.variables import is_content
 
 if TYPE_CHECKING:
     from kairos_app.api.status import StatusDocument
@@ -102,7 +101,7 @@ def known_clusters() -> dict[str, Cluster]:
     """Return the clusters whose files exist, by name. Raises ConfigError."""
     found: dict[str, Cluster] = {}
     if value := os.environ.get(CONFIG_VARIABLE):
-        found[DEFAULT] = Cluster(DEFAULT, _file_with(value) if is_content(value) else Path(value).absolute())
+        found[DEFAULT] = Cluster(DEFAULT, _file_with(value) if _is_content(value) else Path(value).absolute())
     for directory in config_directories():
         with suppress(OSError):
             for entry in (*directory.glob("*.yaml"), *directory.glob("*.path")):
@@ -143,7 +142,7 @@ def selected_name() -> str | None:
     """Return the name in --cluster or $KAIROS_CLUSTER, if there is one. Raises ConfigError."""
     name = os.environ.get(VARIABLE)
     if name and not _NAME.fullmatch(name):
-        if is_content(name):
+        if _is_content(name):
             advice = f"For the text of the cluster's file, use ${CONFIG_VARIABLE}."
             raise ConfigError(f"--cluster or ${VARIABLE} is not a valid cluster name (example: prod). {advice}")
         raise ConfigError(f"{name!r} is not a valid cluster name (example: prod). See: kairos cluster list")
@@ -247,3 +246,9 @@ class ClusterNotice:
         """Print the line on standard error, which leaves the output for scripts as it is."""
         if self._line:
             sys.stderr.write(f"{self._line}\n")
+
+
+def _is_content(value: str) -> bool:
+    from kairos_sdk.system.variables import is_content  # noqa: PLC0415 - most commands never need it
+
+    return is_content(value)

@@ -11,7 +11,6 @@ import click
 
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.errors import ControlError, KairosError
-from kairos_sdk.system.variables import is_content
 
 if TYPE_CHECKING:
     from kairos_app.api.client import ApiClient
@@ -162,10 +161,10 @@ class SecretFile(click.Path):
         return {**super().to_info_dict(), "param_type": "Path"}  # tools that describe commands know only click's types
 
     def split_envvar_value(self, rv: str) -> Sequence[str]:
-        return [rv] if is_content(rv) else super().split_envvar_value(rv)
+        return [rv] if _is_content(rv) else super().split_envvar_value(rv)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if is_content(str(value)):
+        if _is_content(str(value)):
             variable = f" or ${param.envvar}" if param and param.envvar else ""
             self.fail(f"this option{variable} needs the name of a file, but seems to have its content.", param, ctx)
         return super().convert(value, param, ctx)
@@ -197,3 +196,9 @@ def checked_network(client: ApiClient, wanted: str | None) -> str:
         advice = "Omit --network-id, or select an agent of that network with --api."
         raise ControlError(f"the agent is in network {actual!r}, not {wanted!r}. {advice}")
     return actual
+
+
+def _is_content(value: str) -> bool:
+    from kairos_sdk.system.variables import is_content
+
+    return is_content(value)

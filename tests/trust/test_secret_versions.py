@@ -235,7 +235,7 @@ def test_replacing_the_operator_key_keeps_the_secret_and_the_revocations() -> No
     for machine in (member, absent, stolen):
         replace_key(machine)
     assert (member.hear([]), member.book.revoked) == (secret, {stolen.peer})
-    assert [finding.remedy.endswith("adopt") for finding in examine_eras(member.rotation, ())] == [True]
+    assert [each.commands for each in examine_eras(member.rotation, ())] == [("kairos operator adopt",)]
     rotation = SecretVersionSigner(NEW_KEY, member.book, RANDOM.randbytes).rotate(member.members)
     assert member.hear(rotation) == absent.hear(rotation) not in (secret, stolen.hear(rotation))
     assert sorted(decode_bundle(member.rotation.bundle())) == sorted(order.raw for order in rotation)
