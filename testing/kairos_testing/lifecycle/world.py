@@ -176,11 +176,12 @@ class World:
         return min(kept & await self.until("the API lists the Nodes", listed), default=host.name)
 
     def pod_of(self, host: Host) -> str:
-        """Return the name of the pod that a machine must keep. It changes with each long outage of the machine."""
+        """Return the name of the pod that a machine must keep. It changes with each long outage, and each new disk."""
         # In a real lab, a busy host may need any time to boot a machine.
         shortest = LOST_AFTER if self.lab.is_virtual else 0.0
         lengths = (*host.outages.lengths(), *host.kubelet_outages.lengths())
-        return f"stateless-{host.name}-{sum(seconds >= shortest for seconds in lengths)}"
+        losses = sum(seconds >= shortest for seconds in lengths) + len(host.lost_disks)
+        return f"stateless-{host.name}-{losses}"
 
     def _wrongly_evicted(self) -> frozenset[str]:
         deleted: set[str] = set()
