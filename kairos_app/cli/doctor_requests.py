@@ -7,12 +7,12 @@ from contextlib import suppress
 from typing import Any
 
 from kairos_app.api.client import ApiClient
-from kairos_app.cli.arrivals import wait_for_arrivals
-from kairos_core.deprecation import keep_old_names
+from kairos_app.cli.progress import Progress
 from kairos_core.errors import KairosError
 from kairos_core.model import Command, Finding, Remedy, Severity
 
-keep_old_names(__name__)
+ARRIVAL_TIMEOUT = 20.0
+"""The most seconds to wait until a new bridge knows which machines are offline. It usually takes seven."""
 
 
 def read_findings(client: ApiClient) -> list[dict[str, Any]]:
@@ -20,11 +20,18 @@ def read_findings(client: ApiClient) -> list[dict[str, Any]]:
 
     To a new bridge, a machine without power looks like one that is starting, so this waits until it can tell.
     """
+    progress = Progress(ARRIVAL_TIMEOUT)
     findings: list[dict[str, Any]] = client.get("doctor")
     if not any(each.get("code") == "machines-starting" for each in findings) or not is_bridge(client):
         return findings
-    wait_for_arrivals(client)
+    while _has_arriving_nodes(client) and not progress.is_over:
+        progress.report("Waiting for all machines to answer")
+        progress.pause()
     return list(client.get("doctor"))
+
+
+def _has_arriving_nodes(client: ApiClient) -> bool:
+    return any(each["kind"] == "node" and each["state"] == "arriving" for each in client.status()["machines"])
 
 
 def is_bridge(client: ApiClient) -> bool:

@@ -9,7 +9,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.activities import warn_of_activities
-from kairos_app.cli.arrivals import wait_for_arrivals
+from kairos_app.cli.doctor_requests import ARRIVAL_TIMEOUT
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.key_holders import key_holder_reason
@@ -20,6 +20,7 @@ from kairos_app.cli.output import print_json, print_result, printable, text_besi
 from kairos_app.cli.progress import Progress, confirm, ignore_budgets_option, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.removal_checks import Removal, find_drain, volume_lines
 from kairos_app.cli.signing import Signer
+from kairos_app.control.refusals import NOT_HEARD_YET
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
 from kairos_core.errors import ControlError
 from kairos_core.interfaces.loss import Loss, Recovery
@@ -214,8 +215,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     """
     client = ApiClient(api)
     client.catch_up()
-    wait_for_arrivals(client)
-    plan = json.loads(client.text("machines", name, "replacement", query={"with": successor}))
+    plan = _read_replacement(client, name, successor)
     drain = find_drain(client, *_drained_nodes(client, plan), ignore_budgets=ignore_budgets)
     if plan["state"] == "present":
         signer = Signer.find(client, "replace a machine")
@@ -243,6 +243,21 @@ def replace(  # noqa: PLR0913 - one parameter for each option
         click.echo(f"{_label(plan)} is replaced, and is ready.")
     if not dry_run:
         _recover(api, yes=yes, as_json=as_json)
+
+
+def _read_replacement(client: ApiClient, name: str, successor: str) -> Removal:
+    """Return the agent's plan. A new bridge, as in a pipeline, needs some seconds to know that a machine is offline."""
+    progress = Progress(ARRIVAL_TIMEOUT)
+    while True:
+        try:
+            plan: Removal = json.loads(client.text("machines", name, "replacement", query={"with": successor}))
+        except ControlError as error:
+            if NOT_HEARD_YET not in str(error) or progress.is_over:
+                raise
+        else:
+            return plan
+        progress.report("Waiting to see whether the old machine answers")
+        progress.pause()
 
 
 def _drained_nodes(client: ApiClient, plan: Removal) -> Iterator[str]:

@@ -10,6 +10,8 @@ TWO_STEPS = (
 )
 """The advice for a master that does not become a worker by itself."""
 
+NOT_HEARD_YET = "has not had time to answer yet"
+
 NO_CONTACT = "the order was not given, because no machine of the cluster answers. See: kairos status"
 
 UNCONFIRMED = (

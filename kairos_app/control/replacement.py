@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from kairos_app.control.refusals import NOT_HEARD_YET
 from kairos_app.control.removal import check_removal
 from kairos_core.cluster import leave_requests, node_removal, succession
 from kairos_core.cluster.machine_lookup import MachineNames, match_machines
@@ -34,7 +35,7 @@ def find_dead(it: Situation, known: Mapping[PeerId, NodeEntry], text: str) -> No
     dead = [each for each in named if each.kind == "node" and it.is_silent(each.peer) and each.peer not in removed]
     dead = [each for each in dead if each.node == kubernetes_name(each.name).lower()] or dead
     if any(each.peer in it.arriving - it.view.alive for each in named):
-        raise ControlError(f"{text} has not had time to answer yet. Try again in a few seconds")
+        raise ControlError(f"{text} {NOT_HEARD_YET}. Try again in a few seconds")
     if len(dead) > 1:
         ids = ", ".join(each.peer.short for each in dead)
         raise ControlError(f"{len(dead)} offline machines are named {text}. Use one of these ids: {ids}")

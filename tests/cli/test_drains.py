@@ -51,7 +51,7 @@ def agent(cluster, monkeypatch):
 
     agent = SimpleNamespace(
         catch_up=lambda: Contact.CURRENT,
-        status=lambda: answer | {"machines": []},
+        status=lambda: answer,
         get=lambda *_: answer,
         text=lambda *_, query: json.dumps(answer),
         post=request,

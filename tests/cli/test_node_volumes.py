@@ -26,8 +26,7 @@ def removal(monkeypatch):
     def recover(api, yes):
         click.echo(f"recovers through {api}, {yes=}")
 
-    client = SimpleNamespace(get=lambda *_: removal, text=lambda *_, query: json.dumps(removal))
-    client.status = lambda: removal | {"machines": []}
+    client = SimpleNamespace(status=lambda: removal, get=lambda *_: removal, text=lambda *_, query: json.dumps(removal))
     client.catch_up = lambda: Contact.CURRENT
     monkeypatch.setattr(node, "ApiClient", lambda _: client)
     monkeypatch.setattr(node.Signer, "find", lambda *_: None)

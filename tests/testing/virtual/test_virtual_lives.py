@@ -63,6 +63,17 @@ def test_a_life_that_once_failed_keeps_the_invariants(runner, seed, life):
     assert not result.failure, result.describe()
 
 
+def test_two_laptops_recover_a_cluster_with_a_database(runner):
+    life = moves("restore-elsewhere:607 grow:1")
+    result = play_virtual(runner, 11215, life, conditions=["database", "team"])
+    assert not result.failure, result.describe()
+
+
+def test_an_earlier_backup_is_restored_after_the_operator_key_is_replaced(runner):
+    result = play_virtual(runner, 1, moves("backup:1 replace-key:1 restore-in-place:1"))
+    assert not result.failure, result.describe()
+
+
 def test_machines_leave_and_change_their_roles(runner):
     result = play_virtual(runner, 1, moves("set-role:1 leave:1 set-role:0 leave:4"))
     assert not result.failure, result.describe()
