@@ -42,9 +42,9 @@ class K3sBackupTest(BackupTest):
     ) -> str:
         if (found := find_program(self._disk.root)) is None:
             raise EngineError(MISSING)
-        if backup[1].is_external:
-            raise EngineError("the backup has no objects, and a test must not connect to the external database.")
         files = await SnapshotFiles.verified(*backup)
+        if files.kind == "external":
+            raise EngineError("the backup has no objects, and a test must not connect to the external database.")
         program = Path(found)
         files.require(REQUIRED)
         data = self._disk.state().data_directory or DATA_DIRECTORY
