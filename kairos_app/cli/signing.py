@@ -23,7 +23,7 @@ from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError, ProtocolError
 from kairos_core.ledger.entry import unpack
 from kairos_core.model import PeerId
-from kairos_core.trust.order_authors import AUTHOR, Author, with_author, withdrawal_author
+from kairos_core.trust.order_authors import AUTHOR, Author, can_name_author, separate_author, with_author
 from kairos_core.trust.secret_versions import SecretVersionSigner, has_inherited_secret, is_admission
 from kairos_core.trust.signed_orders import GENERATION, SEAL, VALUE, Order, OrderBook, decode_order, sign_order
 
@@ -172,7 +172,7 @@ class Signer:
             raise ControlError(f"the contact with the cluster was lost. {UNCONFIRMED}")
 
     def _send_batch(self, orders: Sequence[Order]) -> None:
-        authors = (withdrawal_author(order, this_author()) for order in orders if not order.body)
+        authors = (separate_author(order, this_author()) for order in orders if not can_name_author(order))
         orders = (*map(self._sign, authors), *orders)
         try:
             self.client.put({"orders": [b64encode(order.raw).decode() for order in orders]}, "orders")

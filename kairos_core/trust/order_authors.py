@@ -3,8 +3,9 @@
 The command puts `author: [user@host, unix seconds]` into the order's body, where older versions ignore it. Anyone with
 the operator key can write any name and time, so both are a claim, and hostile text.
 
-An empty body withdraws an order, and must stay empty for older versions. Its author travels in a second order of the
-kind AUTHOR, with the same serial, which expires.
+An empty body withdraws an order, and must stay empty for older versions. Their rebuild also refuses a guest whose
+approval has an unknown field. The author of both travels in a second order of the kind AUTHOR, with the same serial,
+which expires.
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ from kairos_core.model import PeerId
 from kairos_core.trust.signed_orders import ROLE, SEAL, Order, OrderBook
 
 AUTHOR = "author"
-"""The field of a body, and the kind of the order `<kind>/<subject> {author, until}` that goes with a withdrawal."""
+"""The field of a body, and the kind of the order `<kind>/<subject> {author, until}` that goes with another."""
 
 WITHDRAWAL_TIME = 7 * 86400
-"""Seconds for which a withdrawal's author is kept. A machine that is offline for longer logs the withdrawal alone."""
+"""Seconds for which a separate author is kept. A machine that is offline for longer logs the order alone."""
 
 MAX_NAME = 64
 """Characters of an author's name. Any more would reduce the room for a rollout's machines."""
@@ -27,6 +28,7 @@ MAX_NAME = 64
 MAX_SUBJECT = 200
 """Characters of a subject in the log."""
 
+_GUEST = "guest"
 _YEAR_10000 = 253_402_300_800
 
 
@@ -47,21 +49,27 @@ class Author:
         return {AUTHOR: [self.name[:MAX_NAME], self.time]}
 
 
+def can_name_author(order: Order) -> bool:
+    """Return True if older versions ignore an author in the order's body. Otherwise use `separate_author`."""
+    return bool(order.body) and order.kind != _GUEST
+
+
 def with_author(order: Order, author: Author) -> Order:
-    """Return an unsigned order that names its author. A withdrawal stays as it is; see `withdrawal_author`."""
-    return replace(order, body={**order.body, **author.encode()}, raw=b"") if order.body else order
+    """Return an unsigned order that names its author, if it can."""
+    return replace(order, body={**order.body, **author.encode()}, raw=b"") if can_name_author(order) else order
 
 
-def withdrawal_author(order: Order, author: Author) -> Order:
-    """Return the unsigned order that names the author of an order with an empty body."""
-    body = {**author.encode(), "until": author.time + WITHDRAWAL_TIME}
+def separate_author(order: Order, author: Author) -> Order:
+    """Return the unsigned order that names the author of another one."""
+    body = {**author.encode(), "until": author.time + WITHDRAWAL_TIME, **({"given": True} if order.body else {})}
     return Order(AUTHOR, f"{order.kind}/{order.subject}", order.serial, body)
 
 
 def author_of(order: Order, book: OrderBook) -> Author | None:
     """Return the author that an order claims; None if it names none, as those of Kairos 0.6.0 and earlier."""
     body = order.body
-    if not body and (named := book.get(AUTHOR, f"{order.kind}/{order.subject}")) and named.serial == order.serial:
+    named = book.get(AUTHOR, f"{order.kind}/{order.subject}")
+    if not can_name_author(order) and named and named.serial == order.serial:
         body = named.body
     match body.get(AUTHOR):
         case [str(name), int(time)] if 0 <= time < _YEAR_10000:
@@ -72,7 +80,7 @@ def author_of(order: Order, book: OrderBook) -> Author | None:
 def log_line(order: Order, book: OrderBook) -> str | None:
     """Describe a new order without its values, which may be private. Return None if another order's line covers it."""
     author = author_of(order, book)
-    if order.kind == SEAL or (author and not order.body):
+    if order.kind == SEAL or (author and not can_name_author(order)):
         return None
     kind, subject = order.subject.partition("/")[::2] if order.kind == AUTHOR else (order.kind, order.subject)
     origin = f"by {author.name!r} at {author.date}" if author else "author unknown"
@@ -87,7 +95,7 @@ def _subject(text: str) -> str:
 
 
 def _effect(order: Order) -> str:
-    if order.kind == AUTHOR or not order.body:
+    if not order.body or (order.kind == AUTHOR and "given" not in order.body):
         return " (withdrawn)"
     if order.kind == ROLE:
         return " (removal)" if order.body.get("leave") else f" ({_plain(str(order.body.get('role') or 'auto'))})"

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core.crypto.identity import Identity
-from kairos_core.trust.order_authors import WITHDRAWAL_TIME, Author, author_of, log_line, with_author, withdrawal_author
+from kairos_core.trust.order_authors import WITHDRAWAL_TIME, Author, author_of, log_line, separate_author, with_author
 from kairos_core.trust.signed_orders import ROLE, SEAL, VALUE, Order, OrderBook, sign_order
 
 KEY = Identity(b"1" * 32)
@@ -43,7 +43,7 @@ def test_the_parts_of_a_new_secret_get_no_lines():
 
 def test_a_withdrawal_stays_empty_and_has_its_author_for_a_limited_time():
     withdrawal = Order(VALUE, "names/shop", 5)
-    named = withdrawal_author(withdrawal, ALICE)
+    named = separate_author(withdrawal, ALICE)
     book = book_with(named, withdrawal)
     assert with_author(withdrawal, ALICE).body == {}
     assert log_line(named, book) == f"new order: value names/shop (withdrawn), {ORIGIN}"
@@ -69,3 +69,11 @@ def test_any_text_gives_one_printable_line_of_bounded_length(kind, subject, name
     line = log_line(order, book_with())
     assert line.isprintable()
     assert len(line) < 5000
+
+
+def test_the_approval_of_a_guest_has_no_field_that_a_rebuild_refuses():
+    author = Author("alice@laptop", 1_800_000_000)
+    approval = Order("guest", "KEY", 7, {"name": "phone"})
+    assert with_author(approval, author) == approval
+    line = log_line(separate_author(approval, author), OrderBook(Identity(bytes(32)).peer_id, bytes(32)))
+    assert line == "new order: guest KEY, by 'alice@laptop' at 2027-01-15T08:00:00Z"
