@@ -6,6 +6,7 @@ import getpass
 import os
 import secrets
 import socket
+import threading
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,6 +19,7 @@ import click
 from kairos_app.api.client import ApiClient, Contact, NoAnswerError, NotFoundError
 from kairos_app.api.older_bridges import await_gossip, has_contact
 from kairos_app.cli.operator_key import VARIABLE, key_files, read_keys, successor_of
+from kairos_app.cli.output import say
 from kairos_app.control.refusals import NO_CONTACT, UNCONFIRMED
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError, ProtocolError
@@ -31,6 +33,9 @@ if TYPE_CHECKING:
     from kairos_sdk.blobs.store import Blob
 
 __all__ = ["Order", "Signer"]
+
+SLOW_SAVE = 5.0
+"""Seconds after which a command says that it waits for a machine's disk. A memory card can need twenty."""
 
 AT_ONCE = 3
 """Orders per request: this many orders of the maximum size fit into a request body."""
@@ -174,10 +179,15 @@ class Signer:
     def _send_batch(self, orders: Sequence[Order]) -> None:
         authors = (separate_author(order, this_author()) for order in orders if not can_name_author(order))
         orders = (*map(self._sign, authors), *orders)
+        notice = threading.Timer(SLOW_SAVE, say, ["Waiting for a machine to save the order"])
+        notice.start()
         try:
             self.client.put({"orders": [b64encode(order.raw).decode() for order in orders]}, "orders")
         except NoAnswerError as error:
             raise ControlError(f"{error} {UNCONFIRMED}") from None
+        finally:
+            notice.cancel()
+            notice.join()
         for order in orders:
             self.book.take(order.raw)
 

@@ -133,7 +133,7 @@ async def slow_disk(lab):
     fleet = await form(lab, 1)
     [node] = fleet.nodes
     node.machine.set_fsync_time(3)
-    await fleet.kairos("role", "spare", "node-1")
+    assert "Waiting for a machine to save" in await fleet.kairos("role", "spare", "node-1")
     await node.machine.power_off()
     node.machine.set_fsync_time(0)
     await node.machine.power_on()
