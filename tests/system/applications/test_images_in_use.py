@@ -121,8 +121,10 @@ async def test_only_unused_images_are_removed_unless_the_operator_insists(lab: L
     await operator.until_doctor("cannot pull", says=False)
 
     await operator.push(version(6), "--no-update")
-    await fleet.nodes[0].stop()
+    await node.run("kairos", "engine", "stop")
     assert "not known what is in use" in (await operator.run("image", "prune", code=1)).stderr
+    await fleet.nodes[0].stop()
+    assert "no machine of the cluster answers" in (await operator.run("image", "prune", code=1)).stderr
 
 
 @pytest.mark.thorough
