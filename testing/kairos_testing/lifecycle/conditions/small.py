@@ -108,7 +108,8 @@ async def _follow_slow_starts(world: World, hosts: Sequence[Host]) -> None:
 async def _record_kubelet_outage(world: World, host: Host) -> None:
     """Allow failover to replace the pods of a machine whose k3s is starting, unless a rollout has restarted it."""
     answer = await world.laptop.get("rollouts") or {"rollouts": []}
-    is_in_rollout = any(each["status"] == "running" for each in answer["rollouts"])
+    rows = (row for each in answer["rollouts"] if each["status"] == "running" for row in each["machines"])
+    is_in_rollout = any(row["name"] == host.name and row["step"] in ("applying", "reverting") for row in rows)
     has_just_booted = any(time.time() - each.end < START_TIME for each in host.outages.spans())
     if has_just_booted or not is_in_rollout:
         host.kubelet_outages.begin()
