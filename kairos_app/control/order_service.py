@@ -32,7 +32,7 @@ MAX_REASON = 500
 
 
 class Outcome(StrEnum):
-    """What a node has done with the orders."""
+    """The result of a request to save orders."""
 
     SAVED = "saved"
     UNSAVED = "unsaved"  # they apply and spread, but the disk has failed

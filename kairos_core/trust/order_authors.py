@@ -1,4 +1,4 @@
-"""Who has given a signed order, and when, and the line about it in the agent's log. No I/O.
+"""Adds an author and a time to signed orders, and describes new orders for the agent's log. No I/O.
 
 The command puts `author: [user@host, unix seconds]` into the order's body, where older versions ignore it. Anyone with
 the operator key can write any name and time, so both are a claim, and hostile text.

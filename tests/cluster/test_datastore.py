@@ -1,4 +1,4 @@
-"""Whose report decides whether the cluster's data is in an external database."""
+"""The masters' reports decide whether the cluster's data is in an external database."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""What `deploy --update` shows and asks before it replaces Kairos, a plugin or the file on a machine."""
+"""The plan and the question of `deploy --update` before it replaces Kairos, a plugin or a machine's file."""
 
 import io
 import os
