@@ -46,9 +46,9 @@ class Internet:
     @classmethod
     async def start(cls, lab: Lab) -> Internet:
         """Start the backbone router and the DHT."""
-        backbone = await _add_unplugged(lab, "internet")
+        backbone = await add_unplugged(lab, "internet")
         await backbone.start(sys.executable, "-m", lines.__name__, "slow", _MODEMS, str(DELAY / 2), log="delay")
-        await _run(
+        await run_all(
             backbone,
             "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv4.conf.all.rp_filter=0",
             "ip route add blackhole default",
@@ -60,7 +60,7 @@ class Internet:
         )
         internet = cls(lab, backbone)
         machine = await internet.add_public("dht")
-        await _run(
+        await run_all(
             backbone,
             f"ip route add {dht.IPV4_RANGE} via {machine.ipv4}",
             f"ip route add {dht.IPV6_RANGE} via {machine.ipv6}",
@@ -89,17 +89,7 @@ class Internet:
         number = next(self._numbers)
         name = f"router-{number}"
         router = await behind.add(name) if behind else await self._add_public(name, number)
-        router.path("/run/router.nft").write_text(router_rules(kind, f"{lan}.2") + _IPV6_FIREWALL)
-        await _run(
-            router,
-            "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1",
-            f"ip link add inside address 02:00:00:00:00:{number:02x} type bridge mcast_snooping 0",
-            "ip link set inside up",
-            f"ip address add {lan}.1/24 dev inside",
-            "ip address add fe80::1/64 dev inside nodad",
-            f"ip route add 2001:db8:{number}::/48 dev inside",
-            "nft -f /run/router.nft",
-        )
+        await start_router(router, kind, number, lan, f"2001:db8:{number}")
         self._modems[number].use(line)
         modem = behind.modem if behind else self._modems[number]
         return Site(self.lab, router, lan, f"2001:db8:{number}" if ipv6 else "", modem=modem)
@@ -109,12 +99,12 @@ class Internet:
         return await self.add_site(behind=await self.add_site(Router.SYMMETRIC, lan="100.64.0", line=line))
 
     async def _add_public(self, name: str, number: int) -> Machine:
-        machine = await _add_unplugged(self.lab, name)
+        machine = await add_unplugged(self.lab, name)
         machine.ipv4 = f"198.19.{number}.2"
         machine.ipv6 = f"2001:db8:{number}::2"
         port = f"port-{number}"
-        await _connect(self.backbone, port, machine, "eth0")
-        await _run(
+        await add_cable(self.backbone, port, machine, "eth0")
+        await run_all(
             self.backbone,
             f"ip link set {port} up",
             f"ip address add 198.19.{number}.1/24 dev {port}",
@@ -123,7 +113,7 @@ class Internet:
             f"ip rule add iif {port} lookup 100",
             f"ip -6 rule add iif {port} lookup 100",
         )
-        await _run(
+        await run_all(
             machine,
             "ip link set eth0 up",
             f"ip address add {machine.ipv4}/24 dev eth0",
@@ -134,12 +124,11 @@ class Internet:
         return machine
 
 
-class Site:
+class Lan:
     """A router and its LAN. `router.ipv4` is its current external address. All methods raise LabError."""
 
-    def __init__(self, lab: Lab, router: Machine, lan: str, ipv6_range: str, *, modem: Modem | None = None) -> None:
+    def __init__(self, lab: Lab, router: Machine, lan: str, ipv6_range: str) -> None:
         self.router = router
-        self.modem = modem or Modem()
         self._lab = lab
         self._lan = lan
         self._ipv6_range = ipv6_range  # the first 48 bits; "" without IPv6
@@ -148,7 +137,7 @@ class Site:
 
     async def add(self, name: str) -> Machine:
         """Start a machine in this LAN."""
-        machine = await _add_unplugged(self._lab, name)
+        machine = await add_unplugged(self._lab, name)
         await self.plug(machine)
         return machine
 
@@ -158,9 +147,9 @@ class Site:
         self._plugged[host] = (machine, device)
         address = f"{self._lan}.{host}"
         await machine.run("ip", "link", "delete", device, check=False)
-        await _connect(self.router, f"port-{host}", machine, device)
-        await _run(self.router, f"ip link set port-{host} master inside up")
-        await _run(
+        await add_cable(self.router, f"port-{host}", machine, device)
+        await run_all(self.router, f"ip link set port-{host} master inside up")
+        await run_all(
             machine,
             f"ip link set {device} up",
             f"ip address add {address}/24 brd + dev {device} metric {metric}",
@@ -168,7 +157,7 @@ class Site:
         )
         if self._ipv6_range:
             await self._assign_ipv6(host)
-            await _run(machine, f"ip route add default via fe80::1 dev {device} metric {metric}")
+            await run_all(machine, f"ip route add default via fe80::1 dev {device} metric {metric}")
         if device == "eth0":
             machine.ipv4 = address
 
@@ -179,16 +168,38 @@ class Site:
                 "nft", f"add rule ip router forwarded iifname eth0 udp dport {port} dnat to {address}"
             )
 
+    async def change_ipv6_prefix(self) -> None:
+        """Replace the IPv6 addresses of all machines with ones from a new prefix."""
+        self._ipv6_subnet += 1
+        await asyncio.gather(*map(self._assign_ipv6, self._plugged))
+
+    async def _assign_ipv6(self, host: int) -> None:
+        machine, device = self._plugged[host]
+        machine.ipv6 = f"{self._ipv6_range}:{self._ipv6_subnet}::{host}"
+        await run_all(
+            machine,
+            f"ip -6 address flush dev {device} scope global",
+            f"ip address add {machine.ipv6}/64 dev {device} nodad",
+        )
+
+
+class Site(Lan):
+    """A LAN with a line to the `Internet`, which can fail."""
+
+    def __init__(self, lab: Lab, router: Machine, lan: str, ipv6_range: str, *, modem: Modem | None = None) -> None:
+        super().__init__(lab, router, lan, ipv6_range)
+        self.modem = modem or Modem()
+
     async def disconnect(self) -> None:
         """Take the router's external IPv4 address away. It also forgets its NAT mappings."""
-        await _run(self.router, "ip -4 address flush dev eth0")
+        await run_all(self.router, "ip -4 address flush dev eth0")
 
     async def connect(self, *, new_address: bool = False) -> None:
         """Undo `disconnect`."""
         subnet, _, host = self.router.ipv4.rpartition(".")
         if new_address:
             self.router.ipv4 = f"{subnet}.{int(host) + 1}"
-        await _run(
+        await run_all(
             self.router, f"ip address add {self.router.ipv4}/24 dev eth0", f"ip route add default via {subnet}.1"
         )
 
@@ -206,31 +217,35 @@ class Site:
         finally:
             self.modem.restore()
 
-    async def change_ipv6_prefix(self) -> None:
-        """Replace the IPv6 addresses of all machines with ones from a new prefix."""
-        self._ipv6_subnet += 1
-        await asyncio.gather(*map(self._assign_ipv6, self._plugged))
 
-    async def _assign_ipv6(self, host: int) -> None:
-        machine, device = self._plugged[host]
-        machine.ipv6 = f"{self._ipv6_range}:{self._ipv6_subnet}::{host}"
-        await _run(
-            machine,
-            f"ip -6 address flush dev {device} scope global",
-            f"ip address add {machine.ipv6}/64 dev {device} nodad",
-        )
+async def start_router(router: Machine, kind: Router, number: int, lan: str, ipv6_range: str) -> None:
+    """Give a machine a LAN, with NAT for IPv4 and a stateful firewall for IPv6. `ipv6_range` has the first 48 bits."""
+    router.path("/run/router.nft").write_text(router_rules(kind, f"{lan}.2") + _IPV6_FIREWALL)
+    await run_all(
+        router,
+        "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1",
+        f"ip link add inside address 02:00:00:00:00:{number:02x} type bridge mcast_snooping 0",
+        "ip link set inside up",
+        f"ip address add {lan}.1/24 dev inside",
+        "ip address add fe80::1/64 dev inside nodad",
+        f"ip route add {ipv6_range}::/48 dev inside",
+        "nft -f /run/router.nft",
+    )
 
 
-async def _add_unplugged(lab: Lab, name: str) -> Machine:
+async def add_unplugged(lab: Lab, name: str) -> Machine:
+    """Start a machine without a network device."""
     machine = await lab.add(name)
     await machine.run("ip", "link", "delete", "eth0")
     return machine
 
 
-async def _connect(one: Machine, device: str, other: Machine, other_device: str) -> None:
+async def add_cable(one: Machine, device: str, other: Machine, other_device: str) -> None:
+    """Connect two machines, each with a new device that is down."""
     ends = [device, "netns", str(one.pid), "type", "veth", "peer", "name", other_device, "netns", str(other.pid)]
     await must_run(["ip", "link", "add", *ends])
 
 
-async def _run(machine: Machine, *commands: str) -> None:
+async def run_all(machine: Machine, *commands: str) -> None:
+    """Run shell commands on a machine, and stop at the first that fails."""
     await machine.run("sh", "-ec", "\n".join(commands), timeout=120)
