@@ -1,7 +1,7 @@
 """Downloads files from https, http and file URLs, within limits on size and time. All calls block.
 
 Import this module only when needed, so that an agent does not otherwise load an HTTP client. `proxy_for` selects
-the proxy. Redirects are followed only to HTTPS, or from HTTP to HTTP.
+the proxy. Redirects are followed only to HTTPS, or from HTTP to HTTP. A server's login comes from `~/.netrc`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, field
 from http.client import HTTPException, HTTPResponse, HTTPSConnection, InvalidURL
 from itertools import chain
@@ -25,13 +25,14 @@ from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Requ
 
 from kairos_core.errors import EngineError
 from kairos_core.host.redaction import without_logins
+from kairos_sdk.host.netrc_login import LOGIN_ADVICE, NetrcHandler
 from kairos_sdk.host.partial_download import (
     InvalidReleaseError,
     PartialDownload,
     check_disk_space,
     open_partial_download,
 )
-from kairos_sdk.host.proxy import proxy_for
+from kairos_sdk.host.proxy import PROXY_CA, proxy_for
 from kairos_sdk.text import has_login
 from kairos_sdk.transfers.watch import TransferState
 
@@ -182,7 +183,7 @@ class Downloader:
     def _retry(self, url: str, attempt: Callable[[float], T], limit: float = math.inf) -> T:
         """Call `attempt`, and call it again when the connection breaks. Raises EngineError."""
         if has_login(url):
-            raise _failure(f"the files of {self.name}", "the URL has a login", "Use a server that needs none.")
+            raise _failure(f"the files of {self.name}", "the URL has a login", LOGIN_ADVICE)
         deadline = time.monotonic() + min(self.timeouts.total, limit)
         for pause in (*self.timeouts.pauses, None):
             try:
@@ -202,7 +203,7 @@ class Downloader:
         request = Request(url, headers={"User-Agent": "kairos", **(headers or {})})  # noqa: S310 - callers check it
         try:
             with _reading():
-                opener = build_opener(redirects, _Proxies(), _TrustingHandler())
+                opener = build_opener(redirects, _Proxies(), _TrustingHandler(), NetrcHandler())
                 response = opener.open(request, timeout=self.timeouts.silence)
         except HTTPError as error:
             if not redirects.target and not (error.code == 416 and headers):
@@ -211,7 +212,7 @@ class Downloader:
                     raise _TransientError(f"{error.code} {error.reason}") from None
                 # The reason phrase of a redirect contains its target, whose query may include a key.
                 reason = "invalid redirect" if error.code < 400 else error.reason
-                raise _failure(url, f"{error.code} {reason}", advice) from None
+                raise _failure(url, f"{error.code} {reason}", LOGIN_ADVICE if error.code == 401 else advice) from None
             response = error
         except _PermanentError as error:
             raise _failure(url, error, advice) from None
@@ -290,13 +291,21 @@ class _TrustingHandler(HTTPSHandler):
 def tls_context() -> ssl.SSLContext:
     """Return a context that trusts Python's certificate authorities, or else the system's.
 
-    python.org's Python for macOS has none until its user runs `Install Certificates.command`.
+    python.org's Python for macOS has none until its user runs `Install Certificates.command`. The context accepts what
+    curl accepts: a CA without the extensions of RFC 5280, as many proxies have, and an intermediate CA as the anchor.
     """
     context = ssl.create_default_context()
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     is_chosen = os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR")
     if not is_chosen and not context.cert_store_stats()["x509_ca"]:
         for file in filter(os.path.isfile, SYSTEM_CERTIFICATES):
             context.load_verify_locations(file)
+    if bundle := os.environ.get("CURL_CA_BUNDLE"):
+        with suppress(OSError):  # like an unusable SSL_CERT_FILE, it adds no trust
+            context.load_verify_locations(bundle)
+    if authority := os.environ.get(PROXY_CA):
+        context.load_verify_locations(cadata=authority)
     return context
 
 

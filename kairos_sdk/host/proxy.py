@@ -9,6 +9,9 @@ from urllib.parse import urlsplit
 
 __all__ = ["proxy_for"]
 
+PROXY_CA = "KAIROS_PROXY_CA"
+"""The variable with the certificates (PEM) of a proxy that inspects TLS. They are trusted besides the system's."""
+
 _NAMES = ("localhost", ".svc", ".cluster.local")
 _PRIVATE = ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "::1/128", "fc00::/7")
 """Loopback and private ranges. They contain the default networks of the VPN, of pods and of Services."""

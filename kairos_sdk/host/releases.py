@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import load_ssh_public_key
 from kairos_core.errors import ConfigError
 from kairos_sdk.host.checksums import parse_checksums
 from kairos_sdk.host.download import Downloader, Timeouts
+from kairos_sdk.host.netrc_login import LOGIN_ADVICE
 from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.text import has_login
 from kairos_sdk.transfers.watch import TransferState
@@ -37,10 +38,7 @@ class Release:
 
     def __post_init__(self) -> None:
         if has_login(self.location):
-            raise ConfigError(
-                "the release's URL has a login, which Kairos does not support. Download the release's files into a "
-                "directory, and name that."
-            )
+            raise ConfigError(f"the release's URL has a login, which would show in logs. {LOGIN_ADVICE}")
 
     @property
     def is_remote(self) -> bool:

@@ -114,7 +114,7 @@ def checked_mirror_url(value: str) -> str:
     """Validate and return a mirror URL. The ValueError omits the URL, which may contain credentials."""
     if "@" in value:  # anywhere: a password may hold a slash, too
         raise ValueError(
-            "the URL contains a user name or password, which would show in logs; use a mirror that needs no login"
+            "the URL contains a user name or password, which would show in logs; put the login into ~/.netrc"
         )
     if value and not _PLACE.match(value):
         raise ValueError("expected an https, http or file URL without ? and #, like https://mirror.example/k3s")
