@@ -9,7 +9,7 @@ import re
 
 from kairos_core.yaml.encoding import decode_text
 
-__all__ = ["parse_checksums"]
+__all__ = ["parse_checksum_paths", "parse_checksums"]
 
 _DIGEST = r"(?P<digest>[0-9a-fA-F]{64})"
 _UNTAGGED = re.compile(rf"\\?{_DIGEST}(?:\s+\*?(?P<path>\S.*))?")
@@ -21,10 +21,20 @@ def parse_checksums(content: bytes | str) -> dict[str, str]:
 
     A digest without a name has the key "". Of several lines for one name, the last with the fewest directories wins.
     """
+    entries = sorted(_entries(content), key=lambda entry: -len(entry[0]))
+    return {parts[-1]: digest for parts, digest in entries}
+
+
+def parse_checksum_paths(content: bytes | str) -> dict[str, str]:
+    """Return the digest of each listed file, by its relative path with slashes. Skips paths that lead upwards."""
+    return {"/".join(parts): digest for parts, digest in _entries(content) if parts[0] and ".." not in parts}
+
+
+def _entries(content: bytes | str) -> list[tuple[list[str], str]]:
     text = content if isinstance(content, str) else decode_text(content, is_lenient=True)
     entries = []
     for line in text.replace("\ufeff", "").splitlines():
         if found := _UNTAGGED.fullmatch(line.strip()) or _TAGGED.fullmatch(line.strip()):
             parts = [part for part in re.split(r"[/\\]", found["path"] or "") if part not in ("", ".", "-")]
             entries.append((parts or [""], found["digest"].lower()))
-    return {parts[-1]: digest for parts, digest in sorted(entries, key=lambda entry: -len(entry[0]))}
+    return entries

@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.downloads import DownloadPrinter
 from kairos_app.cli.options import api_option
 from kairos_app.cli.plugin_commands import archive_for_upgrade
 from kairos_app.install.added_plugins import added_plugins
@@ -22,9 +23,9 @@ from kairos_fleet.agent.plugin_changes import PluginChanges, find_plugins, repor
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
-from kairos_fleet.client.transfers import DownloadPrinter
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
 from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.host.releases import Release
 
@@ -33,6 +34,7 @@ _TOO_OLD = "is too old for this command, or still starting. Upgrade it on that m
 
 @click.command(cls=RolloutCommand)
 @click.argument("files", nargs=-1, metavar="[ARCHIVE]...")
+@click.option("--from", "place", metavar="DIRECTORY", help="Take the archives from here, as from `kairos fetch`.")
 @click.option("--sha256", multiple=True, metavar="HEX", help="An archive's checksum.  [default: from SHA256SUMS]")
 @click.option(
     "--release-key",
@@ -55,6 +57,10 @@ def agent(
     One worker goes first. A machine whose new agent does not work returns to its previous version, and the rollout
     halts. Kubernetes keeps running, and each machine keeps its choice of plugins.
     """
+    if (place := options.pop("place", None)) is not None:
+        if files:
+            raise click.UsageError("give either ARCHIVE or --from.")
+        files = _archives_in(place)
     if sha256 and release_key:
         raise click.UsageError("give either --sha256 or --release-key.")
     if (sha256 or release_key) and not files:
@@ -88,6 +94,19 @@ def agent(
         canary=True,
     )
     client.start(proposal, Options(**options))
+
+
+def _archives_in(place: str) -> tuple[str, ...]:
+    """Return a directory's newest archive for each architecture. Raises FleetError."""
+    path = local_path(place)
+    if path is None or not path.is_dir():
+        raise FleetError("--from needs a directory. Is the disk mounted? Give the URL of an archive without --from")
+    directory = ReleaseDirectory(path)
+    directory.verify()
+    archives = [str(archive) for arch in ("amd64", "arm64") if (archive := directory.kairos_archive(arch))]
+    if not archives:
+        raise FleetError(f"{path} has no kairos-VERSION-linux-ARCH.tar.gz. To get one, run: kairos fetch DIRECTORY")
+    return tuple(archives)
 
 
 def _with_choice(

@@ -23,11 +23,12 @@ from kairos_fleet.definition.kubernetes_target import (
 )
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
 from kairos_sdk.host.kept_downloads import download_directory
 
 
 @click.command(cls=RolloutCommand)
-@click.argument("version")
+@click.argument("version", required=False)
 @click.option("--from", "place", metavar="DIRECTORY|URL", help="Get the files here, not from the engine's releases.")
 @click.option(
     "--images", is_flag=True, help="Also send the container images of k3s or k0s, for sites without internet."
@@ -36,12 +37,19 @@ from kairos_sdk.host.kept_downloads import download_directory
 @ignore_budgets_option()
 @rollout_options
 @api_option
-def kubernetes(version: str, place: str | None, images: bool, backup: bool, api: str | None, **options: Any) -> None:
-    """Upgrade Kubernetes to VERSION: the masters one at a time, then the workers."""
+def kubernetes(
+    version: str | None, place: str | None, images: bool, backup: bool, api: str | None, **options: Any
+) -> None:
+    """Upgrade Kubernetes to VERSION: the masters one at a time, then the workers.
+
+    A directory from `kairos fetch` implies the version, and brings its container images.
+    """
+    if version is None and place is None:
+        raise click.UsageError("give a VERSION, or --from DIRECTORY.")
     client = RolloutClient(ApiClient(api))
     machines = client.machines()
     upgrader = _upgrader_of([each for each in machines if each.is_master])
-    version = upgrader.release_name(version)
+    version = upgrader.release_name(version or _version_in(place or "", upgrader))
     if problems := cluster_problems(machines, version):
         raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
     has_database = client.api.status().get("has_external_datastore") is True
@@ -63,6 +71,20 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
             needs_backup=backup,
         )
         client.start(proposal, Options(**options))
+
+
+def _version_in(place: str, upgrader: Upgrader) -> str:
+    path = local_path(place)
+    if path and not path.is_dir():
+        raise FleetError(f"{place} is not a directory. Is the disk mounted?")
+    if path:
+        directory = ReleaseDirectory(path)
+        if version := directory.version(upgrader):
+            return version
+        directory.verify()  # an interrupted `kairos fetch` has left no version
+    raise click.UsageError(
+        f"cannot tell which version to take from {'that URL' if path is None else path}. Give a VERSION."
+    )
 
 
 def _upgrader_of(masters: Sequence[Machine]) -> Upgrader:

@@ -51,14 +51,7 @@ def get_release(
     source: ReleaseSource, upgrader: Upgrader, version: str, architectures: Sequence[str], *, images: bool
 ) -> tuple[Target, Files]:
     """Get the files of a version for each architecture. Raises KairosError."""
-    files = {
-        architecture: {
-            file.name: source.get(file, architecture)
-            for file in upgrader.release_files(version, architecture)
-            if not file.is_images or images or source.has(file, architecture)
-        }
-        for architecture in architectures
-    }
+    files = {each: source.files(upgrader, version, each, images=images) for each in architectures}
     blobs = {arch: {name: file.blob for name, file in found.items()} for arch, found in files.items()}
     return Target(upgrader.engine, version, blobs), files
 

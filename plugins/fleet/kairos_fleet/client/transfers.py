@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping, Sequence
 
 from kairos_app.api.client import ApiClient
-from kairos_app.cli.progress import Progress
+from kairos_app.cli.downloads import DownloadPrinter as DownloadPrinter  # noqa: PLC0414 - a released name
 from kairos_fleet.rollout.state import Step
-from kairos_sdk.transfers.meter import REFRESH, TransferMeter
-from kairos_sdk.transfers.watch import TransferState, TransferWatch
+from kairos_sdk.transfers.watch import TransferWatch
 
 MAX_WATCHED = 3
 """Machines of a rollout whose downloads are shown at once. Each costs a request every few seconds."""
@@ -18,20 +16,6 @@ MAX_WATCHED = 3
 def watch_downloads(api: ApiClient, peer: str = "me") -> TransferWatch:
     """Follow the downloads of a machine, by default those of the local agent."""
     return TransferWatch(lambda: api.get("fleet", "downloads", peer))
-
-
-class DownloadPrinter:
-    """Prints the progress of a download that the command itself runs, unless it is short."""
-
-    def __init__(self) -> None:
-        self._meter = TransferMeter()
-        self._progress = Progress()
-        self._quiet_until = time.monotonic() + REFRESH
-
-    def __call__(self, state: TransferState) -> None:
-        text = state.describe(self._meter)
-        if time.monotonic() >= self._quiet_until:
-            self._progress.report(f"  {text}")
 
 
 class RolloutDownloads:
