@@ -9,13 +9,15 @@ import platform
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from kairos_core.model import Command, Finding, Severity
+from kairos_core.model import Command, Finding, Remedy, Severity
 from kairos_sdk.host.files import read_or_empty
 
 __all__ = ["check_kernel", "installed_modules"]
 
 CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
 MODULES = {"overlay": "layered container images", "br_netfilter": "services between pods of one node"}
+
+_RED_HAT_FAMILY = ("rhel", "centos", "fedora")
 
 
 def check_kernel(root: Path, modules: Mapping[str, str]) -> Iterator[Finding]:
@@ -61,16 +63,37 @@ def _modules(root: Path, modules: Mapping[str, str]) -> Finding:
         needs = ", ".join(f"{name} ({modules[name]})" for name in missing)
         message = f"the kernel has no module {needs}"
         return Finding(
-            "kernel modules",
-            Severity.WRONG,
-            message,
-            "install the full kernel package of your Linux distribution",
-            code="kernel-module-missing",
+            "kernel modules", Severity.WRONG, message, _how_to_add_modules(root), code="kernel-module-missing"
         )
     if unknown := [name for name in modules if _has_module(root, name) is None]:
         message = f"cannot tell whether the kernel has {', '.join(unknown)}: /lib/modules has no list for it"
         return Finding("kernel modules", Severity.NOTE, message, code="kernel-modules-unknown")
     return Finding("kernel modules", Severity.OK, f"all required kernel modules are available: {', '.join(modules)}")
+
+
+def _how_to_add_modules(root: Path) -> str:
+    """Cloud images of the Red Hat family have the kernel, but not the package with br_netfilter.
+
+    Without a version, dnf installs the modules of the newest kernel, which may not be the one that runs.
+    Source: k3s-io/k3s-ansible, issues 419 and 536.
+    """
+    if _distributions(root).isdisjoint(_RED_HAT_FAMILY):
+        return "install the full kernel package of your Linux distribution"
+    return Remedy(
+        "run ",
+        Command("dnf install kernel-modules-extra-$(uname -r)"),
+        " as root. If dnf no longer has that version, install kernel-modules-extra, and reboot",
+    )
+
+
+def _distributions(root: Path) -> set[str]:
+    """Return the ID of the Linux distribution, and those of its relatives. Source: os-release(5)."""
+    names: set[str] = set()
+    for line in _lines(root / "etc/os-release") or _lines(root / "usr/lib/os-release"):
+        key, _, value = line.partition("=")
+        if key in ("ID", "ID_LIKE"):
+            names.update(value.strip("\"' ").split())
+    return names
 
 
 def _has_module(root: Path, name: str) -> bool | None:

@@ -64,3 +64,21 @@ def test_without_module_information_no_module_is_reported_as_missing(tmp_path: P
 def test_cgroups_that_openrc_has_not_mounted_are_reported(tmp_path: Path) -> None:
     machine(tmp_path, proc__cgroups=V1.format(1), run__openrc__softlevel="default")
     assert "no cgroups are mounted" in wrong(tmp_path)["cgroups"]
+
+
+@pytest.mark.parametrize(
+    ("os_release", "commands"),
+    [
+        ('ID="rocky"\nID_LIKE="rhel centos fedora"\n', ("dnf install kernel-modules-extra-$(uname -r)",)),
+        ("ID=fedora\n", ("dnf install kernel-modules-extra-$(uname -r)",)),
+        ('NAME="Not fedora"\nID=ubuntu\nID_LIKE=debian\n', ()),
+    ],
+    ids=("rocky", "fedora", "ubuntu"),
+)
+def test_the_red_hat_family_is_told_the_package_with_the_modules_of_its_running_kernel(tmp_path, os_release, commands):
+    files = {"etc/os-release": os_release, f"lib/modules/{platform.release()}/modules.builtin": "fs/overlay.ko\n"}
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).write_text(text)
+    [finding] = [each for each in check_kernel(tmp_path, {}) if each.code == "kernel-module-missing"]
+    assert finding.commands == commands
