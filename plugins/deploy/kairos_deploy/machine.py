@@ -58,6 +58,7 @@ class AgentStatus:
     has_master: bool = field(default=True, kw_only=True)  # online or not
     lacks_pod_network: bool = field(default=False, kw_only=True)
     generation: int = field(default=0, kw_only=True)
+    address: str = field(default="", kw_only=True)
 
     @classmethod
     def parse(cls, text: str) -> AgentStatus:
@@ -83,6 +84,7 @@ class AgentStatus:
                 has_master=bool(masters),
                 lacks_pod_network=me.get("lacks_pod_network") is True,
                 generation=int(status.get("generation") or 0),
+                address=str(me.get("address") or ""),
             )
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             return cls()

@@ -41,6 +41,19 @@ OTHER_VPN_PORT = "mkdir -p /etc/kairos; echo 'p2p: {vpn: {port: 7377}}' >/etc/ka
 TOLERATED = frozenset(("VPN firewall", "MTU", "secrecy", "forwarding"))
 """The checks whose problems do not keep a cluster from forming. They are only printed."""
 
+PREDICTIVE_NOTES = frozenset(
+    (
+        "firewall-unclear",
+        "iptables-missing",
+        "k3s-flag-removed",
+        "nm-cloud-setup",
+        "no-service-route",
+        "selinux-label-missing",
+        "selinux-policy-missing",
+    )
+)
+"""The codes of the notes which predict that Kubernetes or its pods fail. They are only printed too."""
+
 DOCTOR_TIMEOUT = 300.0
 
 
@@ -134,18 +147,37 @@ async def _ask_for_password(machine: Machine) -> None:
 
 
 def parse_problems(text: str) -> list[Finding]:
-    """Return the problems in the output of `kairos doctor --json`; none if the output is invalid."""
+    """Return the problems and the PREDICTIVE_NOTES in the output of `kairos doctor --json`; none if it is invalid."""
     try:
-        wrong = (each for each in json.loads(text) if each["verdict"] == Severity.WRONG)
-        return list(map(_problem, wrong))
+        return [_problem(each) for each in json.loads(text) if _is_problem(each)]
     except (ValueError, LookupError, TypeError, RecursionError):
         return []
+
+
+def _is_problem(document: Mapping[str, Any]) -> bool:
+    if document["verdict"] == Severity.NOTE:
+        return document.get("code") in PREDICTIVE_NOTES
+    return bool(document["verdict"] == Severity.WRONG)
 
 
 def _problem(document: Mapping[str, Any]) -> Finding:
     remedy = str(document["remedy"])
     details = read_details(document, remedy)
-    return Finding(str(document["check"]), Severity.WRONG, str(document["message"]), remedy, **details)
+    return Finding(str(document["check"]), Severity(document["verdict"]), str(document["message"]), remedy, **details)
+
+
+def _is_tolerated(problem: Finding) -> bool:
+    return problem.verdict is Severity.NOTE or problem.check in TOLERATED
+
+
+async def _ask_doctor(machine: Machine, step: str) -> list[Finding]:
+    report = await machine.ssh.step(step, timeout=DOCTOR_TIMEOUT)
+    return parse_problems(Facts(report).get("findings"))
+
+
+async def describe_problems(machine: Machine) -> list[str]:
+    """Return what the doctor finds on an installed machine now, each with its fix. Raises DeployError."""
+    return [_with_remedy(each) for each in await _ask_doctor(machine, "examine_installed")]
 
 
 def _has_temporary_rules(problem: Finding) -> bool:
@@ -170,15 +202,12 @@ async def examine_machines(
     rebooting = list(cgroups.pending) if cgroups else []
 
     async def examine(machine: Machine) -> None:
-        step = "examine_staged" if machine in staged else "examine_installed"
-        report = await machine.ssh.step(step, timeout=DOCTOR_TIMEOUT)
-        found = parse_problems(Facts(report).get("findings"))
+        found = await _ask_doctor(machine, "examine_staged" if machine in staged else "examine_installed")
         if cgroups and machine in cgroups.pending:
             found = [each for each in found if each.check != CGROUPS]
-        for each in found:
-            if each.check in TOLERATED:
-                machine.say(f"warning: {_describe(each)}")
-        problems[machine] = [each for each in found if each.check not in TOLERATED]
+        for each in filter(_is_tolerated, found):
+            machine.say(f"warning: {_with_remedy(each)}")
+        problems[machine] = [each for each in found if not _is_tolerated(each)]
 
     async def let_through(machine: Machine) -> None:
         for each in problems[machine]:
@@ -218,6 +247,10 @@ def _describe(problem: Finding) -> str:
         return f"{problem.message}. To give this machine another port, run there as root: {OTHER_VPN_PORT}"
     if problem.check == "cgroup v1":  # a new cluster has no file yet in which to set a flag
         return f"{problem.message}. For a new cluster, add --k3s-version v1.34; otherwise {problem.remedy}"
+    return _with_remedy(problem)
+
+
+def _with_remedy(problem: Finding) -> str:
     return f"{problem.message}. To fix it: {problem.remedy}" if problem.remedy else f"{problem.message}."
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from kairos_deploy.machine import Machine
-from kairos_deploy.preflight import examine_machines, parse_problems
+from kairos_deploy.preflight import PREDICTIVE_NOTES, examine_machines, parse_problems
 from kairos_deploy.ssh import Connection
 
 
@@ -37,6 +37,37 @@ async def test_a_firewall_is_opened_only_on_request_and_if_nothing_else_is_wrong
     errors = await examine_machines([Machine(login, 4)], [], open_firewall=may_open)
     assert [str(each).endswith(error) for each in errors.values()] == ([True] if error else [])
     assert login.checks == left
+
+
+class Noted(Connection):
+    """A login to a machine whose doctor has one note."""
+
+    def __init__(self, check: str, code: str) -> None:
+        super().__init__("node", Path("node"))
+        self.note = {"check": check, "verdict": "note", "code": code, "message": "it may fail", "remedy": "mend it"}
+
+    async def step(self, *call: str, timeout: float = 0) -> list[tuple[str, str]]:
+        assert call[0].startswith("examine")
+        return [("findings", json.dumps([self.note]))]
+
+
+@pytest.mark.parametrize(
+    ("check", "code", "is_shown"),
+    [
+        ("SELinux", "selinux-policy-missing", True),
+        ("default route", "no-service-route", True),
+        ("firewall", "firewall-unclear", True),  # its remedy is no command that --open-firewall could run
+        ("k3s flags", "k3s-flags-must-match", False),
+    ],
+)
+async def test_a_note_that_predicts_a_failure_is_a_warning_and_stops_nothing(check, code, is_shown, capsys) -> None:
+    assert not await examine_machines([Machine(Noted(check, code), 4)], [], open_firewall=True)
+    assert capsys.readouterr().out == ("node  warning: it may fail. To fix it: mend it\n" if is_shown else "")
+
+
+def test_each_predictive_note_is_a_documented_finding() -> None:
+    reference = (Path(__file__).parents[3] / "docs/reference/findings.md").read_text()
+    assert [code for code in PREDICTIVE_NOTES if f"| `{code}` |" not in reference] == []
 
 
 @pytest.mark.parametrize("text", ["", "1", "[1]", '[{"verdict": "wrong"}]', "[" * 100_000], ids=range(5))
