@@ -121,9 +121,9 @@ def lan_attachment_of(host: str) -> Attachment:
 
 def _source_of_route(towards: Address) -> str | None:
     family = socket.AF_INET6 if towards.is_ipv6 else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:  # fails if the kernel has no IPv6
             probe.connect((towards.host, towards.port))  # chooses a route; sends nothing
             return str(probe.getsockname()[0])
-        except OSError:
-            return None
+    except OSError:
+        return None

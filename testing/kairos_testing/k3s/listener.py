@@ -298,7 +298,7 @@ def listen(bind: str, port: int, api: Api, tls: Path) -> http.server.ThreadingHT
     """Open the TLS port on the address `bind`, or by default on all IPv4 and IPv6 addresses. Raises Fatal."""
     authority = (tls / "server-ca.crt").read_text()
     handler = type("Handler", (_ApiHandler,), {"api": api, "authority": authority})
-    dual = (not bind and Path("/proc/net/if_inet6").exists()) or ":" in bind
+    dual = (not bind and socket.has_dualstack_ipv6()) or ":" in bind
     try:
         listener = (_DualListener if dual else _Listener)((bind, port), handler)
     except OSError as error:

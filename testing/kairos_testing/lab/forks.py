@@ -34,6 +34,7 @@ class Order:
     argv: Sequence[str]
     environment: dict[str, str]
     namespaces: Sequence[str]
+    has_ipv6: bool = True
 
 
 class Fork:
@@ -177,14 +178,14 @@ class ForkServer:
         self._orders.close()  # the server exits when this socket closes, so also if we are killed
         self._server.wait()
 
-    def start(
+    def start(  # noqa: PLR0913 - a keyword option
         self, namespaces: Sequence[str], command: Sequence[str], env: Mapping[str, str], stdout: IO[bytes],
-        stderr: IO[bytes],
+        stderr: IO[bytes], *, has_ipv6: bool = True,
     ) -> Fork:  # fmt: skip
         """Start a command in the namespaces at the given paths. Raises LabError if the server has exited."""
         name, *arguments = command
         argv = [str(Path(sysconfig.get_path("scripts"), name)), *arguments]
-        order = Order(self.programs[name], argv, dict(env), namespaces)
+        order = Order(self.programs[name], argv, dict(env), namespaces, has_ipv6)
         reading, writing = os.pipe()
         try:
             descriptors = [stdout.fileno(), stderr.fileno(), writing]
@@ -199,11 +200,12 @@ class ForkServer:
         return Fork(reading)
 
     async def run(
-        self, namespaces: Sequence[str], command: Sequence[str], env: Mapping[str, str], timeout: float
-    ) -> Output:
+        self, namespaces: Sequence[str], command: Sequence[str], env: Mapping[str, str], timeout: float, *,
+        has_ipv6: bool = True,
+    ) -> Output:  # fmt: skip
         """Run a command to completion. Raises LabError after `timeout` seconds."""
         with tempfile.TemporaryFile() as stdout, tempfile.TemporaryFile() as stderr:
-            fork = self.start(namespaces, command, env, stdout, stderr)
+            fork = self.start(namespaces, command, env, stdout, stderr, has_ipv6=has_ipv6)
             followed = Followed(fork)
             try:
                 async with asyncio.timeout(timeout):

@@ -25,6 +25,7 @@ from typing import Any, NoReturn
 
 from kairos_testing.lab.forks import Order
 from kairos_testing.lab.namespaces import CGROUP_V2, CGROUPS_V1
+from kairos_testing.lab.without_ipv6 import refuse_ipv6_sockets
 
 _PR_SET_PDEATHSIG = 1  # linux/prctl.h
 
@@ -64,6 +65,8 @@ def _keep(order: Order, stdout: int, stderr: int, told: int) -> NoReturn:
     _die_with_parent()
     try:
         os.setsid()
+        if not order.has_ipv6:
+            refuse_ipv6_sockets()
         _enter(order.namespaces)
         pid = os.fork()
         if pid == 0:

@@ -94,8 +94,8 @@ class Lab:
     ) -> None:
         await self._close()
 
-    async def add(self, name: str) -> Machine:
-        """Start one more machine and return it. Raises LabError."""
+    async def add(self, name: str, *, has_ipv6: bool = True) -> Machine:
+        """Start one more machine and return it. Without `has_ipv6`, its kernel lacks IPv6. Raises LabError."""
         if self._hub is None:
             raise LabError("the test lab has not been started: use the lab in an async with statement")
         host = len(self.machines) + 1
@@ -103,6 +103,7 @@ class Lab:
             raise LabError(f"the test lab supports at most {HUB_HOST - 1} machines")
         link = Link(host, self._hub)
         machine = Machine(name, link, self.directory / name, self._environment(), self._forks, kind=self._kind)
+        machine.has_ipv6 = has_ipv6
         self.machines.append(machine)
         await machine.power_on()
         if self._needs_cgroups and not machine.has_cgroups:

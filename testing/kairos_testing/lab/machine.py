@@ -15,7 +15,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import TypeVar
 
-from kairos_testing.lab import systemd
+from kairos_testing.lab import systemd, without_ipv6
 from kairos_testing.lab.file_system import FileSystem
 from kairos_testing.lab.forks import Followed, ForkServer
 from kairos_testing.lab.link import Link, ipv4_of, ipv6_of
@@ -25,6 +25,11 @@ from kairos_testing.lab.process import Process
 _INIT = Path(__file__).with_name("machine.sh")
 _CLONE_NEWNET = 0x40000000  # linux/sched.h
 _T = TypeVar("_T")
+
+_HIDE_IPV6 = """
+echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6
+mount -t tmpfs -o ro none /proc/sys/net/ipv6
+"""
 
 
 class Kind(StrEnum):
@@ -45,6 +50,9 @@ class Machine:
 
     `power_on` calls the functions in `before_init`, which can mount file systems before systemd starts, and then those
     in `on_boot`, which start services in place of an init system.
+
+    Without `has_ipv6`, the machine acts as if it was booted with `ipv6.disable=1`: it has no IPv6 addresses, routes or
+    sysctls, and none of its processes can open an IPv6 socket. Change that attribute only while the machine is off.
     """
 
     def __init__(  # noqa: PLR0913 - only the lab calls it
@@ -58,6 +66,7 @@ class Machine:
         kind: Kind = Kind.PLAIN,
     ) -> None:
         self.kind = kind
+        self.has_ipv6 = True
         self.before_init: list[Callable[[Machine], Awaitable[None]]] = []
         self.on_boot: list[Callable[[Machine], Awaitable[None]]] = []
         self.name = name
@@ -101,10 +110,12 @@ class Machine:
         unshare = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
         init = ["sh", str(_INIT), self.name, self.machine_id, str(self.directory), self.ipv4, self.kind]
         self._namespaces = await Namespaces.make(
-            [*hub.enter("pid"), "--", *unshare, "--", *init], rootless=hub.rootless
+            [*self._kernel(), *hub.enter("pid"), "--", *unshare, "--", *init], rootless=hub.rootless
         )
         self.has_cgroups = self._namespaces.has_own("cgroup")
         await self.link.wire(self._namespaces)
+        if not self.has_ipv6:
+            await self.run("sh", "-ec", _HIDE_IPV6)
         for prepare in self.before_init:
             await prepare(self)
         if self.kind is Kind.SYSTEMD:
@@ -193,7 +204,8 @@ class Machine:
         file = self.directory / "log" / f"{log or name}.log"
         if forks := self._forks_of(command):
             with file.open("ab") as output:
-                process = Process(name, file, Followed(forks.start(self._places, command, variables, output, output)))
+                fork = forks.start(self._places, command, variables, output, output, has_ipv6=self.has_ipv6)
+                process = Process(name, file, Followed(fork))
         else:
             process = await Process.spawn(self._enter(), command, file, variables)
         self._processes.append(process)
@@ -206,7 +218,7 @@ class Machine:
         variables = {**self._environment, **(env or {})}
         command = (*self._within, *command)
         if forks := self._forks_of(command):
-            output = await forks.run(self._places, command, variables, timeout)
+            output = await forks.run(self._places, command, variables, timeout, has_ipv6=self.has_ipv6)
         else:
             output = await run([*self._enter(), *command], env=variables, timeout=timeout)
         if check:
@@ -246,7 +258,15 @@ class Machine:
 
     def _enter(self) -> list[str]:
         join = JOIN_CGROUP if self.has_cgroups else ()
-        return [*self._on.enter("net", "mount", "uts", "ipc", "pid"), "--", *join]
+        return [*self._kernel(), *self._on.enter("net", "mount", "uts", "ipc", "pid"), "--", *join]
+
+    def _kernel(self) -> tuple[str, ...]:
+        """Return the command prefix that hides what this machine's kernel lacks. Raises LabError."""
+        if self.has_ipv6:
+            return ()
+        if os.uname().machine not in without_ipv6.SOCKET_CALLS:
+            raise LabError(f"the test lab cannot imitate a kernel without IPv6 on {os.uname().machine}")
+        return without_ipv6.PREFIX
 
 
 def _enter_network(pid: int) -> None:

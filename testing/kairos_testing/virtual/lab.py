@@ -40,7 +40,9 @@ class VirtualLab(Lab):
         self.programs = self.directory / "bin"
         self.programs.mkdir()
 
-    async def add(self, name: str) -> SimulatedMachine:
+    async def add(self, name: str, *, has_ipv6: bool = True) -> SimulatedMachine:
+        if not has_ipv6:
+            raise LabError("the virtual lab cannot imitate a kernel without IPv6. Use a real lab")
         machine = SimulatedMachine(name, len(self.machines) + 1, self.directory / name)
         self.machines.append(machine)
         await machine.power_on()

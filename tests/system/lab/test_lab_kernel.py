@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import sys
 from pathlib import Path
 
 import pytest
@@ -132,3 +133,19 @@ async def test_a_rootless_lab_creates_no_cgroups() -> None:
 
 def branches_of(lab: Lab) -> list[Path]:
     return [*CGROUPS.glob(lab.directory.name), *CGROUPS.glob(f"*/{lab.directory.name}")]
+
+
+@pytest.mark.parametrize("has_systemd", [False, pytest.param(True, marks=needs_cgroups)])
+async def test_no_process_of_a_machine_without_ipv6_can_open_an_ipv6_socket(has_systemd: bool) -> None:
+    async with Lab(systemd=has_systemd) as lab:
+        machine = await lab.add("hardened", has_ipv6=False)
+        await machine.power_off()
+        await machine.power_on()
+        assert "Seccomp:\t2" in machine.path("/proc/1/status").read_text()  # services inherit the filter
+        opened = await machine.run(sys.executable, "-c", "import socket; socket.socket(10)", check=False)
+        assert "Address family not supported" in opened.stderr
+        assert not (await machine.run("ip", "-6", "-o", "address")).stdout
+        assert not (await machine.run("ls", "/proc/sys/net/ipv6")).stdout
+        other = await lab.add("usual")
+        await other.run("ping", "-c1", machine.ipv4)
+        await other.run("ping", "-c1", "::1")
