@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from kairos_app.cli.downloads import announce_download
-from kairos_sdk.engine import release_source
 from kairos_sdk.engine.release_source import LARGEST, LARGEST_CHECKSUMS, TIMEOUTS, LocalFile
+from kairos_sdk.engine.release_source import ReleaseSource as SilentSource
 
 __all__ = ["LARGEST", "LARGEST_CHECKSUMS", "TIMEOUTS", "LocalFile", "ReleaseSource"]
 
 
-class ReleaseSource(release_source.ReleaseSource):
+class ReleaseSource(SilentSource):
     """The value of --from, or the engine's server. Prints the progress of its downloads."""
 
     def __init__(self, place: str, downloads: Path) -> None:
