@@ -88,9 +88,12 @@ def _first_address() -> str:
 
 
 def serve_kubelet_health(options: Options) -> None:
-    """Answer /healthz on 127.0.0.1:10248 (`--kubelet-arg=healthz-port=`), as the kubelet does."""
+    """Answer /healthz on 127.0.0.1:10248 (`--kubelet-arg=healthz-port=`), as the kubelet does.
+
+    A free port is open when this returns, and so before any later line of the log.
+    """
     port = int(options.component("kubelet-arg", "healthz-port", "10248"))
-    threading.Thread(target=_serve_health, args=(port,), daemon=True).start()
+    threading.Thread(target=_serve_health, args=(port, _listen_for_health(port)), daemon=True).start()
 
 
 def serve_registry(address: str, ports: Iterable[int]) -> None:
@@ -104,18 +107,22 @@ def serve_registry(address: str, ports: Iterable[int]) -> None:
             threading.Thread(target=server.serve_forever, daemon=True).start()
 
 
-def _serve_health(port: int) -> None:
-    """Serve /healthz forever. While the port is in use, log that and retry (cmd/kubelet/app/server.go)."""
-    while True:
-        try:
-            server = http.server.ThreadingHTTPServer(("127.0.0.1", port), _Health)
-        except OSError as error:
-            reason = f"listen tcp 127.0.0.1:{port}: bind: {os.strerror(error.errno or 0).lower()}"
-            log("error", f"Failed to start healthz server: {reason}")
-            time.sleep(HEALTH_AGAIN)
-        else:
-            server.daemon_threads = True
-            server.serve_forever()
+def _listen_for_health(port: int) -> http.server.ThreadingHTTPServer | None:
+    """Return a server on the port. If the port is in use, log that and return None."""
+    try:
+        return http.server.ThreadingHTTPServer(("127.0.0.1", port), _Health)
+    except OSError as error:
+        reason = f"listen tcp 127.0.0.1:{port}: bind: {os.strerror(error.errno or 0).lower()}"
+        log("error", f"Failed to start healthz server: {reason}")
+        return None
+
+
+def _serve_health(port: int, server: http.server.ThreadingHTTPServer | None) -> None:
+    """Serve /healthz forever. While the port is in use, retry (cmd/kubelet/app/server.go)."""
+    while server is None:
+        time.sleep(HEALTH_AGAIN)
+        server = _listen_for_health(port)
+    server.serve_forever()
 
 
 class _Health(http.server.BaseHTTPRequestHandler):
