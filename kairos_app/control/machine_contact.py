@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from kairos_core.agent.agent import Node
-from kairos_core.errors import ProtocolError, TransportError
+from kairos_core.errors import ProtocolError, StoreError, TransportError
 from kairos_core.model import PeerId
 from kairos_core.runtime.relay_search import confirm_alive
 
@@ -108,6 +108,9 @@ async def catch_up(node: Node) -> bool:
         await node.trust.save()
     if was_away:
         await _call_roll(node)
+    if node.clone_detection.is_certain.is_set():
+        with suppress(StoreError):  # the controller reports it, and tries again
+            await node.reconciler.run_once()  # or the next request would go to a former master
     return True
 
 

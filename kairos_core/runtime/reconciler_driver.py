@@ -93,7 +93,7 @@ class ReconcilerDriver:
             await asyncio.sleep(pause_after(took) + self._driver.batch_time * (0.2 if is_urgent else 1.0))
             began = time.thread_time()
             try:
-                await self._once()
+                await self.run_once()
                 self.save_error = None
             except StoreError as error:
                 # Nothing is published before it is saved, so the node makes no progress until the disk works again.
@@ -147,7 +147,8 @@ class ReconcilerDriver:
             self.reconciler.leave(how)
             await self._flush()
 
-    async def _once(self) -> None:
+    async def run_once(self) -> None:
+        """Bring `view` and `actions` up to date with the ledger. Raises StoreError."""
         async with self._lock:
             if self.reconciler.may_step:
                 self._driver.tick()

@@ -281,10 +281,10 @@ async def test_status_and_doctor_warn_before_the_ledger_is_full(control, node, m
 
 async def test_the_status_warns_while_the_node_cannot_publish_its_state_to_peers(control, node, monkeypatch):
     monkeypatch.setattr(quota, "MAX_PER_AUTHOR", 1)
-    await node.reconciler._once()
+    await node.reconciler.run_once()
     assert any("cannot write reports/" in warning for warning in control.status().warnings)
     monkeypatch.undo()
-    await node.reconciler._once()
+    await node.reconciler.run_once()
     assert not any("cannot write" in warning for warning in control.status().warnings)
 
 

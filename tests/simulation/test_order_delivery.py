@@ -95,13 +95,18 @@ def test_a_bridge_keeps_no_order_that_it_could_not_hand_over():
     run(contact_ends_after_the_plan)
 
 
-async def laptop_returns(lab):
-    alice = await form(lab, 2)
+async def add_colleague(lab, alice):
     bob = LabFleet(lab, Agent(await lab.add("bob")), alice.network)
     bob.laptop.configure(alice.network.cloud_config())
     bob.laptop.machine.path(bob.environment["KAIROS_OPERATOR_KEY"]).write_text(alice.network.operator_key)
     await bob.laptop.machine.start("kairos", "bridge", "--config", "/etc/kairos/kairos.yaml", env=bob.environment)
     await asyncio.sleep(NOTICED)
+    return bob
+
+
+async def laptop_returns(lab):
+    alice = await form(lab, 2)
+    bob = await add_colleague(lab, alice)
     await alice.laptop.machine.link.down()
     assert (await add_one(bob)).stdout == "1\n"
     await bob.laptop.machine.power_off()
@@ -127,6 +132,22 @@ async def laptop_wakes_up(lab):
 
 def test_a_laptop_that_has_slept_knows_which_machines_were_lost_meanwhile():
     run(laptop_wakes_up)
+
+
+async def master_moves_during_sleep(lab):
+    alice = await form(lab, 2)
+    bob = await add_colleague(lab, alice)
+    await alice.laptop.machine.suspend()
+    machines = json.loads(await bob.kairos("status", "--json"))["machines"]
+    [worker] = [each["name"] for each in machines if each["role"] == "worker"]
+    await bob.kairos("cluster", "move-master", worker, "--yes")
+    await asyncio.sleep(NOTICED)
+    await alice.laptop.machine.resume()
+    await alice.kairos("volume", "list")  # only a master answers
+
+
+def test_a_laptop_that_has_slept_asks_the_new_master():
+    run(master_moves_during_sleep)
 
 
 async def slow_disk(lab):
