@@ -56,7 +56,7 @@ from kairos_core.runtime.jobs import JobRunner, NodeJobHost
 from kairos_core.runtime.leases import Leases
 from kairos_core.runtime.leave_requests import obey_leave_requests
 from kairos_core.runtime.local_networks import LocalNetworks
-from kairos_core.runtime.master_reports import publish_master_report
+from kairos_core.runtime.master_reports import publish_external_datastore, publish_master_report
 from kairos_core.runtime.nat_traversal import GOSSIP, NatTraversal
 from kairos_core.runtime.networks import NetworkRunner
 from kairos_core.runtime.node_ip import wanted_addresses
@@ -333,6 +333,7 @@ class Node:
             works.append(self._run_if_not_clone(self._sync_nodes))
         if self.parts.engine is not None:
             works.append(publish_set_aside_data(self.driver, self.reconciler, self.parts.engine))
+            works.append(publish_external_datastore(self.driver, self.reconciler))
         if self.enrollment is not None:
             works.append(self.enrollment.run())
         if self.kind == "node":

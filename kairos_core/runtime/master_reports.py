@@ -34,21 +34,32 @@ async def publish_master_report(
         local = reconciler.actions.local
         decision = reconciler.actions.decision
         status = local.engine
-        is_external = reconciler.engine is not None and reconciler.engine.has_external_datastore
         if status.state is not EngineState.READY or not status.nodes:
-            if is_external:  # the advice for a master that fails to start depends on it
-                _publish(driver, replace(_report_of(driver, driver.me), has_external_datastore=True))
             continue
         if decision and not has_current_data(decision, local.durable):  # the names are from before a restore
             continue
         deleted = deleted or DeletedNodes(_report_of(driver, driver.me).deleted)
         report = MasterReport(
             deleted=deleted.find(reconciler.look(), status.nodes, decision),
-            has_external_datastore=is_external,
+            has_external_datastore=_has_external_datastore(reconciler),
             stale_cordons=stale_cordons(),
             expired=expired(),
         )
         _publish(driver, report)
+
+
+async def publish_external_datastore(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
+    """Publish that this master uses an external database as soon as it is set up with one.
+
+    A ready master that has not said so counts as one with etcd, and the advice for a failing one depends on it too.
+    """
+    async for _ in driver.changes():
+        if _has_external_datastore(reconciler) and not (report := _report_of(driver, driver.me)).has_external_datastore:
+            _publish(driver, replace(report, has_external_datastore=True))
+
+
+def _has_external_datastore(reconciler: ReconcilerDriver) -> bool:
+    return reconciler.engine is not None and reconciler.engine.has_external_datastore
 
 
 def _publish(driver: GossipDriver, report: MasterReport) -> None:

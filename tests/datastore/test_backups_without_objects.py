@@ -104,6 +104,17 @@ def test_the_master_moves_and_is_restored_with_a_rotated_token_and_all_objects()
     run(move_and_lose_the_master, seed=1)
 
 
+async def become_ready(lab):
+    cluster = await Cluster.start(lab, 0)
+    master = await cluster.add_node("node-1", cluster.network.cloud_config(**SETTING))
+    [status] = await until([master], lambda seen: seen[0]["me"]["engine"] == "ready", 60, "a master")
+    assert status["has_external_datastore"]
+
+
+def test_the_datastore_is_known_as_soon_as_the_master_is_ready():
+    run(become_ready, seed=1)
+
+
 async def lose_the_database_too(lab):
     cluster = await Cluster.start(lab, 2)
     first, second = cluster.nodes
