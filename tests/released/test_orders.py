@@ -5,23 +5,16 @@ import signal
 
 import pytest
 
-from bench.idling.commits import install_commit
 from kairos_core.trust.signed_orders import decode_order
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, until
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lab import Lab
-from tests.released.sources import COMMITS
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(900)]
 
 TODAY = "kairos"
 TIMEOUT = 300
 ENVIRONMENT = {"KAIROS_OPERATOR_KEY": KEY_FILE, "LOGNAME": "alice"}
-
-
-@pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    return install_commit(COMMITS["0.6.0"], tmp_path_factory.mktemp("release"))
 
 
 class Site:
