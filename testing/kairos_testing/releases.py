@@ -32,6 +32,7 @@ class Releases:
     asked: list[tuple[str, Headers]] = field(default_factory=list)
     reached: threading.Event = field(default_factory=threading.Event)  # set by the first request
     url: str = ""
+    content_types: dict[str, str] = field(default_factory=dict, kw_only=True)
 
     def add(self, version: str, name: str, content: bytes, sums: str = "sha256sum-amd64.txt") -> None:
         """Add a file to a release, and its line to the checksums."""
@@ -79,6 +80,8 @@ class _ReleaseHandler(BaseHTTPRequestHandler):
     def _answer(self, status: int, body: bytes, **headers: str) -> None:
         releases = self.releases
         self.send_response(status)
+        if self.path in releases.content_types:
+            self.send_header("Content-Type", releases.content_types[self.path])
         for name, value in headers.items():
             self.send_header(name, value)
         self.send_header(*(("Content-Length", str(len(body))) if releases.length else ("Connection", "close")))

@@ -1,4 +1,4 @@
-"""The commands `deploy`, `init` and `build-archive`. Agents load this module too, so it imports nothing else.
+"""The commands `deploy`, `init`, `fetch` and `build-archive`. Agents load this module too, so it imports little.
 
 The steps of a deployment, in order:
 
@@ -31,6 +31,7 @@ def register_commands(register: Register[click.Command]) -> None:
     register("deploy.operator-key", lambda: import_module("kairos_deploy.key_change").log_in_for_key)
     register("build-archive", lambda: import_module("kairos_deploy.build_command").build_archive)
     register("build-archive.for-upgrade", lambda: import_module("kairos_deploy.build_command").for_upgrade)
+    register("fetch", lambda: import_module("kairos_deploy.fetch_command").fetch)
     register("init", lambda: import_module("kairos_deploy.init_command").init)
 
 

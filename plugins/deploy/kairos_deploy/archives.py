@@ -11,13 +11,16 @@ import re
 import sys
 import tarfile
 import zlib
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
+
+import click
 
 from kairos_core import KairosError, __version__
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.processes import DeployError, run_kairos
+from kairos_sdk.engine.release_directory import ReleaseDirectory
 from kairos_sdk.host.releases import Release
 from kairos_sdk.host.tar_reader import TarLimits, open_tar
 
@@ -44,6 +47,35 @@ def archive_name(arch: str) -> str:
     return f"kairos-{__version__}-linux-{arch}.tar.gz"
 
 
+def release_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options --release and --release-key."""
+    location = click.option(
+        "--release",
+        envvar="KAIROS_RELEASE",
+        metavar="DIRECTORY|URL",
+        help="The archives of a release, and SHA256SUMS.  [default: build them from this installation]",
+    )
+    key = click.option(
+        "--release-key",
+        envvar="KAIROS_RELEASE_KEY",
+        type=click.Path(path_type=Path, exists=True, dir_okay=False),
+        help="The SSH public key with which the SHA256SUMS of --release must be signed.",
+    )
+    return location(key(command))
+
+
+def checked_release(location: str | None, key: Path | None) -> Release | None:
+    """Return the release that the `release_options` name. Raises click.UsageError, ConfigError."""
+    if not location:
+        if key:
+            raise click.UsageError("--release-key needs --release.")
+        return None
+    release = Release(location, key)
+    if not (release.is_remote or Path(location).is_dir()):
+        raise click.UsageError(f"--release must be a directory, or an https, http or file URL, not {location!r}.")
+    return release
+
+
 async def find_archive(arch: str, release: Release | Path | None, scratch: Path) -> Archive:
     """Take the archive from a release, or make it from this installation. Raises DeployError."""
     if isinstance(release, Path):
@@ -67,7 +99,7 @@ def _from_release(release: Release, arch: str, scratch: Path) -> Path:
             checksums = release.checksums()
             name = _choose(checksums, arch, "the release's SHA256SUMS")
             return release.download(name, checksums[name], scratch)
-        path = Path(release.location, _choose(os.listdir(release.location), arch, release.location))
+        path = _in_directory(ReleaseDirectory(Path(release.location)), arch)
         expected = release.checksums().get(path.name)
         if expected is None:
             raise DeployError(f"cannot verify {path}: SHA256SUMS does not list it. Download both again.")
@@ -78,6 +110,14 @@ def _from_release(release: Release, arch: str, scratch: Path) -> Path:
     except KairosError as error:
         raise DeployError(str(error)) from None
     return path
+
+
+def _in_directory(directory: ReleaseDirectory, arch: str) -> Path:
+    if not directory.is_fetched:
+        return directory.path / _choose(os.listdir(directory.path), arch, str(directory.path))
+    if path := directory.kairos_archive(arch):
+        return path
+    raise DeployError(f"{directory.path} has no Kairos for {arch}. Run kairos fetch on it, with --arch {arch}.")
 
 
 def _choose(names: Collection[str], arch: str, place: str) -> str:

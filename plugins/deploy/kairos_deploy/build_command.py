@@ -7,7 +7,6 @@ from pathlib import Path
 import click
 
 from kairos_core import KairosError
-from kairos_deploy.archives import archive_name
 from kairos_deploy.builder import archive
 from kairos_deploy.builder.wheels import MACHINES
 from kairos_deploy.processes import DeployError
@@ -30,7 +29,7 @@ def build_archive(arch: str, without: tuple[str, ...] = (), official: bool = Fal
     """Build the nodes' archive, and print its path.
 
     The archive has this installation's Kairos and plugins, with Python and a C library for Linux. It is cached.
-    `kairos deploy` and `kairos upgrade agent` build it themselves. Run this command to use them without internet.
+    `kairos deploy` and `kairos upgrade agent` build it themselves.
     """
     if official:
         click.echo(_official_archive(arch))
@@ -69,7 +68,6 @@ def _official_archive(arch: str) -> Path:
         raise DeployError(f"cannot build Kairos for {arch}: {error}. It needs 300 MB in the cache.") from None
     except KairosError as error:
         raise DeployError(
-            f"cannot build Kairos for {arch}: {error} Without internet, run `kairos build-archive {arch}` on a "
-            f"connected machine, bring {archive_name(arch)} and SHA256SUMS, and give their directory to "
-            "`kairos deploy --release`."
+            f"cannot build Kairos for {arch}: {error} Without internet, run `kairos fetch DIRECTORY --arch {arch}` "
+            "on a connected computer, and give that directory to --from."
         ) from None

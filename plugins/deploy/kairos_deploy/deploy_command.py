@@ -10,17 +10,22 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from kairos_app.cli.examples import examples
 from kairos_app.cli.progress import WholeSeconds, yes_option
 from kairos_core import ConfigError
+from kairos_deploy.archives import checked_release, release_options
 from kairos_deploy.build_command import without_option
 from kairos_deploy.config_file import default_path
 from kairos_deploy.deployment import Deployment, Options
+from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import AUTO, Choices, measuring_cluster_options
 from kairos_deploy.processes import DeployError
 from kairos_deploy.ssh import Connection, checked_destination, control_socket_in
+from kairos_sdk.engine.release_directory import local_path
+from kairos_sdk.engine.release_source import ReleaseSource
 from kairos_sdk.host.releases import Release
 from kairos_sdk.system.event_loop import on_signals
 
@@ -32,15 +37,24 @@ def _checked_hosts(_context: click.Context, _parameter: click.Parameter, hosts: 
         raise click.BadParameter(str(error)) from None
 
 
-def _checked_release(location: str | None, key: Path | None) -> Release | None:
-    if not location:
-        if key:
-            raise click.UsageError("--release-key needs --release.")
+def _opened(place: str | None, option: str) -> ReleaseSource | None:
+    """Return the directory that an option names, after verifying it. Raises KairosError."""
+    if place is None:
         return None
-    release = Release(location, key)
-    if not (release.is_remote or Path(location).is_dir()):
-        raise click.UsageError(f"--release must be a directory, or an https, http or file URL, not {location!r}.")
-    return release
+    path = local_path(place)
+    if path is None:
+        raise click.UsageError("--from needs a directory. For servers, use --release and --k3s-url.")
+    click.echo(f"Checking {path}.")
+    return ReleaseSource(place, path, option=option)
+
+
+def _release_for(source: ReleaseSource | None, location: str | None, key: Path | None) -> Release | None:
+    """Return where Kairos comes from. --release wins over --from, which wins over $KAIROS_RELEASE."""
+    directory = source.directory if source else None
+    is_named = click.get_current_context().get_parameter_source("release") is ParameterSource.COMMANDLINE
+    if directory and not is_named and any(map(directory.kairos_archive, ARCHITECTURES.values())):
+        location = str(directory.path)
+    return checked_release(location, key)
 
 
 _EXAMPLES = examples(
@@ -48,6 +62,7 @@ _EXAMPLES = examples(
         "kairos deploy pi@10.0.0.11 pi@10.0.0.12 pi@10.0.0.13": "Create a cluster on three machines.",
         "kairos deploy --masters auto node-1 node-2 node-3": "In a script: take three masters if the machines fit.",
         "kairos deploy pi@10.0.0.14": "Add a machine to it later.",
+        "kairos deploy --from /media/stick pi@10.0.0.11": "Without internet: use the files of kairos fetch.",
     }
 )
 
@@ -56,17 +71,9 @@ _EXAMPLES = examples(
 @click.argument("hosts", nargs=-1, required=True, metavar="[USER@]HOST...", callback=_checked_hosts)
 @measuring_cluster_options
 @click.option(
-    "--release",
-    envvar="KAIROS_RELEASE",
-    metavar="DIRECTORY|URL",
-    help="The archives of a release, and SHA256SUMS.  [default: build them from this installation]",
+    "--from", "place", metavar="DIRECTORY", help="Take Kairos, k3s, images and restic from here; see `kairos fetch`."
 )
-@click.option(
-    "--release-key",
-    envvar="KAIROS_RELEASE_KEY",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="The SSH public key with which the SHA256SUMS of --release must be signed.",
-)
+@release_options
 @without_option
 @click.option("--bring-k3s", is_flag=True, help="Copy k3s and its images even to machines that can download them.")
 @click.option("--update", is_flag=True, help="Also replace the file and Kairos on installed machines, one at a time.")
@@ -103,7 +110,11 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
             f"this directory has a kairos.yaml. To use it, add --config kairos.yaml; for a new cluster, add --config "
             f"{default_path()}"
         )
-    release = _checked_release(given.pop("release"), given.pop("release_key"))
+    given["source"] = _opened(given.pop("place", None), "--from")
+    if given["k3s_url"] and "://" not in given["k3s_url"]:  # the machines cannot use it, so the file must not name it
+        given["source"] = given["source"] or _opened(given["k3s_url"], "--k3s-url")
+        given["k3s_url"] = None
+    release = _release_for(given["source"], given.pop("release"), given.pop("release_key"))
     names = ("bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall", "enable_cgroup", "without")
     own = {name: given.pop(name) for name in names}
     if given["masters"] == AUTO:

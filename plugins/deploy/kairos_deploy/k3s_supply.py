@@ -9,11 +9,14 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.output import printable
+from kairos_core import KairosError, Upgrader, load_engine
 from kairos_deploy.config_file import RELEASE, ConfigFile
-from kairos_deploy.facts import disk_problems
+from kairos_deploy.facts import Facts, disk_problems
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import Choices, resolve_k3s_version
 from kairos_deploy.processes import DeployError, run_kairos
+from kairos_sdk.engine.release_directory import local_path
+from kairos_sdk.engine.release_source import ReleaseSource
 from kairos_sdk.system.directories import cache_directory
 
 REPLACEABLE = "/usr/local/bin/k3s"
@@ -31,6 +34,8 @@ async def choose_version(
     if choices.k3s_version:
         return await resolve_k3s_version(choices.k3s_version, channel_url)
     nodes = [machine for machine in machines if machine.facts.get("kubernetes")]
+    if choices.source and not (nodes or has_cluster):
+        return _version_in(choices.source)
     versions = {machine.facts.get("k3s") for machine in nodes or machines}
     if len(versions) == 1 and RELEASE.fullmatch(version := min(versions)) and (nodes or not has_cluster):
         return version
@@ -44,22 +49,42 @@ async def choose_version(
     return await resolve_k3s_version((config and config.install_setting("channel")) or "stable", channel_url)
 
 
+def _version_in(source: ReleaseSource) -> str:
+    assert source.directory is not None
+    if version := source.directory.version(_upgrader()):
+        return version
+    raise DeployError(f"cannot tell which version of k3s to take from {source.directory.path}. Add --k3s-version.")
+
+
+def _upgrader() -> Upgrader:
+    upgrader = load_engine("k3s").upgrader()
+    assert upgrader is not None
+    return upgrader
+
+
 class K3sSupply:
-    """Copies the pinned k3s version to machines that cannot download it, or to all machines with `always_bring`."""
+    """Copies the pinned k3s version and its images to the machines that may reach no registry.
+
+    These are all machines with `always_bring`, with a directory, or with a mirror that has the images. Otherwise they
+    are those that cannot download k3s.
+    """
 
     def __init__(self, config: ConfigFile, choices: Choices, *, always_bring: bool) -> None:
         is_managed = config.summary.engine == "k3s" and not config.install_setting("source")
         self._version = config.install_setting("version") if is_managed else ""
         self._their_url = config.install_setting("url")
         self._our_url = choices.k3s_url or self._their_url
-        self._always_bring = always_bring
+        self._source = choices.source
+        self._always_bring = always_bring or choices.source is not None
         self._lock = asyncio.Lock()
-        self._downloads: dict[str, list[Path] | DeployError] = {}
+        self._downloads: dict[str, list[Path] | KairosError] = {}
 
     async def stage(self, machine: Machine) -> bool:
         """Copy k3s to a machine if needed, and return True if it was copied. Raises DeployError."""
         facts = machine.facts
         version = self._version
+        if self._source and not version:
+            machine.say("warning: gets neither Kubernetes nor images from the directory, because it has its own")
         if not version or (facts.get("k3s") == version and not self._always_bring):
             return False
         if facts.get("k3s") != version and facts.get("program.k3s") not in ("", REPLACEABLE):
@@ -68,30 +93,60 @@ class K3sSupply:
                 "this binary. Remove the file."
             )
         if not self._always_bring and not facts.has("brought-k3s"):
-            if await machine.can_download_k3s(version, self._their_url):
+            if not await machine.can_download_k3s(version, self._their_url):
+                machine.say(f"cannot download k3s {version}, so it gets a copy from here")
+            elif not await self._has_mirror_with_images(facts.arch):
                 return False
-            machine.say(f"cannot download k3s {version}, so it gets a copy from here")
-        files = await self._download(facts.arch)
+        files = await self._files(facts.arch)
         # The engine copies the images once more, into k3s' data directory.
         for problem in disk_problems(facts, 2 * sum(file.stat().st_size for file in files) >> 20):
             raise DeployError(problem)
         await machine.stage_k3s(files)
+        if self._source:  # the name of a file does not tell its version
+            found = Facts(await machine.ssh.step("staged_k3s", files[0].name)).get("k3s")
+            if found != version:
+                raise DeployError(
+                    f"{files[0]} is {f'k3s {found}' if found else 'no k3s for this machine'}, not {version}."
+                )
         return True
 
-    async def _download(self, arch: str) -> list[Path]:
+    async def _has_mirror_with_images(self, arch: str) -> bool:
+        try:
+            return bool(self._their_url) and any(".tar" in file.name for file in await self._files(arch))
+        except KairosError:  # only the machines may reach the mirror
+            return False
+
+    async def _files(self, arch: str) -> list[Path]:
+        """Return the binary, followed by its checksums and the images. Raises KairosError."""
         async with self._lock:
             if arch not in self._downloads:
-                cache = cache_directory() / "k3s-releases"
-                options = (f"--arch={arch}", f"--url={self._our_url}")
                 try:
-                    output = await run_kairos("k3s", "download", *options, self._version, str(cache / self._version))
-                except DeployError as error:
+                    self._downloads[arch] = await self._get(arch)
+                except KairosError as error:
                     self._downloads[arch] = error
-                else:
-                    self._downloads[arch] = [Path(line) for line in output.stdout.splitlines()]
-                    for line in output.stderr.splitlines():
-                        click.echo(printable(line), err=True)
         result = self._downloads[arch]
-        if isinstance(result, DeployError):
+        if isinstance(result, KairosError):
             raise result
         return result
+
+    async def _get(self, arch: str) -> list[Path]:
+        cache = cache_directory() / "k3s-releases" / self._version
+        if self._source or (self._our_url and local_path(self._our_url)):
+            source = self._source or await asyncio.to_thread(ReleaseSource, self._our_url, cache, option="--k3s-url")
+            return await asyncio.to_thread(self._find, source, arch)
+        options = (f"--arch={arch}", f"--url={self._our_url}")
+        output = await run_kairos("k3s", "download", *options, self._version, str(cache))
+        for line in output.stderr.splitlines():
+            click.echo(printable(line), err=True)
+        return [Path(line) for line in output.stdout.splitlines()]
+
+    def _find(self, source: ReleaseSource, arch: str) -> list[Path]:
+        assert source.directory is not None
+        found = source.files(_upgrader(), self._version, arch, images=False)
+        program = found.pop("k3s")
+        if not program.is_verified:
+            click.echo(f"Warning: {program.path} is not verified, because {program.checksums} is missing.", err=True)
+        if not found:
+            click.echo(f"Warning: {source.directory.path} has no images, so the machines need a registry.", err=True)
+        checksums = program.path.with_name(program.checksums)
+        return [program.path, *filter(Path.is_file, [checksums]), *(each.path for each in found.values())]

@@ -42,6 +42,10 @@ class KairosSupply:
             self._archives[arch] = await asyncio.to_thread(describe_archive, shipment.path)
         self._added[arch] = shipment.added
 
+    def archive_for(self, arch: str) -> Archive:
+        """Return the archive that `prepare` has made."""
+        return self._archives[arch]
+
     def build_for(self, machine: Machine) -> str:
         return self._archives[machine.facts.arch].build
 

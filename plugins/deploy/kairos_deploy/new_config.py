@@ -20,6 +20,7 @@ from kairos_core.registry.registry import Kind, load_plugins
 from kairos_deploy.config_file import RELEASE, START_ALONE, ConfigFile
 from kairos_deploy.processes import DeployError, run_kairos
 from kairos_sdk.engine.release_names import release_name
+from kairos_sdk.engine.release_source import ReleaseSource
 
 AUTO = "auto"
 """The value of --masters that lets `kairos deploy` choose."""
@@ -96,6 +97,7 @@ class Choices:
     k3s_version: str | None = None
     k3s_url: str | None = None
     k3s_channel_url: str | None = None
+    source: ReleaseSource | None = None  # the directory of `kairos deploy --from`
 
     def check(self) -> None:
         """Raise ConfigError if the command-line options for a new cluster are invalid or contradict each other."""

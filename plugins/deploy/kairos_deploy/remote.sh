@@ -67,7 +67,7 @@ inspect() {
     if [ -c /dev/net/tun ]; then say has tun; fi
     if has_memory_cgroup; then say has memory-cgroup; fi
     if [ -d /run/openrc ] && [ -z "$(ls /sys/fs/cgroup 2>/dev/null)" ]; then say has unmounted-cgroups; fi
-    if has k3s; then say k3s "$(k3s --version 2>/dev/null | sed -n '1s/.* version \([^ ]*\).*/\1/p')"; fi
+    if has k3s; then say_k3s_version k3s; fi
     while read -r _ network _ _ _ _ _ mask _; do say route "$network/$mask"; done </proc/net/route || true
     for directory in "$ROOT" /var/lib/kairos /etc/kairos /usr/local/bin; do inspect_disk "$directory"; done
     for directory in "$ROOT" /var/lib/rancher /usr/local/bin; do inspect_mount "$directory"; done
@@ -324,6 +324,8 @@ check_restic_download() {
 }
 
 begin_k3s() { mkdir "$STAGE/k3s"; }
+staged_k3s() { chmod u+x "$STAGE/k3s/$1" && say_k3s_version "$STAGE/k3s/$1"; }
+say_k3s_version() { say k3s "$("$1" --version 2>/dev/null | sed -n '1s/.* version \([^ ]*\).*/\1/p')"; }
 
 # Validates the files in the order in which the agent will merge them.
 validate() {

@@ -86,7 +86,7 @@ def test_a_failed_download_names_what_to_bring(tmp_path: Path) -> None:
     result = CliRunner().invoke(kairos, ["build-archive", "arm64"], env=environment)
     (line,) = result.output.splitlines()
     assert result.exit_code == 1
-    assert f"`kairos build-archive arm64` on a connected machine, bring {NAME} and SHA256SUMS" in line
+    assert "`kairos fetch DIRECTORY --arch arm64` on a connected computer" in line
     assert list(tmp_path.glob("kairos/dist/*-arm64/[!.]*")) == []
 
 

@@ -9,11 +9,14 @@ import contextlib
 import hashlib
 import os
 import threading
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from kairos_core import EngineError
 from kairos_engine_k3s.launch import IMPORT_CACHE
 from kairos_engine_k3s.release import Assets, parse_sums
+from kairos_sdk.engine.release_directory import IMAGE_PREFIX, ReleaseDirectory
+from kairos_sdk.errors import OperationError
 from kairos_sdk.host.partial_download import InvalidReleaseError, check_disk_space
 from kairos_sdk.service.installed_files import Disk
 
@@ -22,14 +25,32 @@ def program_in(source: Path | None, assets: Assets) -> Path | None:
     """Return the k3s binary at `k3s.install.source`, which is a file or a directory; None if there is none."""
     if source is None or not source.is_dir():
         return source
-    return next((source / name for name in (assets.program, "k3s") if (source / name).is_file()), None)
+    return _find(source, (assets.program, "k3s"), assets)
 
 
 def images_in(source: Path | None, assets: Assets) -> Path | None:
     """Return the image archive in the directory `k3s.install.source`, or None."""
     if source is None or not source.is_dir():
         return None
-    return next((source / name for name in assets.images if (source / name).is_file()), None)
+    return _find(source, assets.images, assets)
+
+
+def further_images_in(source: Path | None, assets: Assets) -> list[Path]:
+    """Return the archives in `k3s.install.source` with other images than k3s' own, which `kairos fetch` has saved."""
+    if source is None:
+        return []
+    pattern = f"{IMAGE_PREFIX}*.tar"
+    return sorted([*source.glob(pattern), *(source / assets.architecture).glob(pattern)])
+
+
+def _find(source: Path, names: Sequence[str], assets: Assets) -> Path | None:
+    try:
+        directory = ReleaseDirectory(source)
+    except OperationError as error:
+        raise EngineError(f"{error}. Check k3s.install.source.") from None
+    summary = directory.summary()
+    paths = (f"{summary.version}/{name}" if summary else name for name in names)
+    return next(filter(None, (directory.find(path, assets.architecture) for path in paths)), None)
 
 
 def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Event) -> None:
@@ -66,22 +87,45 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
     target = f"{data_directory}/agent/images/{archive.name}"
     ours = disk.state().images
     path = disk.path(target)
-    draft = path.with_name(f".{path.name}.new")
-    try:
+    with _import_errors(archive, path):
         if path.exists() and (ours != target or _is_same(archive, path)):
             return
-        copy_verified(archive, draft, assets, stopped)
-        times = archive.stat()
-        os.utime(draft, ns=(times.st_atime_ns, times.st_mtime_ns))
+        draft = _draft_for(archive, path, assets, stopped)
         disk.remember(images=target, running="")  # k3s imports when it starts
         draft.replace(path)
+    if ours and ours != target:
+        disk.remove(ours)
+
+
+def copy_further_images(
+    archive: Path, data_directory: str, disk: Disk, assets: Assets, stopped: threading.Event
+) -> None:
+    """Copy one of `further_images_in` to the k3s import directory, unless it is there. Raises EngineError."""
+    path = disk.path(f"{data_directory}/agent/images/kairos-{archive.name}")
+    with _import_errors(archive, path):
+        if not (path.exists() and _is_same(archive, path)):
+            draft = _draft_for(archive, path, assets, stopped)
+            disk.remember(running="")
+            draft.replace(path)
+
+
+def _draft_for(archive: Path, path: Path, assets: Assets, stopped: threading.Event) -> Path:
+    draft = path.with_name(f".{path.name}.new")
+    copy_verified(archive, draft, assets, stopped)
+    times = archive.stat()
+    os.utime(draft, ns=(times.st_atime_ns, times.st_mtime_ns))
+    return draft
+
+
+@contextlib.contextmanager
+def _import_errors(archive: Path, path: Path) -> Iterator[None]:
+    try:
+        yield
     except OSError as error:
-        _discard(draft)
+        _discard(path.with_name(f".{path.name}.new"))
         raise EngineError(
             f"cannot put {archive} into {path.parent}: {error.strerror}. Is the directory read-only?"
         ) from None
-    if ours and ours != target:
-        disk.remove(ours)
 
 
 def enable_import_cache(data_directory: str, disk: Disk) -> None:

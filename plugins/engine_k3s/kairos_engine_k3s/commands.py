@@ -5,6 +5,7 @@ from __future__ import annotations
 import platform
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -64,13 +65,15 @@ def resolve(channel: str, channel_url: str, as_json: bool) -> None:
 def download(version: str, directory: Path, *, arch: str, url: str, check: bool, as_json: bool) -> None:  # noqa: PLR0913
     """Download and verify k3s and its container images, and print their paths.
 
-    DIRECTORY (default: the current one) then works as k3s.install.source. An interrupted download resumes.
+    DIRECTORY (default: the current one) then works as k3s.install.source. An interrupted download resumes. A
+    DIRECTORY that is named after the version, and has the files, needs no server.
     """
     assets = release.assets_of(arch.lower())
     downloader = Downloader(threading.Event(), _QUICK if check else None)
+    kept = "" if check else _kept_checksums(directory, version, assets)
     advice = f"Is there a {version} for {arch}? Check the version and the mirror."
     sums_url = release.asset_url(url or release.RELEASES, version, assets.sums)
-    text = downloader.text(sums_url, advice)
+    text = _refreshed(kept, sums_url, assets) if kept else downloader.text(sums_url, advice)
     sums = release.parse_sums(text)
     if assets.program not in sums:
         raise EngineError(f"{sums_url} has no checksum of {assets.program}, so it cannot be verified. {advice}")
@@ -98,6 +101,23 @@ def download(version: str, directory: Path, *, arch: str, url: str, check: bool,
         raise EngineError(f"cannot write to {directory}: {error.strerror}. Choose another directory.") from None
     if as_json:
         print_json({"version": version, "files": files})
+
+
+def _kept_checksums(directory: Path, version: str, assets: release.Assets) -> str:
+    """Return the checksums of an earlier download, if the directory's name shows that they are of this version."""
+    with suppress(OSError):
+        if directory.resolve().name == version and (directory / assets.program).is_file():
+            return (directory / assets.sums).read_text(errors="replace")
+    return ""
+
+
+def _refreshed(kept: str, url: str, assets: release.Assets) -> str:
+    """Return the server's checksums, or else the kept ones. Without internet, a login page may answer instead."""
+    with suppress(EngineError):
+        text = Downloader(threading.Event(), _QUICK).text(url, "")
+        if assets.program in release.parse_sums(text):
+            return text
+    return kept
 
 
 def _fetch_images(fetch: Callable[[str], None], names: list[str]) -> None:

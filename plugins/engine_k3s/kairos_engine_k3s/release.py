@@ -52,6 +52,11 @@ class Assets:
     sums: str
     images: tuple[str, ...]
 
+    @property
+    def architecture(self) -> str:
+        """The name of the CPU architecture in these names, such as arm64."""
+        return self.sums.removeprefix("sha256sum-").removesuffix(".txt")
+
 
 def assets_of(machine: str) -> Assets:
     """Return the k3s release file names for a CPU architecture (`uname -m`). An unknown one gets the usual pattern."""

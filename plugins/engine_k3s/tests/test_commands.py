@@ -59,3 +59,14 @@ def test_checking_a_release_downloads_only_its_checksums(releases: Releases, tmp
     assert ([path for path, _ in releases.asked], list(tmp_path.iterdir())) == ([f"{PLACE}/{SUMS}"], [])
     releases.files.clear()
     assert download(releases, tmp_path, "--check").exit_code == 1
+
+
+@pytest.mark.parametrize("answer", [None, b"<html>Log in to use this network</html>"])
+def test_a_directory_with_the_versions_name_and_its_files_needs_no_server(releases, tmp_path, answer) -> None:
+    listed = download(releases, tmp_path / VERSION).stdout
+    download(releases, tmp_path / "of-any-version")
+    releases.files = {f"{PLACE}/{SUMS}": answer} if answer else {}
+    assert download(releases, tmp_path / VERSION).stdout == listed
+    assert download(releases, tmp_path / "of-any-version").exit_code == 1
+    (tmp_path / VERSION / "k3s-arm64").write_bytes(b"damaged")
+    assert download(releases, tmp_path / VERSION).exit_code == 1

@@ -12,6 +12,7 @@ from typing import Any
 from kairos_core import API_PORT, Manifest, load_yaml_documents
 from kairos_net_kubevip.environment_variables import FLAGS, environment_of, kubeconfig_of, lease_of
 from kairos_net_kubevip.settings import KubeVipSettings
+from kairos_net_kubevip.settings import image_of as image_of  # noqa: PLC0414 - a released name
 from kairos_sdk.engine.manifests import format_manifest
 
 # The same file names as upstream Kairos, so that an upgrade replaces its manifests.
@@ -185,12 +186,6 @@ def _pod_spec(settings: KubeVipSettings, interface: str | None, port: str) -> di
         "securityContext": {"privileged": True} if is_privileged else capabilities,
     }
     return {"hostNetwork": True, "containers": [container]}
-
-
-def image_of(image: str, version: str) -> str:
-    """Return `image:version`, or `image` unchanged if it already has a tag or digest."""
-    last = image.rpartition("/")[2]
-    return image if ":" in last or "@" in last else f"{image}:{version}"
 
 
 def _runs_a_workload(text: str) -> bool:

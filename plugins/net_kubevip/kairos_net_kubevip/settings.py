@@ -92,9 +92,20 @@ class KubeVipSettings(Settings):
         return self.enable is not False and bool(self.eip)
 
     @property
+    def container_images(self) -> tuple[str, ...]:
+        """The images that the masters need for these settings. `kairos fetch` gathers them."""
+        return (image_of(self.image, self.version),) if self.is_enabled else ()
+
+    @property
     def is_routed(self) -> bool:
         """Whether kube-vip announces the elastic IP to routers (BGP, routing table) instead of neighbours (ARP)."""
         return is_routed(environment_of(self.config))
+
+
+def image_of(image: str, version: str) -> str:
+    """Return `image:version`, or `image` unchanged if it already has a tag or digest."""
+    last = image.rpartition("/")[2]
+    return image if ":" in last or "@" in last else f"{image}:{version}"
 
 
 def _parse_ip(text: str) -> Ip:

@@ -1,0 +1,206 @@
+"""`kairos fetch`: gathers all that a cluster needs in one directory, for a site without internet."""
+
+from __future__ import annotations
+
+import asyncio
+import platform
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_app.cli.downloads import announce_download
+from kairos_app.cli.examples import examples
+from kairos_app.cli.options import cluster_option
+from kairos_core import ConfigError, Upgrader, load_engine
+from kairos_deploy.archives import checked_release, release_options
+from kairos_deploy.build_command import without_option
+from kairos_deploy.config_file import ConfigFile, default_path
+from kairos_deploy.container_images import archive_name, full_name, installed_programs, save_image
+from kairos_deploy.facts import ARCHITECTURES
+from kairos_deploy.fetched_directory import DirectoryWriter
+from kairos_deploy.kairos_supply import KairosSupply
+from kairos_deploy.new_config import resolve_k3s_version
+from kairos_deploy.processes import DeployError, own_command
+from kairos_deploy.restic_supply import fetch_restic
+from kairos_deploy.shipping.plugins import distribution_names
+from kairos_sdk.engine.release_directory import Summary
+from kairos_sdk.engine.release_source import ReleaseSource
+from kairos_sdk.host.checksums import parse_checksums
+from kairos_sdk.host.kept_downloads import download_directory
+from kairos_sdk.host.releases import Release
+from kairos_sdk.text import format_size
+
+_EXAMPLES = examples(
+    {
+        "kairos fetch /media/stick --arch arm64": "Gather the files for Raspberry Pis.",
+        "kairos fetch /media/stick --image nginx:1.29": "Add a container image.",
+        "kairos fetch /media/stick --k3s-version v1.36.3": "Gather the files for an upgrade.",
+    }
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """The options of `kairos fetch`. `config` is the cluster's file, if there is one yet."""
+
+    config: ConfigFile | None
+    architectures: tuple[str, ...]
+    images: tuple[str, ...]
+    engine: str | None
+    version: str | None
+    url: str | None
+    channel_url: str | None
+    release: Release | None
+    without: tuple[str, ...]
+
+    def setting(self, key: str) -> str:
+        """Return a key of the `install` section in the cluster's file, or ""."""
+        return self.config.install_setting(key) if self.config else ""
+
+
+@click.command(epilog=_EXAMPLES)
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
+@click.option(
+    "--arch",
+    "architectures",
+    multiple=True,
+    type=click.Choice(list(ARCHITECTURES)),
+    metavar="amd64|arm64",
+    help="The CPU of the machines; may be repeated.  [default: those in DIRECTORY, or else this computer's]",
+)
+@click.option("--image", "images", multiple=True, metavar="NAME:TAG", help="Add a container image; may be repeated.")
+@cluster_option
+@click.option(
+    "--config",
+    "-c",
+    "path",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    help="The cluster's configuration file.  [default: ~/.config/kairos/kairos.yaml, if it exists]",
+)
+@click.option("--engine", envvar="KAIROS_ENGINE", help="Kubernetes engine.  [default: the file's, or else k3s]")
+@click.option(
+    "--k3s-version",
+    "--kubernetes-version",
+    "version",
+    metavar="VERSION",
+    help="A version, or a channel of k3s.  [default: the file's, or else stable]",
+)
+@click.option(
+    "--k3s-url", "--kubernetes-url", "url", envvar="KAIROS_K3S_URL", metavar="URL", help="A mirror of the releases."
+)
+@click.option(
+    "--k3s-channel-url", "channel_url", envvar="KAIROS_K3S_CHANNEL_URL", metavar="URL", help="A mirror of the channels."
+)
+@release_options
+@without_option
+def fetch(directory: Path, path: Path | None, **given: Any) -> None:
+    """Gather all files for a site without internet.
+
+    DIRECTORY gets Kairos with this computer's plugins, Kubernetes with its container images, restic, and the image of
+    kube-vip if the cluster's file uses it. At the site, give it to deploy, upgrade or restore with --from.
+
+    Running the command again continues an interrupted run, repairs the directory, and adds to it. Images are
+    downloaded with skopeo, Podman or Docker.
+    """
+    release = checked_release(given.pop("release"), given.pop("release_key"))
+    request = Request(config=ConfigFile.read(path or default_path()), release=release, **given)
+    try:
+        _fetch(DirectoryWriter(directory), request)
+    except KeyboardInterrupt:
+        raise DeployError("interrupted. Run the same command again to continue.") from None
+
+
+def _fetch(writer: DirectoryWriter, request: Request) -> None:
+    upgrader = _upgrader_for(request)
+    summary = _plan(request, upgrader, writer.summary())
+    kairos_without = distribution_names(request.without)
+    # The tag of an image may have moved, but a run that continues another one keeps what that has saved.
+    outdated = set(map(full_name, request.images)) if writer.is_complete else set()
+    with download_directory(f"fetch {summary.engine} {summary.version}") as scratch:
+        kairos = KairosSupply(request.release, kairos_without, scratch)
+        place = request.url or request.setting("url") or upgrader.url
+        source = ReleaseSource(place, scratch, on_download=announce_download, option="--k3s-url")
+        for arch in summary.architectures:
+            _fetch_kubernetes(writer, source, upgrader, summary.version, arch)
+            asyncio.run(kairos.prepare(arch))
+            archive = kairos.archive_for(arch)
+            writer.add(f"kairos-{archive.build.rpartition('-')[0] or archive.build}-linux-{arch}.tar.gz", archive.path)
+            if restic := asyncio.run(fetch_restic(request.config, arch, scratch, writer.restic(arch))):
+                writer.add(restic.name, restic)
+            for image in summary.images:
+                name = f"{arch}/{archive_name(image)}"
+                if image in outdated or not writer.is_intact(name):
+                    saved = save_image(image, arch, scratch)
+                    writer.add(name, saved)
+                    saved.unlink()
+        size = format_size(writer.finish(summary))
+    cpus = " and ".join(summary.architectures)
+    click.echo(f"{writer.path} has Kairos and {summary.engine} {summary.version} for {cpus} machines ({size}).")
+    if not request.architectures and len(summary.architectures) == 1:
+        click.echo("If the machines have another CPU, run this command again with --arch.")
+    click.echo(f"At the site: {own_command(f'deploy --from {shlex.quote(str(writer.path))} USER@HOST...')}")
+
+
+def _upgrader_for(request: Request) -> Upgrader:
+    config = request.config
+    if config and request.engine not in (None, config.summary.engine):
+        raise ConfigError(
+            f"--engine is {request.engine}, but {config.path} has {config.summary.engine}. Omit the option."
+        )
+    engine = config.summary.engine if config else request.engine or "k3s"
+    upgrader = load_engine(engine).upgrader()
+    if upgrader is None:
+        raise DeployError(f"the engine {engine} does not name the files of its releases, so they cannot be fetched.")
+    return upgrader
+
+
+def _plan(request: Request, upgrader: Upgrader, earlier: Summary | None) -> Summary:
+    """Return what the directory must have: what is asked for now, for the CPUs and with the images that it had."""
+    architectures = {
+        *(ARCHITECTURES[each] for each in request.architectures),
+        *(earlier.architectures if earlier else ()),
+    }
+    architectures = architectures or {ARCHITECTURES.get(platform.machine().lower(), "")}
+    if not architectures <= set(ARCHITECTURES.values()):
+        raise click.UsageError("give the CPU of the machines: --arch amd64 or --arch arm64.")
+    sections = request.config.summary.settings.values() if request.config else ()
+    needed = [image for section in sections for image in getattr(section, "container_images", ())]
+    images = sorted(set(map(full_name, (*needed, *request.images, *(earlier.images if earlier else ())))))
+    if request.images and not installed_programs():
+        raise DeployError("--image needs skopeo, Podman or Docker on this computer. Install one of them.")
+    version = _version_for(request, upgrader)
+    if not any(file.is_images for file in upgrader.release_files(version, min(architectures))):
+        if request.images:
+            raise DeployError(f"the engine {upgrader.engine} imports no images. At the site, use: kairos image push")
+        click.echo(f"Warning: {upgrader.engine} publishes no archive of its images. Import them yourself.", err=True)
+        images = []
+    return Summary(
+        engine=upgrader.engine, version=version, architectures=tuple(sorted(architectures)), images=tuple(images)
+    )
+
+
+def _version_for(request: Request, upgrader: Upgrader) -> str:
+    if upgrader.engine == "k3s":
+        wanted = request.version or request.setting("version") or request.setting("channel") or "stable"
+        return asyncio.run(resolve_k3s_version(wanted, request.channel_url or request.setting("channel_url")))
+    if request.version is None:
+        raise click.UsageError(f"give the version of {upgrader.engine} with --kubernetes-version.")
+    return upgrader.release_name(request.version)
+
+
+def _fetch_kubernetes(
+    writer: DirectoryWriter, source: ReleaseSource, upgrader: Upgrader, version: str, arch: str
+) -> None:
+    """Add the files of a release with their own checksum files, so that the directory also works as a mirror."""
+    for wanted in upgrader.release_files(version, arch):
+        file = source.offered(wanted, arch)
+        checksums = source.checksums(file, arch)
+        published = parse_checksums(checksums)
+        digest = published.get(file.path.rpartition("/")[2]) or published.get("")
+        if digest is None or writer.listed.get(file.path) != digest or not writer.is_intact(file.path):
+            writer.add(file.path, source.get(file, arch).path)
+        if checksums:
+            writer.add(file.checksums, checksums)
