@@ -16,7 +16,7 @@ from kairos_core.host.redaction import (  # noqa: F401 - released names
 )
 from kairos_core.model import EngineState, EngineStatus
 
-__all__ = ["LogParser", "is_same_message"]
+__all__ = ["LogParser", "is_same_message", "without_log_error"]
 
 START_MARK = "--- Kairos starts "
 """The line that the child process supervisor writes into the log before each start of a service."""
@@ -32,6 +32,8 @@ _FIELDS = re.compile(rf"{_QUOTED}(?: .*?\berr={_QUOTED})?")
 _RANKS = {"fatal": 2, "error": 1}
 # An IPv4 address, which matters when messages are compared, or another number (a port, a duration), which does not.
 _NUMBER = re.compile(r"(\d+(?:\.\d+){3})|\d+")
+# What `LogParser.explained` adds for an error that may pass.
+_ADDED_ERROR = re.compile(r"; \S+ says: .*", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,6 +158,11 @@ class LogParser:
 def is_same_message(one: str, other: str) -> bool:
     """Return True if two messages differ only in numbers that always change, such as ports and durations."""
     return _without_numbers(one) == _without_numbers(other)
+
+
+def without_log_error(message: str) -> str:
+    """Undo `LogParser.explained` for the message of an engine that is starting. A healthy start logs errors too."""
+    return _ADDED_ERROR.sub("", message)
 
 
 def _without_numbers(message: str) -> str:

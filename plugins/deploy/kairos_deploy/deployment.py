@@ -1,4 +1,4 @@
-"""One run of `kairos deploy`: check, stage, install, wait, connect.
+"""One run of `kairos deploy`: check, stage, install, wait, connect, observe.
 
 No machine is changed until all have passed their checks, and none is installed until all have a verified copy. Each
 step starts from what it finds on the machine, so a run resumes an interrupted one.
@@ -27,11 +27,12 @@ from kairos_deploy.facts import CONFIG
 from kairos_deploy.growth import advise, count_masters, remember
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
 from kairos_deploy.kairos_supply import KairosSupply
-from kairos_deploy.kubectl_access import set_up_kubectl, wait_for_bridge
+from kairos_deploy.kubectl_access import check_kubectl, set_up_kubectl, wait_for_bridge
 from kairos_deploy.machine import K3S_SOURCE, Machine, on_each, raise_for
 from kairos_deploy.masters import Masters, print_lines
 from kairos_deploy.memory_cgroup import MemoryCgroups
 from kairos_deploy.new_config import Choices, new_config
+from kairos_deploy.observation import Observation
 from kairos_deploy.preflight import NOT_INSTALLED, UNCHANGED, check_machines, examine_machines, find_seeds, is_installed
 from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
@@ -153,7 +154,9 @@ class Deployment:
             click.echo(f"The cluster has an external database, so Kubernetes starts only with: {restore}")
             return
         await self._offer_growth(config, bridge)
-        await set_up_kubectl(bridge, cluster_id, self._options.bridge)
+        await set_up_kubectl(bridge, cluster_id, self._options.bridge)  # first, because the advice needs kubectl
+        await Observation(self._machines, bridge).wait(self._options.timeout)
+        await check_kubectl(bridge, self._options.bridge)
         self._print_next_steps(bridge)
 
     async def _wait_for_cluster(self, config: ConfigFile, bridge: Bridge) -> None:

@@ -46,17 +46,21 @@ async def wait_for_bridge(bridge: Bridge, cluster_id: str) -> None:
 
 
 async def set_up_kubectl(bridge: Bridge, cluster_id: str, mode: str | None) -> None:
-    """Add the cluster to the user's kubeconfig, and check that kubectl can reach it. Raises DeployError.
+    """Add the cluster to the user's kubeconfig. Raises DeployError.
 
     `mode` says how `kairos bridge` keeps running. If it is None, the bridge starts on demand.
     """
     click.echo(f"Kubeconfig: {await _retry(lambda: _merge(bridge, cluster_id))}.")
-    needs_bridge = await bridge.carries_kubectl()
     if mode == "background" and bridge.is_on_demand:
         await bridge.stop()
         await bridge.start(stays=True)
     if mode == "service" and not bridge.is_service:
         await bridge.install_service()
+
+
+async def check_kubectl(bridge: Bridge, mode: str | None) -> None:
+    """List the Nodes with kubectl, and stop the bridge if it should not stay. Raises DeployError."""
+    needs_bridge = await bridge.carries_kubectl()
     if shutil.which("kubectl"):
         click.echo(f"\n{await _retry(_list_nodes)}\n")
     else:

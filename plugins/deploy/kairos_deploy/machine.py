@@ -94,6 +94,10 @@ class AgentStatus:
         return self.engine == "ready" or self.role == "none"
 
     @property
+    def has_failed(self) -> bool:
+        return "failed" in (self.engine, self.phase)
+
+    @property
     def is_in_first_generation(self) -> bool:
         """True if a master was elected, and the cluster was neither restored nor replaced since."""
         return bool(self.cluster_id) and self.generation == 1

@@ -9,6 +9,7 @@ import shlex
 import sys
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import replace
 
 import click
 
@@ -17,6 +18,7 @@ from kairos_app.cli.progress import Reminder, ask, time_for_starts
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.machine import AgentStatus, Machine, on_each, raise_for
 from kairos_deploy.processes import KAIROS, DeployError, interruptible, run, run_kairos
+from kairos_sdk.service.log_parser import without_log_error
 
 POLL = 2.0
 """Seconds between status requests. Each starts Python on a machine that is busy starting Kubernetes."""
@@ -27,8 +29,49 @@ MEETING_TIME = 30.0
 FAILED_FOR = 45.0
 """Seconds that an agent may fail or be silent before the deployment gives up. Kubernetes recovers from short faults."""
 
+FAILED_ATTEMPTS = 3
+"""Failed attempts without progress after which the time between them counts as failing too."""
+
+STALLED_FOR = 60.0
+"""Seconds without progress after which a start shows the errors in the engine's log. A healthy start has some too."""
+
 LOST_FOR = 30.0
 """Seconds for which the masters may not answer. A new agent cannot tell a dead master from one that it has not met."""
+
+
+class _Progress:
+    """Follows one machine's status, and tells progress from a stall and from attempts that all fail.
+
+    Progress is a state that the machine has not had before. A download that gets further each time has new ones.
+    """
+
+    def __init__(self, now: float) -> None:
+        self._seen: set[str] = set()
+        self._step = ""
+        self._step_since = now
+        self._failures: list[float] = []  # when each attempt since the last progress has failed
+        self._has_failed = False
+
+    def note(self, status: AgentStatus, now: float) -> None:
+        step = without_log_error(str(status))
+        if step != self._step:
+            self._step = step
+            self._step_since = now
+        if status.has_failed and not self._has_failed:
+            self._failures.append(now)
+        if not status.has_failed and step not in self._seen:
+            self._seen.add(step)
+            self._failures.clear()
+        self._has_failed = status.has_failed
+
+    def keeps_failing(self, now: float) -> bool:
+        return self._has_failed and len(self._failures) >= FAILED_ATTEMPTS and now > self._failures[0] + FAILED_FOR
+
+    def shown(self, status: AgentStatus, now: float) -> AgentStatus:
+        """Return the status to print. It has the errors of the engine's log only after a failure or a stall."""
+        if status.has_failed or now > self._step_since + STALLED_FOR:
+            return status
+        return replace(status, message=without_log_error(status.message))
 
 
 async def wait_until_ready(
@@ -52,6 +95,7 @@ async def wait_until_ready(
     obstacles = dict.fromkeys(machines, ("", start))  # the kind of each machine's obstacle, and since when
     shown = dict.fromkeys(machines, "")
     reminders = {machine: Reminder(machine.say) for machine in machines}
+    progress = {machine: _Progress(start) for machine in machines}
     errors: dict[Machine, object] = {}
     admitted: set[str] = set()
 
@@ -61,12 +105,14 @@ async def wait_until_ready(
         status = machine.status
         now = time.monotonic()
         finding = f" ({status.problem})" if status.problem and status.message not in status.problem else ""
-        if str(status) != shown[machine]:
-            machine.say(status)
-            shown[machine] = str(status)
+        progress[machine].note(status, now)
+        line = str(progress[machine].shown(status, now))
+        if line != shown[machine]:
+            machine.say(line)
+            shown[machine] = line
             reminders[machine].postpone()
         else:
-            reminders[machine].remind(f"{status}{finding}")
+            reminders[machine].remind(f"{line}{finding}")
         if status.peer and not status.cluster_id and status.peer not in admitted and await admit(machine, bridge):
             admitted.add(status.peer)
         if is_done(status):
@@ -77,7 +123,7 @@ async def wait_until_ready(
         if kind == "alone" and now > obstacles[machine][1] + patience / 3:  # its status does not suggest a cause
             machine.say(explanation)
         deadline = start + timeout + (time_for_starts() if status.engine == "starting" else 0)
-        if now > deadline or now > obstacles[machine][1] + patience:
+        if now > deadline or now > obstacles[machine][1] + patience or progress[machine].keeps_failing(now):
             details = f"{str(status).rstrip('.')}{finding}. For details: {machine.doctor_command}"
             raise DeployError(explanation or details)
 
@@ -113,7 +159,7 @@ def _obstacle(machine: Machine, bridge: Bridge) -> tuple[str, float, str]:
         if status.name in status.lost_masters:  # the name is further evidence
             return "reinstalled", LOST_FOR / 3, advice
         return ("lost", LOST_FOR, advice) if status.lost_masters else ("no master", FAILED_FOR, advice)
-    if not status.peer or "failed" in (status.engine, status.phase):
+    if not status.peer or status.has_failed:
         return "failed", FAILED_FOR, ""
     if not status.cluster_id and status.nodes == 1:
         advice = (

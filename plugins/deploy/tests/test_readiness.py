@@ -141,6 +141,77 @@ def test_deploy_waits_45_seconds_for_a_failed_machine_and_30_for_a_missing_one(b
     assert run(seconds_until_deploy_gives_up, bridge).result == pytest.approx([45, 30, 30], abs=4)
 
 
+class Scripted(Reporting):
+    """A master whose agent reports `script(seconds since the first request)`, as a phase and a message."""
+
+    def __init__(self, script) -> None:
+        super().__init__("master")
+        self.script, self.began = script, None
+
+    async def refresh_status(self) -> None:
+        self.began = self.began or time.monotonic()
+        phase, message = self.script(time.monotonic() - self.began)
+        self.status = AgentStatus("master", "master", phase, phase, message, "one")
+
+
+def failing_download(seconds):
+    return ("starting", "downloading k3s") if seconds % 16 < 6 else ("failed", "cannot download k3s")
+
+
+def download_that_gets_further(seconds):
+    if seconds > 300:
+        return "ready", ""
+    return ("starting", f"downloading k3s: {seconds // 16} MB") if seconds % 16 < 6 else ("failed", "connection reset")
+
+
+def slow_start_with_two_exits(seconds):
+    if seconds > 300:
+        return "ready", ""
+    return ("failed", "k3s has ended") if 100 < seconds % 120 < 105 else ("starting", "k3s is starting")
+
+
+def start_with_errors(seconds):
+    if seconds > 170:
+        return "ready", ""
+    if seconds < 50:
+        return "starting", f"k3s is starting; k3s says: {'forbidden' if seconds < 20 else '503'}"
+    return "starting", "k3s is joining the cluster; k3s says: no route to host"
+
+
+async def follow(_lab: Lab, bridge: Bridge, script) -> tuple[str, float, list[tuple[float, str]]]:
+    """Return deploy's error, the seconds that it has waited, and its lines with their times."""
+    began = time.monotonic()
+    machine, lines, error = Scripted(script), [], ""
+    machine.say = lambda text: lines.append((time.monotonic() - began, str(text)))
+    try:
+        await readiness.wait_until_ready([machine], bridge, timeout=900)
+    except DeployError as failure:
+        error = str(failure)
+    return error, time.monotonic() - began, lines
+
+
+@pytest.mark.simulation
+def test_the_retries_of_a_failing_download_do_not_extend_the_wait(bridge: Bridge) -> None:
+    error, seconds, _ = run(follow, bridge, failing_download).result
+    assert "cannot download k3s" in error
+    assert 45 < seconds < 65
+
+
+@pytest.mark.simulation
+@pytest.mark.parametrize("script", [download_that_gets_further, slow_start_with_two_exits])
+def test_a_slow_machine_may_fail_on_its_way(bridge: Bridge, script) -> None:
+    assert run(follow, bridge, script).result[0] == ""
+
+
+@pytest.mark.simulation
+def test_errors_from_the_log_of_k3s_are_shown_only_when_a_start_stalls(bridge: Bridge) -> None:
+    error, _, lines = run(follow, bridge, start_with_errors).result
+    seconds, first_quote = next(each for each in lines if "k3s says" in each[1])
+    assert (error, lines[0][1]) == ("", "starting: k3s is starting")
+    assert first_quote.endswith("no route to host")
+    assert seconds == pytest.approx(50 + 60, abs=4)
+
+
 def test_a_machine_without_a_pod_network_is_deployed_without_a_warning() -> None:
     me = {"peer": "a", "role": "master", "engine": "ready", "message": "", "lacks_pod_network": True}
     verdict = {"verdict": "wrong", "code": "pod-network-missing", "message": "no pod network", "remedy": ""}
