@@ -118,7 +118,8 @@ class Observation:
 
     async def _look(self) -> Obstacle | None:
         try:
-            self._client = self._client or await to_thread(self._connect)
+            if self._client is None:
+                self._client = await to_thread(self._connect)
             view = await _read_view(self._client)
             self._nodes = view.nodes
             lacks_pod_network = any(machine.status.lacks_pod_network for machine in self._machines)
