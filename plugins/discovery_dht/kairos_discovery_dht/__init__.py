@@ -8,6 +8,7 @@ record_ids.py  member_watch.py     which member has written a record, and which 
 pace.py                            when to read a list: in turns, and quickly after a peer was lost
 pending_queries.py  rate_limit.py  queries that await a reply, and the rate limit on datagrams
 storage.py                         the items that this node stores for other DHT nodes
+reply_size.py                      keeps replies to the internet as short as their queries
 contacts.py                        the known DHT nodes, in k-buckets from the `kademlia` package
 policy.py  node_id.py              the public DHT's rules, bootstrap hosts and switch, and the IDs that it requires
 nat.py  external_address.py        detect the NAT type, and the external address of a socket

@@ -11,13 +11,16 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 
 from kairos_core import Address, ProtocolError
-from kairos_discovery_dht.krpc import ID, Reply, decode_message, encode_query
+from kairos_discovery_dht.krpc import ID, Reply, decode_message, encode_padded_query
 
 ASKED = 6
 """Number of nodes to query. Only two must agree, but some may no longer respond."""
 
 REPLY_TIMEOUT = 0.4
 """Seconds to wait for replies. A higher value works on slower links, but delays network startup if no node replies."""
+
+PING_SIZE = 80
+"""Bytes of a query. A Kairos node sends no more than it gets, and a reply with an IPv6 address has 74."""
 
 
 async def query_external_address(udp: socket.socket, nodes: Sequence[Address], agreeing: int = 2) -> Address | None:
@@ -46,7 +49,7 @@ async def _ask(udp: socket.socket, node: Address) -> Address | None:
     transaction = secrets.token_bytes(4)
     with suppress(OSError, TimeoutError), closing(socket.socket(udp.family, socket.SOCK_DGRAM)) as own:
         _connect_from_port_of(udp, own, node)
-        own.send(encode_query(transaction, secrets.token_bytes(ID), b"ping", {}))
+        own.send(encode_padded_query(transaction, secrets.token_bytes(ID), b"ping", {}, PING_SIZE))
         async with asyncio.timeout(REPLY_TIMEOUT):
             while True:
                 with suppress(ProtocolError):

@@ -2,13 +2,14 @@
 
 A query, its reply or an error is one datagram: a bencoded dictionary, so its first byte is `d`. Sources: BEP 5 (ping,
 find_node, get_peers, announce_peer), BEP 32 (IPv6), BEP 42 (`ip`: our address as the replying node sees it), BEP 43
-(`ro`: a read-only node, which gets no queries), BEP 44 (get, put).
+(`ro`: a read-only node, which gets no queries), BEP 44 (get, put). `pad` in a query and `tc` in a reply are Kairos' own
+(see `reply_size`); other programs ignore them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import TypeAlias
 
@@ -23,7 +24,7 @@ MAX_TRANSACTION = 16
 """Maximum length of a transaction ID in bytes. Replies repeat it, so this limits amplification."""
 
 MAX_TOKEN = 64
-"""Maximum length of a write token (BEP 5) in bytes; libtorrent's have 4, ours 8."""
+"""Maximum length of a write token (BEP 5) in bytes; libtorrent's have 4, as do ours."""
 
 MAX_NODES = 16
 """Nodes read from one reply: twice the usual 8."""
@@ -51,6 +52,8 @@ class Query:
     transaction: bytes
     method: bytes
     arguments: Mapping[bytes, Value]
+    size: int = field(default=0, kw_only=True, compare=False)
+    """Bytes of the datagram."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +71,8 @@ class Reply:
     """The write token: for some minutes it lets us store items and announcements at this node."""
     item: Mapping[bytes, Value] = field(default_factory=dict)
     """`k`, `seq`, `sig`, `v` of a stored item, unchecked."""
+    is_truncated: bool = field(default=False, kw_only=True)
+    """True if the node has left out an item or announcements, and sends them only for a padded query."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,9 +91,18 @@ def encode_query(transaction: bytes, me: bytes, method: bytes, arguments: Mappin
     return encode({b"a": {**arguments, b"id": me}, b"q": method, b"ro": 1, b"t": transaction, b"y": b"q"})
 
 
-def encode_reply(transaction: bytes, me: bytes, source: Address, values: Mapping[bytes, Value]) -> bytes:
-    """Encode the reply to a KRPC query. `source` is the address that the query came from."""
-    return encode({b"ip": pack(source), b"r": {**values, b"id": me}, b"t": transaction, b"y": b"r"})
+def encode_padded_query(
+    transaction: bytes, me: bytes, method: bytes, arguments: Mapping[bytes, Value], size: int
+) -> bytes:
+    """Encode a query of `size` bytes, or a few less, so that the reply may be as large."""
+    room = size - len(encode_query(transaction, me, method, {**arguments, b"pad": b""}))
+    return encode_query(transaction, me, method, {**arguments, b"pad": bytes(max(0, room - len(str(room))))})
+
+
+def encode_reply(transaction: bytes, me: bytes, source: Address | None, values: Mapping[bytes, Value]) -> bytes:
+    """Encode the reply to a KRPC query. `source` is the address that the query came from, or None to leave it out."""
+    seen: dict[bytes, Value] = {b"ip": pack(source)} if source else {}
+    return encode({**seen, b"r": {**values, b"id": me}, b"t": transaction, b"y": b"r"})
 
 
 def encode_failure(transaction: bytes, code: int, reason: str) -> bytes:
@@ -108,6 +122,8 @@ def decode_message(data: bytes) -> Message:
         if isinstance(transaction, bytes) and len(transaction) <= MAX_TRANSACTION:
             read = _READERS.get(kind) if isinstance(kind, bytes) else None
             found = read(transaction, message) if read is not None else None
+            if isinstance(found, Query):
+                return replace(found, size=len(data))
             if found is not None:
                 return found
     raise ProtocolError(DhtDrop.MALFORMED, "the DHT message is not a query, reply or error")
@@ -138,6 +154,7 @@ def _reply(transaction: bytes, message: Mapping[bytes, Value]) -> Reply | None:
         values=tuple(address for address in addresses if address is not None),
         token=token if isinstance(token, bytes) and len(token) <= MAX_TOKEN else None,
         item={key: body[key] for key in _ITEM if key in body},
+        is_truncated=body.get(b"tc") == 1,
     )
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
-from kairos_core import Address, ProtocolError
+from kairos_core import MAX_DATAGRAM, Address, ProtocolError
 from kairos_discovery_dht.bencode import Value
 from kairos_discovery_dht.drops import DhtDrop
-from kairos_discovery_dht.krpc import Failure, Reply, encode_query
+from kairos_discovery_dht.krpc import Failure, Reply, encode_padded_query, encode_query
 from kairos_discovery_dht.lookup import LOST
 from kairos_discovery_dht.nat import AddressReports
 from kairos_discovery_dht.rate_limit import DatagramLimiter
@@ -31,6 +31,9 @@ class _Pending:
     address: Address
     until: float
     then: Callable[[Reply, float], None]
+    method: bytes
+    arguments: Mapping[bytes, Value]
+    is_padded: bool = False
 
 
 class PendingQueries:
@@ -62,11 +65,18 @@ class PendingQueries:
         then: Callable[[Reply, float], None] = lambda _, __: None,
     ) -> None:
         """Send a query, unless the rate limit is reached. The callback `then` receives the reply, if one arrives."""
-        if not self._limiter.spend(address, now):
+        self._send(_Pending(address, now + LOST, then, method, arguments), now)
+
+    def _send(self, query: _Pending, now: float) -> None:
+        if not self._limiter.spend(query.address, now):
             return
         transaction = self._random.randbytes(4)
-        self._waiting[transaction] = _Pending(address, now + LOST, then)
-        self.unsent.append((encode_query(transaction, self.me, method, arguments), address))
+        self._waiting[transaction] = query
+        if query.is_padded:
+            datagram = encode_padded_query(transaction, self.me, query.method, query.arguments, MAX_DATAGRAM)
+        else:
+            datagram = encode_query(transaction, self.me, query.method, query.arguments)
+        self.unsent.append((datagram, query.address))
 
     def receive(self, answer: Reply | Failure, source: Address, now: float) -> None:
         """Handle a reply or an error. Raises ProtocolError (dht_unasked) if it matches no pending query."""
@@ -77,7 +87,10 @@ class PendingQueries:
         if isinstance(answer, Reply):
             if answer.seen is not None:
                 self.reports.note(source.host, answer.seen)
-            query.then(answer, now)
+            if answer.is_truncated and not query.is_padded:
+                self._send(replace(query, until=now + LOST, is_padded=True), now)
+            else:
+                query.then(answer, now)
 
     def lost(self, now: float) -> Iterator[Address]:
         """Remove the queries that have timed out, and yield their nodes' addresses."""

@@ -19,7 +19,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from kairos_core import Address
 from kairos_discovery_dht.address_record import MAX_VERSION, signed_text
 from kairos_discovery_dht.bencode import Value, encode
-from kairos_discovery_dht.krpc import Contact, Query, encode_failure, encode_reply, is_id, pack, pack_contacts
+from kairos_discovery_dht.krpc import Contact, Query, encode_failure, is_id, pack, pack_contacts
+from kairos_discovery_dht.reply_size import ReplySizes, is_on_internet
 
 KEPT_ITEM = 7200.0
 """Seconds for which an item is kept unless it is written again: the two hours of BEP 44."""
@@ -46,6 +47,8 @@ TIDY = 10.0
 
 TOKEN_TIME = 300.0
 """Seconds between rotations of the write token key. Tokens of the previous key stay valid (BEP 5)."""
+
+OUTDATED = 302  # BEP 44
 
 
 class Refusal(Exception):
@@ -77,16 +80,20 @@ class Storage:
         self._places: dict[bytes, dict[Address | None, _Stored]] = {}  # an item is under None
         self._hosts: Counter[str] = Counter()
         self._tidied = float("-inf")
+        self._sizes = ReplySizes(me)
         self.written: Callable[[bytes], None] = lambda _target: None
         """Called with the target whenever another node stores a new version of an item."""
 
     def answer(self, query: Query, source: Address, now: float) -> bytes:
-        """Return the datagram that answers a query: a reply or an error."""
+        """Return the datagram that answers a query: a reply, or an error, which is shorter than its query."""
         try:
             values = self._answered(query, source, now)
         except Refusal as refusal:
-            return encode_failure(query.transaction, refusal.code, refusal.reason)
-        return encode_reply(query.transaction, self._me, source, values)
+            failure = encode_failure(query.transaction, refusal.code, refusal.reason)
+            if refusal.code == OUTDATED:
+                self._sizes.credit(source, query.size - len(failure))
+            return failure
+        return self._sizes.encode(query, source, values)
 
     def item(self, target: bytes, now: float) -> Mapping[bytes, Value]:
         """Return the fields of the item stored under a target ID; empty if there is no such item."""
@@ -99,7 +106,7 @@ class Storage:
         before = current.get(b"seq")
         version = fields[b"seq"]
         if isinstance(before, int) and isinstance(version, int) and version <= before and fields != current:
-            raise Refusal(302, "a newer version is here")
+            raise Refusal(OUTDATED, "a newer version is here")
         self._keep(target, None, _Stored(host, now + KEPT_ITEM, fields), now)
         return fields != current
 
@@ -109,13 +116,13 @@ class Storage:
             case b"ping":
                 return {}
             case b"find_node":
-                return pack_contacts(self._closest(_target(given.get(b"target"))))
+                return self._nodes(_target(given.get(b"target")), source)
             case b"get":
                 target = _target(given.get(b"target"))
                 return {**self._found(target, source, now), **self._shown(target, given.get(b"seq"), now)}
             case b"get_peers":
                 target = _target(given.get(b"info_hash"))
-                return {**self._found(target, source, now), b"values": self._announced(target, now)}
+                return {**self._found(target, source, now), b"values": self._announced(target, source, now)}
             case b"put":
                 self._put(given, source, now)
                 return {}
@@ -125,7 +132,13 @@ class Storage:
         raise Refusal(204, "method unknown")
 
     def _found(self, target: bytes, source: Address, now: float) -> dict[bytes, Value]:
-        return {**pack_contacts(self._closest(target)), b"token": self._token(source.host, now)}
+        return {**self._nodes(target, source), b"token": self._token(source.host, now)}
+
+    def _nodes(self, target: bytes, source: Address) -> dict[bytes, Value]:
+        nodes = self._closest(target)
+        if is_on_internet(source):
+            nodes = [each for each in nodes if is_on_internet(each.address)]
+        return pack_contacts(nodes)
 
     def _shown(self, target: bytes, known: Value | None, now: float) -> Mapping[bytes, Value]:
         """Return a stored DHT item. If the querying node already has it, return only its sequence number (BEP 44)."""
@@ -135,9 +148,11 @@ class Storage:
             return {b"seq": version}
         return item
 
-    def _announced(self, target: bytes, now: float) -> list[Value]:
+    def _announced(self, target: bytes, source: Address, now: float) -> list[Value]:
         announced = (address for address, one in self._places.get(target, {}).items() if one.until > now)
-        return [pack(address) for address in islice(filter(None, announced), SHOWN)]
+        addresses = filter(None, announced)
+        shown = filter(is_on_internet, addresses) if is_on_internet(source) else addresses
+        return [pack(address) for address in islice(shown, SHOWN)]
 
     def _put(self, given: Mapping[bytes, Value], source: Address, now: float) -> None:
         self._check_token(given, source, now)
@@ -192,7 +207,7 @@ class Storage:
 
     def _token(self, host: str, now: float) -> bytes:
         text = f"{host} {int(now // TOKEN_TIME)}"
-        return hmac.digest(self._secret, text.encode(), "sha256")[:8]
+        return hmac.digest(self._secret, text.encode(), "sha256")[:4]
 
 
 def _target(value: Value | None) -> bytes:
