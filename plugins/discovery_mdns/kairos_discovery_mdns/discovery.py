@@ -141,7 +141,8 @@ class MdnsDiscovery(Discovery):
         while True:
             await monitor.wait(RELOOK)
             try:
-                if self._read_lan() == self._lan:
+                if (lan := self._read_lan()) == self._lan:
+                    responder.set_neighbors(lan)
                     continue
                 await asyncio.sleep(SETTLE)
                 self._lan = await responder.use(self._read_and_log_lan())

@@ -20,6 +20,7 @@ from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZerocon
 from kairos_core import Address, NetworkError
 from kairos_discovery_mdns.instance import SERVICE_TYPE, addresses_of, instance_name, rendezvous_of
 from kairos_discovery_mdns.lan import Lan
+from kairos_discovery_mdns.local_link import MDNS_PORT, LocalZeroconf
 
 log = logging.getLogger("kairos.discovery.mdns")
 
@@ -34,8 +35,6 @@ MAX_REPORTED = 1024
 
 MAX_RESOLVING = 32
 """Maximum concurrent address queries. Further instances are resolved in the next round."""
-
-_MDNS_PORT = 5353  # RFC 6762, section 2
 
 # A record's type and class (RFC 1035, sections 3.2.2 and 3.2.4).
 _PTR = 12
@@ -60,7 +59,7 @@ class Responder:
         self._found: Callable[[Address], None] = lambda address: None
 
     def report(self, accept: Callable[[], frozenset[str]], found: Callable[[Address], None]) -> None:
-        """Set the callbacks for discovered peers.
+        """Set the callbacks for discovered peers, before `start`.
 
         `accept` returns the mDNS names of this network. `found` receives the address of each peer that announces such a
         name.
@@ -73,26 +72,36 @@ class Responder:
         version = IPVersion.All if _has_ipv6() else IPVersion.V4Only
         try:
             _check_port(socket.AF_INET6 if version is IPVersion.All else socket.AF_INET)
-            self._zeroconf = AsyncZeroconf(interfaces=list(lan.sources), ip_version=version)
-            await self._zeroconf.zeroconf.async_wait_for_start()
+            self._zeroconf = AsyncZeroconf(zc=LocalZeroconf(lan, version, self._accept))
+            await self._engine.async_wait_for_start()
         except (OSError, RuntimeError, Error) as error:
             raise _refused(error) from error
+        self._engine.filter_sockets()
         self._lan = lan
         self._browse()
 
     @property
-    def _engine(self) -> Zeroconf:
+    def _engine(self) -> LocalZeroconf:
         assert self._zeroconf is not None, "the responder is used before start"
+        assert isinstance(self._zeroconf.zeroconf, LocalZeroconf)
         return self._zeroconf.zeroconf
 
     async def use(self, lan: Lan) -> Lan:
         """Switch mDNS to these interfaces. This takes half a second, while the announcements are repeated."""
-        self._lan = lan
+        self.set_neighbors(lan)
         for info in self._ours.values():
             info.addresses = _packed(lan)
             self._engine.registry.async_update(info)
-        await self._engine.async_update_interfaces(interfaces=list(lan.sources))
+        try:
+            await self._engine.async_update_interfaces(interfaces=list(lan.sources))
+        finally:
+            self._engine.filter_sockets()
         return lan
+
+    def set_neighbors(self, lan: Lan) -> None:
+        """Answer the hosts in the subnets of `lan` from now on."""
+        self._lan = lan
+        self._engine.lan = lan
 
     async def announce(self, rendezvous: Iterable[str]) -> None:
         """Start announcing these network identifiers by mDNS. This takes half a second, as packets are repeated."""
@@ -219,7 +228,7 @@ def _check_port(family: socket.AddressFamily) -> None:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if sys.platform != "win32":
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        probe.bind(("", _MDNS_PORT))
+        probe.bind(("", MDNS_PORT))
 
 
 def _refused(error: Exception) -> NetworkError:
