@@ -163,7 +163,9 @@ class Deployment:
         election = self._masters.election
         on_failure = partial(election.continue_without, nodes_to_start=config.summary.nodes_to_start)
         wait = partial(wait_until_ready, awaits_restore=config.summary.awaits_restore)
-        restic = asyncio.create_task(bring_restic(self._machines, config, always=self._options.bring_k3s))
+        restic = asyncio.create_task(
+            bring_restic(self._machines, config, always=self._options.bring_k3s, source=self._options.choices.source)
+        )
         try:
             await wait(self._machines, bridge, self._options.timeout, on_failure=on_failure)
             await restic

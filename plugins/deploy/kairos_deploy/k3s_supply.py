@@ -15,7 +15,6 @@ from kairos_deploy.facts import Facts, disk_problems
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import Choices, resolve_k3s_version
 from kairos_deploy.processes import DeployError, run_kairos
-from kairos_sdk.engine.release_directory import local_path
 from kairos_sdk.engine.release_source import ReleaseSource
 from kairos_sdk.system.directories import cache_directory
 
@@ -102,7 +101,7 @@ class K3sSupply:
         for problem in disk_problems(facts, 2 * sum(file.stat().st_size for file in files) >> 20):
             raise DeployError(problem)
         await machine.stage_k3s(files)
-        if self._source:  # the name of a file does not tell its version
+        if self._source or self._our_url.startswith("file:"):  # there, a file's place may not tell its version
             found = Facts(await machine.ssh.step("staged_k3s", files[0].name)).get("k3s")
             if found != version:
                 raise DeployError(
@@ -130,10 +129,9 @@ class K3sSupply:
         return result
 
     async def _get(self, arch: str) -> list[Path]:
+        if self._source:
+            return await asyncio.to_thread(self._find, self._source, arch)
         cache = cache_directory() / "k3s-releases" / self._version
-        if self._source or (self._our_url and local_path(self._our_url)):
-            source = self._source or await asyncio.to_thread(ReleaseSource, self._our_url, cache, option="--k3s-url")
-            return await asyncio.to_thread(self._find, source, arch)
         options = (f"--arch={arch}", f"--url={self._our_url}")
         output = await run_kairos("k3s", "download", *options, self._version, str(cache))
         for line in output.stderr.splitlines():

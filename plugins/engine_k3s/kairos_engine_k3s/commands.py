@@ -16,6 +16,8 @@ from kairos_app.cli.output import print_json, printable
 from kairos_core import EngineError
 from kairos_engine_k3s import release
 from kairos_engine_k3s.download import Downloader, Timeouts
+from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
+from kairos_sdk.errors import OperationError
 from kairos_sdk.host.files import file_digest
 from kairos_sdk.host.partial_download import InvalidReleaseError
 
@@ -72,7 +74,7 @@ def download(version: str, directory: Path, *, arch: str, url: str, check: bool,
     downloader = Downloader(threading.Event(), _QUICK if check else None)
     kept = "" if check else _kept_checksums(directory, version, assets)
     advice = f"Is there a {version} for {arch}? Check the version and the mirror."
-    sums_url = release.asset_url(url or release.RELEASES, version, assets.sums)
+    sums_url = _url_of(assets.sums, url, version, assets)
     text = _refreshed(kept, sums_url, assets) if kept else downloader.text(sums_url, advice)
     sums = release.parse_sums(text)
     if assets.program not in sums:
@@ -87,7 +89,7 @@ def download(version: str, directory: Path, *, arch: str, url: str, check: bool,
         file = directory / name
         draft = directory / f".{name}.part"
         if not file.is_file() or file_digest(file) != sums[name]:
-            downloader.file(release.asset_url(url or release.RELEASES, version, name), draft, sums[name], advice)
+            downloader.file(_url_of(name, url, version, assets), draft, sums[name], advice)
             draft.replace(file)
         report(file)
 
@@ -101,6 +103,16 @@ def download(version: str, directory: Path, *, arch: str, url: str, check: bool,
         raise EngineError(f"cannot write to {directory}: {error.strerror}. Choose another directory.") from None
     if as_json:
         print_json({"version": version, "files": files})
+
+
+def _url_of(name: str, mirror: str, version: str, assets: release.Assets) -> str:
+    """Return the URL of a release's file. The directory of a file URL may have any layout."""
+    directory = local_path(mirror) if mirror else None
+    if directory:
+        with suppress(OSError, OperationError):  # the download reports it
+            if found := ReleaseDirectory(directory).find(f"{version}/{name}", assets.architecture):
+                return found.as_uri()
+    return release.asset_url(mirror or release.RELEASES, version, name)
 
 
 def _kept_checksums(directory: Path, version: str, assets: release.Assets) -> str:

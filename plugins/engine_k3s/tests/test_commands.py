@@ -70,3 +70,10 @@ def test_a_directory_with_the_versions_name_and_its_files_needs_no_server(releas
     assert download(releases, tmp_path / "of-any-version").exit_code == 1
     (tmp_path / VERSION / "k3s-arm64").write_bytes(b"damaged")
     assert download(releases, tmp_path / VERSION).exit_code == 1
+
+
+def test_the_directory_of_a_download_works_as_a_file_url(releases: Releases, tmp_path: Path) -> None:
+    download(releases, tmp_path / "stick")
+    releases.url = (tmp_path / "stick").as_uri()
+    assert download(releases, tmp_path / "copy").exit_code == 0
+    assert (tmp_path / "copy" / IMAGES).read_bytes() == b"images"

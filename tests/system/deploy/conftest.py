@@ -146,18 +146,21 @@ class Site:
         self.laptop.path("/etc/systemd/system/user-manager.service").write_text(_USER_MANAGER)
         await self.laptop.run("systemctl", "start", "user-manager", timeout=TIMEOUT)
 
+    def install_fake_kubectl(self) -> None:
+        self.file("bin/kubectl").write_text(_FAKE_KUBECTL)
+        self.file("bin/kubectl").chmod(0o755)
+
     def publish_fake_k3s(self, version: str = K3S, first: str = "") -> Path:
         """Put a fake k3s release into the laptop's mirror, as the stable one. Return the release's directory.
 
         The program runs the shell commands `first` before anything else.
         """
-        self.file("bin/kubectl").write_text(_FAKE_KUBECTL)
-        self.file("bin/kubectl").chmod(0o755)
+        self.install_fake_kubectl()
         fake = install_fake_k3s(self.lab.directory / "fake")
         answer = f'[ "$1" = --version ] && exec echo "k3s version {version} (fake)"'
         script = f'#!/bin/sh\n{answer}\n{first}\nexec {fake} "$@"\n'
         name = "k3s" if ARCH == "amd64" else f"k3s-{ARCH}"
-        files = {name: script.encode(), f"k3s-airgap-images-{ARCH}.tar": b"no images"}
+        files = {name: script.encode(), f"k3s-airgap-images-{ARCH}.tar": f"images of {version}".encode()}
         sums = "".join(f"{hashlib.sha256(content).hexdigest()}  {name}\n" for name, content in files.items())
         (self.mirror / version).mkdir(parents=True)
         for name, content in (files | {f"sha256sum-{ARCH}.txt": sums.encode()}).items():

@@ -188,9 +188,10 @@ async def test_a_damaged_file_or_a_failed_installation_leaves_nothing_behind(sit
     await fails("--release release good bad", "does not match SHA256SUMS")
 
     images = next(release.glob("*.tar"))
+    intact = images.read_bytes()
     images.write_bytes(b"damaged")
     await fails("good", "is damaged: its SHA-256 is")
-    images.write_bytes(b"no images")
+    images.write_bytes(intact)
 
     bad.path("/run/cat").write_text('#!/bin/sh\n[ $# = 0 ] && exec sed 1000d\nexec /bin/cat "$@"\n')  # loses data
     bad.path("/run/cat").chmod(0o755)
@@ -289,7 +290,8 @@ async def test_kairos_installed_from_an_archive_deploys_itself_to_other_machines
     url = site.env["KAIROS_K3S_URL"] = f"http://{site.laptop.ipv4}:8000"
 
     result = await site.sh("kairos/bin/kairos init --nodes 1 && kairos/bin/kairos deploy first --bridge none")
-    assert "copying k3s" not in result.stdout
+    assert "cannot download k3s" not in result.stdout
+    assert "copying k3s-airgap-images" in result.stdout, "a site with a mirror may reach no registry"
     assert "starts on demand" in result.stdout
     assert "stopped" in (await site.sh("kairos/bin/kairos cluster list")).stdout
     assert first.path("/opt/kairos").joinpath("current/BUILD").read_text() == site.file("kairos/BUILD").read_text()

@@ -29,6 +29,7 @@ from kairos_fleet.recovery.steps import (
     print_lines,
 )
 from kairos_fleet.restore_requests import Operation
+from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
 
 _timeout_option = timeout_option(START, "How long to wait for the new masters. They keep trying afterwards.")
 _no_wait_option = no_wait_option("Return when the new masters are starting.")
@@ -87,6 +88,8 @@ def restore(yes: bool, dry_run: bool, api: str | None, timeout: float = START, *
         is_drill=is_drill,
         set_up_copy=continue_copy,
     )
+    if request.choice.place and (directory := local_path(request.choice.place)):
+        ReleaseDirectory(directory).verify()  # only the prepared backup shows whether its files are needed
     backup = request.choice.backup or ""
     if "://" in backup or os.path.isdir(backup):
         restore_outside_copy(request, ask_destination(absolute(backup), **service), wanted)
