@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import socket
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 
@@ -14,7 +13,7 @@ from kairos_core.config.cidr_overlap import KubernetesRange, kubernetes_ranges, 
 from kairos_core.errors import KairosError
 from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.host.netlink import InterfaceAddress, interface_addresses
-from kairos_core.model import Command, Finding, FindingKind, Remedy, Role, Severity
+from kairos_core.model import Finding, FindingKind, Role, Severity
 from kairos_core.registry.builtin_names import has_ranges_in_plugin, neighbour_elastic_ips
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.node_ip import wanted_addresses
@@ -24,15 +23,13 @@ _SHOWN = 4
 
 _NETWORK_OVERLAP = FindingKind("network-overlap", is_per_machine=True)
 _NODE_IP_MISSING = FindingKind("node-ip-missing", is_per_machine=True)
-_NO_SERVICE_ROUTE = FindingKind("no-service-route", is_per_machine=True)
 
 
 @dataclass(frozen=True, slots=True)
 class HostNetworks:
-    """This machine's addresses. `is_routed` returns True if the kernel has a route to an address."""
+    """This machine's addresses."""
 
     cards: Sequence[InterfaceAddress]
-    is_routed: Callable[[str], bool]
 
     @property
     def lan(self) -> list[InterfaceAddress]:
@@ -41,7 +38,7 @@ class HostNetworks:
 
 
 def read_host_networks() -> HostNetworks:
-    return HostNetworks(interface_addresses(), _is_routed)
+    return HostNetworks(interface_addresses())
 
 
 def examine_host_networks(
@@ -62,7 +59,6 @@ def examine_host_networks(
     yield from _lan(around, taken)
     yield from _elastic_ip(config, around, roles, taken)
     yield from _node_ip(config, around)
-    yield from _services(around, taken)
 
 
 def _lan(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Finding]:
@@ -117,28 +113,3 @@ def _node_ip(config: Config, around: HostNetworks) -> Iterator[Finding]:
                 kind=_NODE_IP_MISSING,
                 subject=host,
             )
-
-
-def _services(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Finding]:
-    """Report a missing route to the Service network. The kernel needs one before kube-proxy rewrites the address."""
-    lan = next((each.interface for each in around.lan if each.own.version == 4), None)
-    networks = [other.network for other in taken if other.who == "services" and other.network.version == 4]
-    for network in networks:
-        if lan and not around.is_routed(str(network[1])):
-            message = (
-                f"there is no default route, so this machine cannot reach the cluster's Services ({network}): "
-                "webhooks and API extensions will fail"
-            )
-            remedy = Remedy(
-                Command(f"ip route add {network} dev {lan}"), "  # to keep it, add it to the network configuration"
-            )
-            yield Finding("default route", Severity.NOTE, message, remedy, kind=_NO_SERVICE_ROUTE, subject=str(network))
-
-
-def _is_routed(host: str) -> bool:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect((host, 443))  # chooses a route; sends nothing
-        except OSError:
-            return False
-        return True

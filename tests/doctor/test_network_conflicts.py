@@ -23,7 +23,7 @@ def found() -> Found:
     """Return a function that checks a configuration on a machine with the given addresses on eth0, eth1, …"""
     plugins = load_plugins()
 
-    def examine(addresses: str, text: str = "", *, p2p: str = "", is_routed: bool = True) -> list[Finding]:
+    def examine(addresses: str, text: str = "", *, p2p: str = "") -> list[Finding]:
         document = f"p2p: {{network_token: {TOKEN}{p2p}}}\n{text}"
         config = parse_config([("a.yaml", document)], plugins.sections())
         cards = [InterfaceAddress(f"eth{place}", ip_interface(each)) for place, each in enumerate(addresses.split())]
@@ -31,7 +31,7 @@ def found() -> Found:
             InterfaceAddress("lo", ip_interface("127.0.0.1/8")),
             InterfaceAddress("cni0", ip_interface("10.42.0.1/24")),
         ]
-        return list(examine_host_networks(config, plugins, HostNetworks(cards, lambda _: is_routed)))
+        return list(examine_host_networks(config, plugins, HostNetworks(cards)))
 
     return examine
 
@@ -92,13 +92,5 @@ def test_no_network_conflict_is_reported_on_a_machine_without_kubernetes(found: 
     assert found("10.42.1.7/24", p2p=", role: none") == []
 
 
-def test_doctor_suggests_a_service_route_if_the_default_route_is_missing(found: Found) -> None:
-    [finding] = found("192.168.1.7/24", is_routed=False)
-    assert finding.verdict is Severity.NOTE
-    assert "cannot reach the cluster's Services (10.43.0.0/16)" in finding.message
-    assert finding.remedy.startswith("ip route add 10.43.0.0/16 dev eth0")
-
-
 def test_the_networks_of_the_real_machine_can_be_read() -> None:
-    assert not read_host_networks().is_routed("255.255.255.255"), "a socket may not broadcast unless it asks for it"
-    assert read_host_networks().is_routed("127.0.0.1")
+    assert ip_interface("127.0.0.1/8") in [each.own for each in read_host_networks().cards]

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import shutil
 
 import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, agree, install_engine, launch, until
+from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, Machine
 
 pytestmark = pytest.mark.system
@@ -117,7 +117,6 @@ async def test_the_plan_doctor_and_status_commands_report_conflicting_networks(l
     words = (
         "the LAN 10.42.1.0/24 of eth0 is inside 10.42.0.0/16, which k3s uses for pods",
         "the elastic IP 192.168.99.5 is outside this machine's subnets (10.42.1.0/24 of eth0)",
-        "there is no default route",
     )
     plan = await machine.run("kairos", "plan", CONFIG)
     before = await machine.run("kairos", "doctor", "--config", CONFIG, check=False)
@@ -138,7 +137,8 @@ async def test_a_machine_with_an_underscore_in_its_hostname_becomes_a_kubernetes
     assert "rpi-node1" in nodes.stdout
 
 
-async def test_the_route_that_doctor_suggests_makes_services_reachable_without_a_default_route(lab: Lab) -> None:
+@pytest.mark.smoke("service_route")
+async def test_the_agent_makes_services_reachable_while_there_is_no_default_route(lab: Lab) -> None:
     """Emulates kube-proxy, which rewrites a Service address only after the kernel has found a route to it."""
     install_engine(lab)
     machine, other = await asyncio.gather(lab.add("node-1"), lab.add("node-2"))
@@ -152,7 +152,11 @@ async def test_the_route_that_doctor_suggests_makes_services_reachable_without_a
     agent = Agent(machine)
     agent.configure(Network.new(1).cloud_config())
     assert (await machine.run("ping", "-c1", "-w3", "10.43.0.1", check=False)).code != 0
-    found = json.loads((await machine.run("kairos", "doctor", "--json", "--config", CONFIG, check=False)).stdout)
-    [remedy] = [each["remedy"] for each in found if each["check"] == "default route"]
-    await machine.run("sh", "-ec", remedy)
-    await machine.run("ping", "-c1", "-w3", "10.43.0.1")
+    await agent.start()
+    await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", STEP, "it serves")
+    await eventually(lambda: machine.run("ping", "-c1", "-w3", "10.43.0.1"), STEP)
+    assert "route" not in (await machine.run("kairos", "status")).stdout
+
+    # The new address wakes the agent at once, as one from DHCP would.
+    await ip(machine, f"route add default via {other.ipv4}\naddress add 192.0.2.7/24 dev eth0")
+    await eventually(lambda: machine.run("sh", "-c", "! ip route | grep 'proto 77'"), STEP)

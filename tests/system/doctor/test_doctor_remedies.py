@@ -15,7 +15,6 @@ FAULTS = {
     # command: (check, script that causes the finding)
     "chmod": ("secrecy", f"chmod 644 {CONFIG}"),
     "sysctl": ("forwarding", "echo 0 >/proc/sys/net/ipv4/ip_forward"),
-    "ip route add": ("default route", "ip route flush default"),
     "ip link set": ("MTU", "ip link set eth0 mtu 1280"),
 }
 
@@ -27,7 +26,7 @@ async def ready(agents: list[Agent]) -> list[str]:
 
 
 @pytest.mark.parametrize("command", FAULTS)
-@pytest.mark.remedy("chmod", "sysctl", "ip route", "ip link")
+@pytest.mark.remedy("chmod", "sysctl", "ip link")
 async def test_the_command_that_doctor_suggests_fixes_each_host_problem(lab: Lab, command: str) -> None:
     machine = await configured(lab, Network.new(1).cloud_config(vpn={"routes": ["192.168.77.0/24"]}))
     check, script = FAULTS[command]
