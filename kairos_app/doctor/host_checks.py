@@ -19,7 +19,7 @@ from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.doctor.plugin_settings import PluginProblems, as_the_agent, plugin_problems
 from kairos_app.doctor.reserved_ports import configured_ports, examine_reserved
 from kairos_app.doctor.route_conflicts import examine_routes
-from kairos_app.health.cluster_checks import configuration_advice
+from kairos_app.health.cluster_checks import SET_CLOCK, configuration_advice
 from kairos_core.agent.assembly import make_engine
 from kairos_core.agent.plan_preview import plans_of, possible_roles, preview_roles
 from kairos_core.agent.state_directory import DEFAULT_STATE
@@ -386,7 +386,7 @@ def _clock(machine: MachineFacts) -> Finding:
     if machine.unix_now < BORN:
         day = time.strftime("%Y-%m-%d", time.gmtime(machine.unix_now))
         message = f"this machine's clock says {day}, so it was never set; certificates are not valid yet"
-        return Finding("date", Severity.WRONG, message, Command("timedatectl set-ntp true"), code="clock-not-set")
+        return Finding("date", Severity.WRONG, message, SET_CLOCK, code="clock-not-set")
     return Finding("date", Severity.OK, time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(machine.unix_now)))
 
 

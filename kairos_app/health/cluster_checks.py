@@ -23,6 +23,7 @@ from kairos_core.health.situation import Situation
 from kairos_core.model import Cause, Command, EngineState, Finding, FindingKind, PeerId, Remedy, Role, Severity
 
 RESTORE = Command("kairos restore")
+SET_CLOCK = Remedy(Command("timedatectl set-ntp true"), "  # without a time server: date -s 'YYYY-MM-DD hh:mm:ss'")
 
 MAX_MACHINES = 3
 """Machines with the same kind of problem that get a finding each. With more, the cause is probably shared."""
@@ -374,7 +375,7 @@ def _forced(it: ClusterFacts) -> Finding | None:
 
 def _clock(it: ClusterFacts) -> Finding | None:
     if it.clock:
-        return Finding("clock", Severity.WRONG, it.clock, Command("timedatectl set-ntp true"), kind=CLOCK_SKEW)
+        return Finding("clock", Severity.WRONG, it.clock, SET_CLOCK, kind=CLOCK_SKEW)
     if not it.agreeing_clocks:
         return None
     others = "1 other machine" if it.agreeing_clocks == 1 else f"{it.agreeing_clocks} other machines"

@@ -151,7 +151,8 @@ class NetworkTime:
         side = "behind" if offset > 0 else "ahead of"
         return (
             f"the clock of this machine is {_span(abs(offset))} {side} the network's, so this node uses network time "
-            "instead. Set the clock, for example with: timedatectl set-ntp true"
+            "instead. Set the clock, or those of the other machines if this one is right. Use `date -s`, or a time "
+            "server: timedatectl set-ntp true"
         )
 
 

@@ -4,6 +4,7 @@
     exits           the unplanned exits of Kubernetes; see `Incidents.to_entry`. The last one's `status` and
                     `out_of_memory` are there too
     undervoltage    the incidents of undervoltage, at most one an hour
+    clock           the seconds by which the machine's clock is behind the network's; negative if it is ahead
 
 The topic is `machine-health`, and a healthy machine has no entry. An entry has no sentences: each reader words them,
 so that a member can neither blame another machine nor suggest a command.
@@ -20,7 +21,7 @@ from typing import Any
 from kairos_core import Finding, Severity
 from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_sdk.findings import THIS_MACHINE
-from kairos_sdk.text import clean
+from kairos_sdk.text import clean, format_age
 
 TOPIC = "machine-health"
 
@@ -37,6 +38,7 @@ KILLED = -9
 """The exit status after SIGKILL on Linux. The reader of an entry may run on another system."""
 
 _MAX_COUNT = 1_000_000
+_MAX_SKEW = 10**10
 
 _DISK_READ_ONLY = FindingKind("disk-read-only", cause=Cause.NONE, is_per_machine=True)
 # These two outlast their cause by a day. As notes, they stop no command that needs a healthy cluster.
@@ -44,6 +46,7 @@ _KUBERNETES_EXITS = FindingKind(
     "kubernetes-keeps-exiting", cause=Cause.NONE, is_per_machine=True, notifies_as_note=True
 )
 _UNDERVOLTAGE = FindingKind("undervoltage", cause=Cause.NONE, is_per_machine=True, notifies_as_note=True)
+_OTHER_CLOCK = FindingKind("other-clock-skew", cause=Cause.NONE)
 
 
 class DiskFault(StrEnum):
@@ -108,6 +111,18 @@ def findings_of(machine: str, entry: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding(THIS_MACHINE, Severity.NOTE, message, remedy, kind=_UNDERVOLTAGE, subject=machine)
     if _count_in(entry.get("exits")) >= MANY_EXITS:
         yield _exits_finding(machine, entry["exits"])
+
+
+def clock_findings(machine: str, entry: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield a note if another machine's clock is wrong. That machine's own status has the problem `clock-skew`."""
+    behind = entry.get("clock")
+    if isinstance(behind, int) and 0 < abs(behind) < _MAX_SKEW:
+        side = "behind" if behind > 0 else "ahead of"
+        span = format_age(abs(behind) + 30).removesuffix(" ago")  # to the nearest minute
+        message = f"the clock of {machine} is {span} {side} the network's, so Kubernetes may reject certificates"
+        command = Command(f"ssh {machine} sudo date -s @$(date +%s)")
+        remedy = Remedy("without a time server, set it from a computer whose clock is right: ", command)
+        yield Finding(THIS_MACHINE, Severity.NOTE, message, remedy, kind=_OTHER_CLOCK, subject=machine)
 
 
 def _count_in(incidents: object) -> int:

@@ -15,7 +15,14 @@ from typing import Any
 from kairos_app.builtin.machine_health import voltage
 from kairos_app.builtin.machine_health.disks import DiskProbe
 from kairos_app.builtin.machine_health.exits import Exit, ExitDetector, Reading
-from kairos_app.builtin.machine_health.faults import MANY_EXITS, TOPIC, DiskFault, Incidents, findings_of
+from kairos_app.builtin.machine_health.faults import (
+    MANY_EXITS,
+    TOPIC,
+    DiskFault,
+    Incidents,
+    clock_findings,
+    findings_of,
+)
 from kairos_app.install.trial import Trial
 from kairos_core import Engine, EngineError, EngineState, Finding, Job, JobHost, Severity, safe_name, unique_names
 from kairos_sdk.findings import OTHER_MACHINES
@@ -97,6 +104,9 @@ class MachineHealthJob(Job):
             entry["exits"] = {**self._exits.to_entry(self._origin), **self._last_exit}
         if self._undervoltage.count:
             entry["undervoltage"] = self._undervoltage.to_entry(self._origin)
+        if host.clock_offset:
+            known = self._entry.get("clock", 0)
+            entry["clock"] = known if abs(host.clock_offset - known) < CLOCK_STEP else round(host.clock_offset)
         self._entry = entry
         publish_entry(host, TOPIC, entry or None)
 
@@ -173,4 +183,5 @@ def _of_other_machines(host: JobHost) -> Iterator[Finding]:
     entries = {peer: each for peer, each in host.cluster_entries(TOPIC).items() if peer != me and host.is_online(peer)}
     names = unique_names({each.peer: each.name for each in host.cluster_members()}) if entries else {}
     for peer in sorted(entries.keys() & names.keys(), key=names.__getitem__):
-        yield from (replace(each, check=OTHER_MACHINES) for each in findings_of(names[peer], entries[peer]))
+        found = (*findings_of(names[peer], entries[peer]), *clock_findings(names[peer], entries[peer]))
+        yield from (replace(each, check=OTHER_MACHINES) for each in found)

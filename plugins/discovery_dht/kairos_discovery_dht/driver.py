@@ -80,6 +80,7 @@ class DhtDriver:
         self._first_reply_due = 0.0
         self._timer = asyncio.Event()
         self._reported: Address | None = None  # the external address last reported to the node
+        self._unresolved: set[str] = set()
         self._addresses: dict[str, tuple[Address, ...]] = {}
         self._probing: GossipProbing | None = None
         self._has_other_sites = asyncio.Event()
@@ -270,8 +271,11 @@ class DhtDriver:
         try:
             found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_DGRAM)
         except OSError as error:
-            log.info("cannot resolve the DHT bootstrap host %s: %s", address.host, error.strerror or error)
+            if text not in self._unresolved:  # a site without internet tries for years
+                self._unresolved.add(text)
+                log.info("cannot resolve the DHT bootstrap host %s: %s", address.host, error.strerror or error)
             return
+        self._unresolved.discard(text)
         if not self._addresses:  # DNS works, so the DHT will probably answer too
             self._first_reply_due = max(self._first_reply_due, self._now() + LOST)
         self._addresses[text] = tuple(Address(str(name[0]), address.port) for *_, name in found)

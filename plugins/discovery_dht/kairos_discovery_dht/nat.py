@@ -130,8 +130,8 @@ def no_replies(*, has_worked: bool) -> Finding:
         "or this machine is offline"
     )
     remedy = Remedy(
-        "allow outbound UDP to any port. If all nodes are in one LAN, set p2p.disable_dht: true instead. If "
-        "UDP must stay blocked, ",
+        "if the site has no internet, or all nodes are in one LAN, set p2p.disable_dht: true. Otherwise, allow "
+        "outbound UDP to any port. If UDP must stay blocked, ",
         _RELAY,
     )
     return Finding(CHECK, Severity.NOTE, message, remedy, code="udp-blocked")

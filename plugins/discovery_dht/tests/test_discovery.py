@@ -163,6 +163,16 @@ async def test_a_bootstrap_host_name_resolves_to_all_its_addresses(monkeypatch):
 
 
 @in_virtual_time
+async def test_a_site_without_internet_logs_each_bootstrap_host_once(caplog):
+    caplog.set_level("INFO")
+    driver = DhtDriver(("a.invalid:1", "b.invalid:1"), FakeDiscoveryHost("ours", 7001, wire=Wire()), OWN, 1.0)
+    task = asyncio.create_task(driver.run())
+    await asyncio.sleep(1800)
+    await ended(task)
+    assert caplog.text.count("cannot resolve") == 2
+
+
+@in_virtual_time
 async def test_doctor_names_a_lost_uplink_until_the_dht_answers_again():
     wire = Wire()
     driver = DhtDriver([SERVER], FakeDiscoveryHost("ours", 7001, wire=wire), replace(OWN, is_public=True), haste=20)

@@ -57,6 +57,9 @@ reconnecting together. A higher fraction retries less, and notices a recovery la
 MIN_RETRY = 0.5
 """The shortest reconnect delay, in seconds."""
 
+MAX_LOGGED = 8
+"""Different errors that are logged during one outage, each once."""
+
 MAX_RETRY = 30.0
 """The longest reconnect delay, in seconds."""
 
@@ -116,6 +119,7 @@ class RelayLink:
     async def run(self, dropped: Callable[[str], None]) -> None:
         """Stay connected to the relay until cancelled."""
         up_at = time.monotonic()
+        logged: set[str] = set()
         while True:
             began = time.monotonic()
             had_tls = self._tls is not None
@@ -129,9 +133,13 @@ class RelayLink:
                 self.error = "the connection timed out"
             except OSError as error:
                 self.error = error.strerror or str(error)
-            if self._proxy is not None and self._last_received < began:
+            if self._last_received >= began:
+                logged.clear()
+            elif self._proxy is not None:
                 self._switch_route(had_tls=had_tls)
-            log.info("not connected to the relay %s: %s", self.relay, self.error)
+            if self.error not in logged and len(logged) < MAX_LOGGED:
+                logged.add(self.error)
+                log.info("not connected to the relay %s: %s", self.relay, self.error)
             up_at = max(up_at, self._last_received)
             pause = min(max(RETRY_SHARE * (time.monotonic() - up_at), MIN_RETRY), MAX_RETRY)
             await asyncio.sleep(pause * random.uniform(1, 2))  # noqa: S311 - jitter, not a secret

@@ -224,7 +224,7 @@ def forget(claim: str, older_than: float, yes: bool, api: str | None) -> None:
     if older_than and any(each.get("code") == "clock-skew" for each in client.status.get("findings", ())):
         raise ControlError(
             "cannot tell the age of the backups, because the clock of this machine differs from the network's. "
-            "Set it, for example with: timedatectl set-ntp true"
+            "Set it with `date -s`, or with a time server: timedatectl set-ntp true"
         )
     before = max(time.time() - older_than, 0)
     send = client.orders("delete backups")
