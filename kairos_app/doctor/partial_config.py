@@ -11,7 +11,7 @@ from pathlib import Path
 
 from kairos_app.doctor.effective_config import Setting, effective_settings
 from kairos_app.doctor.plugin_settings import PluginProblems, check_plugin_settings
-from kairos_core.config.parse import rewritten
+from kairos_core.config.parse import has_named_entries, rewritten
 from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.errors import KairosError
@@ -50,9 +50,12 @@ def read_partial_config(
     found = {}
     foreign = set()
     for path, node in leaves(rewritten(documents, sections).root):
-        if node.mark.order == 0 or node.value in (None, {}):
+        if node.mark.order == 0:
             continue
-        if path[0] in blocks:
+        if node.value in (None, {}):
+            if has_named_entries(path[:-1], sections):
+                found[path] = SettingText("{}", "{}")
+        elif path[0] in blocks:
             found[path] = SettingText(_as_yaml(node), _shown(".".join(path), settings))
         else:
             foreign.add(path[0])

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
+from kairos_app.install.agent_proxy import restore_environment
 from kairos_sdk.host.oom_score import default_oom_score
 
 __all__ = ["restart_agent"]
@@ -33,5 +34,6 @@ def restart_agent() -> None:
 def run_command_again() -> NoReturn:
     """Replace this process with a new run of its command line."""
     signal.alarm(0)  # an alarm would survive, and kill the new program
+    restore_environment()
     with default_oom_score():  # an older version would pass the protection on to all its programs
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - restarts this command

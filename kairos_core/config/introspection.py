@@ -108,6 +108,12 @@ def models(annotation: Any) -> tuple[Model, ...]:
     return tuple(found)
 
 
+def entry_models(annotation: Any) -> tuple[Model, ...]:
+    """Return the settings models of a mapping whose keys the user chooses, such as `Mapping[str, Mirror]`."""
+    values = (get_args(part)[-1] for part in types(annotation) if get_origin(part) in (Mapping, dict))
+    return tuple(model for value in values for model in models(value))
+
+
 def select(node: YamlNode, annotation: Any) -> Any:
     """Convert a YAML node to JSON types. The setting's type annotation decides how scalars are read.
 
@@ -132,6 +138,8 @@ def _select_keys(children: Mapping[str, YamlNode], annotation: Any) -> dict[str,
         if not is_open(model):
             children = {key: child for key, child in children.items() if key in known}
     values = _items(annotation)
+    if entry_models(annotation):  # a name alone is an entry with the default settings
+        return {key: {} if child.value is None else select(child, values) for key, child in children.items()}
     return {
         key: select(child, known[key].annotation if key in known else values)
         for key, child in children.items()
@@ -172,9 +180,10 @@ def is_secret(model: Model, path: tuple[str | int, ...]) -> bool | None:
     if not info.repr or _holds_secret(info.annotation):
         return True
     rest = path[1:]
-    if rest and isinstance(rest[0], int):
+    entries = entry_models(info.annotation)
+    if rest and (entries or isinstance(rest[0], int)):
         rest = rest[1:]
-    found = [is_secret(inner, rest) for inner in models(info.annotation)] if rest else [False]
+    found = [is_secret(inner, rest) for inner in entries or models(info.annotation)] if rest else [False]
     return any(found) if any(answer is not None for answer in found) or not found else None
 
 

@@ -16,7 +16,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from kairos_core.config.edgevpn_env import apply_edgevpn_env
 from kairos_core.config.error_messages import Problem, from_validation, nearest, raise_any, unknown_key
-from kairos_core.config.introspection import Model, fields, is_open, models, select
+from kairos_core.config.introspection import Model, entry_models, fields, is_open, models, select
 from kairos_core.config.legacy import LEGACY_BLOCKS, modernise
 from kairos_core.config.migration import (
     Migration,
@@ -212,10 +212,11 @@ def _blocks(sections: Sections) -> tuple[str, ...]:
 def _unknown_below(node: YamlNode, path: tuple[str, ...], sections: Sections) -> Iterator[UnknownKey]:
     here = _models_at(path, sections)
     known = set(_known_keys(path, here, sections))
-    if not known or any(is_open(model) for model in here):
-        return  # a map of any keys, such as `env`
+    is_map = has_named_entries(path, sections)
+    if not (known or is_map) or any(is_open(model) for model in here):
+        return  # a map of any keys and values, such as `env`
     for key, child in node.children.items():
-        if key not in known:
+        if key not in known and not is_map:
             yield _describe_unknown(child, (*path, key), known, sections)
             continue
         items = child.value if isinstance(child.value, list) else [child]
@@ -252,13 +253,23 @@ def _known_keys(path: tuple[str, ...], here: Sequence[Model], sections: Sections
 
 def _models_at(path: tuple[str, ...], sections: Sections) -> tuple[Model, ...]:
     """Return the settings models, from the core and from plugins, that read the keys below a configuration path."""
-    found: list[Model] = [CloudConfig]
+    return tuple(model for annotation in _annotations_at(path, sections) for model in models(annotation))
+
+
+def has_named_entries(path: tuple[str, ...], sections: Sections) -> bool:
+    """Return True if the user chooses the keys below a path, and each has a block of settings."""
+    return any(map(entry_models, _annotations_at(path, sections)))
+
+
+def _annotations_at(path: tuple[str, ...], sections: Sections) -> list[Any]:
+    found: list[Any] = [CloudConfig]
     for length, key in enumerate(path, 1):
-        inner = [fields(model)[key].annotation for model in found if key in fields(model)]
-        found = [model for annotation in inner for model in models(annotation)]
+        known = [fields(model) for annotation in found for model in models(annotation)]
+        entries = [model for annotation in found for model in entry_models(annotation)]
+        found = [*(each[key].annotation for each in known if key in each), *entries]
         section = sections.get(".".join(path[:length]))
         found += [section] if section is not None else []
-    return tuple(found)
+    return found
 
 
 def _misspelt_blocks(root: YamlNode, sections: Sections) -> Iterator[str]:

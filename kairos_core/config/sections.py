@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from ipaddress import IPv4Network
 from typing import Any
 
+from kairos_core.config.certificates import PemCertificates
 from kairos_core.config.values import (
     DEFAULT_TUNNEL,
     ElasticIp,
@@ -25,6 +26,8 @@ from kairos_core.config.values import (
     OptionalRole,
     OptionalSecret,
     OptionalText,
+    ProxyException,
+    ProxyUrl,
     Seed,
     Subnet,
     TunnelName,
@@ -126,6 +129,18 @@ class Plugins(Settings):
     disabled: tuple[str, ...] = setting(default=(), description="Installed plugins to disable.")
 
 
+class Proxy(Settings):
+    """The HTTP proxy of the agent and of Kubernetes. An administrator's computer does not use it."""
+
+    url: ProxyUrl = setting(default=None, description="The proxy: http://HOST:PORT or http://USER:PASSWORD@HOST:PORT.")
+    no_proxy: tuple[ProxyException, ...] = setting(
+        default=(), description="Names, addresses and networks that are reached directly, besides the cluster's own."
+    )
+    ca: PemCertificates = setting(
+        default="", repr=False, description="The CA's certificate as PEM, for a proxy that inspects TLS."
+    )
+
+
 class P2P(Settings):
     """The peer-to-peer network: its token, and how the nodes coordinate."""
 
@@ -156,6 +171,7 @@ class P2P(Settings):
     relays: tuple[Seed, ...] = setting(
         default=(), description="Relays (HOST:PORT) for nodes that cannot connect directly (extension)."
     )
+    proxy: Proxy = setting(default_factory=Proxy, description="The HTTP proxy of the nodes (extension).")
     site: OptionalText = setting(
         default=None, description="This node's location, as one word; masters are chosen from one site (extension)."
     )

@@ -25,6 +25,8 @@ _MAX_NETWORK_ID = 1000
 """Maximum length of a cluster name. Catches a whole file that was pasted by mistake."""
 
 _INTERFACE = re.compile(r"[^\s/:%]{1,15}")  # IFNAMSIZ - 1, see netdevice(7) and dev_valid_name() in Linux
+_PROXY_URL = re.compile(r"http://(?:[\w%.~!$&'()*+,;=:-]+@)?(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::\d{1,5})?/?", re.ASCII)
+_BAD_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _LOG_LEVELS = {  # zap's names, which upstream Kairos accepts, and Python's
     "debug": "debug", "info": "info", "warn": "warning", "warning": "warning", "error": "error",
     "dpanic": "error", "panic": "error", "fatal": "error",
@@ -153,6 +155,23 @@ def _secret_or_none(value: SecretStr | None) -> SecretStr | None:
     return value if value is not None and value.get_secret_value() else None
 
 
+def _proxy_url(value: SecretStr | None) -> SecretStr | None:
+    """Refuse what Go cannot parse: Kubernetes would then ignore the proxy without a word. Source: RFC 3986, 3.2."""
+    url = value.get_secret_value() if value else ""
+    if url and (not _PROXY_URL.fullmatch(url) or _BAD_ESCAPE.search(url)):
+        raise ValueError(
+            "expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, also for HTTPS requests. In a login, write "
+            "%40 for @, %23 for #, %2F for /, %25 for % and so on"
+        )
+    return value or None
+
+
+def _proxy_exception(value: str) -> str:
+    if not re.fullmatch(r"[\w*.:/\[\]-]+", value, re.ASCII) or "://" in value:
+        raise ValueError(f"{value!r} is not one name, address or network, expected one such as .corp.example")
+    return value[1:] if value.startswith("*.") else value  # only Go knows this wildcard
+
+
 def _text(**schema: Any) -> Shown:
     return Shown({"type": "string", **schema})
 
@@ -179,5 +198,7 @@ OptionalText: TypeAlias = Annotated[str | None, After(lambda value: value or Non
 OptionalSecret: TypeAlias = Annotated[
     SecretStr | None, After(_secret_or_none), _text(format="password", writeOnly=True)
 ]
+ProxyUrl: TypeAlias = Annotated[SecretStr | None, After(_proxy_url), _text(format="password", writeOnly=True)]
+ProxyException: TypeAlias = Annotated[str, After(_proxy_exception)]
 Environment: TypeAlias = Mapping[str, Annotated[str, Shown({"type": ["string", "number", "boolean"]})]]
 """Names to values; numbers and booleans become text, as they were written. Values may be secrets."""

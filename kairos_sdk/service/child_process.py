@@ -72,6 +72,7 @@ class ChildProcess(Supervisor):
         return (
             File(f"{self._home.state}/{service.name}.json", command, 0o600),
             self.environment_file(service, f"{self._home.settings}/{service.name}.env"),
+            *self.proxy_files(service),
         )
 
     async def start(self, service: str) -> None:

@@ -47,6 +47,7 @@ def detect_supervisor(home: Home, root: Path = Path("/")) -> Supervisor:
     """
     supervisor = _running_supervisor(home, root)
     supervisor.inherited = os.environ
+    supervisor.proxy_ca_file = f"{home.state}/proxy-ca.pem"
     return supervisor
 
 

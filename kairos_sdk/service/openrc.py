@@ -132,6 +132,7 @@ class OpenRc(Supervisor):
             File(Script(service.name).file, format_script(service, program, environment), 0o755),
             self.environment_file(service, environment),
             Script(service.name).log_rotation(),
+            *self.proxy_files(service),
         )
 
     async def start(self, service: str) -> None:

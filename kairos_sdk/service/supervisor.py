@@ -8,7 +8,9 @@ from pathlib import Path
 from types import MappingProxyType
 
 from kairos_core.interfaces import Exits
+from kairos_core.settings import SecretStr
 from kairos_sdk.host.commands import Command
+from kairos_sdk.host.proxy import PROXY_CA
 from kairos_sdk.service.definition import File, Service
 from kairos_sdk.service.environment import environment_with_proxy, format_environment
 
@@ -24,13 +26,25 @@ class Supervisor(ABC):
     inherited: Mapping[str, str] = MappingProxyType({})
     """The environment from which services inherit their HTTP proxy; `detect_supervisor` sets it to os.environ."""
 
+    proxy_ca_file = ""
+    """Where the CA of that proxy is written for services; `detect_supervisor` sets it."""
+
     @abstractmethod
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         """Return the files that define the service. The result depends only on the service; no I/O is done."""
 
     def environment_file(self, service: Service, path: str) -> File:
         """Return the file with the environment of a service, which includes the proxy variables."""
-        return File(path, format_environment(environment_with_proxy(service, self.inherited)), 0o600)
+        environment = environment_with_proxy(service, self.inherited)
+        for file in self.proxy_files(service):  # Go also reads the system's directory of CAs; see crypto/x509
+            environment = {**environment, "SSL_CERT_FILE": SecretStr(file.path)}
+        return File(path, format_environment(environment), 0o600)
+
+    def proxy_files(self, service: Service) -> tuple[File, ...]:
+        """Return the file with the proxy's CA, if the service inherits one. `files` must include it."""
+        authority = self.inherited.get(PROXY_CA)
+        is_inherited = service.no_proxy is not None and "SSL_CERT_FILE" not in service.environment
+        return (File(self.proxy_ca_file, authority, 0o644),) if authority and is_inherited else ()
 
     @abstractmethod
     async def start(self, service: str) -> None:

@@ -133,6 +133,7 @@ class Systemd(Supervisor):
             self.environment_file(service, f"{unit}.env"),
             replace(copy, restarts=False, is_copy=True),
             File(f"{unit}.d/{_OUR_DROP_IN}", drop_in, 0o644, restarts=False, is_copy=True),
+            *self.proxy_files(service),
         )
 
     async def start(self, service: str) -> None:

@@ -70,3 +70,15 @@ def test_the_proxy_exceptions_include_the_node_subnet_and_the_elastic_ip() -> No
 async def test_commands_run_by_an_engine_bypass_the_proxy_for_private_addresses() -> None:
     _, output = await run_program("printenv", "NO_PROXY")
     assert {".corp.invalid", "10.0.0.0/8"} <= set(output.split(","))
+
+
+@pytest.mark.parametrize("init", ["run/systemd/system", "run/openrc", "run/none"])
+def test_a_service_gets_the_proxys_ca_unless_it_has_its_own(tmp_path: Path, init: str, monkeypatch) -> None:
+    monkeypatch.setenv("KAIROS_PROXY_CA", "the certificate")
+    (tmp_path / init).mkdir(parents=True)
+    supervisor = detect_supervisor(HOME, tmp_path)
+    files = {file.path: file.content for file in supervisor.files(SERVICE, "x")}
+    [path] = {parse_environment(text)["SSL_CERT_FILE"] for name, text in files.items() if name.endswith(".env")}
+    assert files[path] == "the certificate"
+    for own in (replace(SERVICE, no_proxy=None), replace(SERVICE, environment={"SSL_CERT_FILE": SecretStr("/own")})):
+        assert not any(path in file.path + file.content for file in supervisor.files(own, "x"))

@@ -66,6 +66,7 @@ from kairos_engine_k3s.launch import (
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.manifests import emptied_files
 from kairos_engine_k3s.ports import examine_launches, inbound_of
+from kairos_engine_k3s.registries import with_registries
 from kairos_engine_k3s.reserve import examine_reserve, kubelet_kubeconfig, with_reserve
 from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
@@ -151,9 +152,9 @@ class K3sEngine(Engine):
             marker = await asyncio.to_thread(self._reserve.files, kubelet_kubeconfig(launch))
             wanted = WantedService(
                 name=launch.service,
-                read_at_start=self._supervisor.files(launch.definition, program),
+                read_at_start=(*self._supervisor.files(launch.definition, program), *launch.registry_files),
                 read_later=(*launch.manifests, *emptied, *saved, *marker),
-                compared=self._supervisor.files(launch.lasting, program),
+                compared=(*self._supervisor.files(launch.lasting, program), *launch.registry_files),
                 removed_at_restart=await asyncio.to_thread(stale_files, self._disk, launch),
                 has_news=has_news,
                 data_directory=launch.data_directory,
@@ -264,6 +265,7 @@ class K3sEngine(Engine):
         launch = launch_of(plan, _with_flags(self._server, inherited), self._agent, configured, ipv6=ipv6)
         arguments = in_running_order(launch.arguments, inherited, _arguments_on(self._disk) if inherited else ())
         launch = replace(launch, arguments=arguments, inherited=inherited, node_networks=node_networks(place))
+        launch = with_registries(launch, self._server.registries, self._disk)
         return with_reserve(launch, block, self._reserve)
 
     def _launches(self, plans: Sequence[NodePlan]) -> list[Launch]:

@@ -85,6 +85,7 @@ class Launch:
     file, including secrets. `endpoint` is the control plane's elastic IP, if any. `of_masters` are the `k3s.args` in a
     worker's configuration. `node_networks` contain the other nodes. `replaces_env` is the setting `replace_env`.
     `inherited` are the arguments, including secrets, that come from the cluster and not from this machine's settings.
+    k3s reads the `registry_files` when it starts.
     """
 
     service: str
@@ -99,6 +100,7 @@ class Launch:
     node_networks: tuple[str, ...] = field(default=(), kw_only=True)
     replaces_env: bool = field(default=False, kw_only=True)
     inherited: tuple[str, ...] = field(default=(), kw_only=True, repr=False)
+    registry_files: tuple[File, ...] = field(default=(), kw_only=True)
 
     @property
     def effective(self) -> tuple[str, ...]:

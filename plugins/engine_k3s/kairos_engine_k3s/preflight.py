@@ -19,6 +19,7 @@ from kairos_core.model import Command
 from kairos_engine_k3s.arguments import CRITICAL, REMOVED, component_value
 from kairos_engine_k3s.dual_stack import families_of, is_network
 from kairos_engine_k3s.launch import AGENT_TOKEN, Launch
+from kairos_engine_k3s.registries import REGISTRIES
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.arguments import argument_value
@@ -30,7 +31,6 @@ _MODULES = {"vxlan": "flannel"}
 _POLICY = "usr/share/selinux/packages/k3s.pp"
 _LABEL = "container_runtime_exec_t"
 
-REGISTRIES = "/etc/rancher/k3s/registries.yaml"
 _OURS = ("token", "server", "cluster-init", "node-name", "node-ip", "flannel-iface")
 _RANGES = {"cluster-cidr": "10.42.0.0/16", "service-cidr": "10.43.0.0/16"}
 _KUBE_VIP_SERVICES = re.compile(r"""name: svc_enable\s+value: ["']true""")
@@ -208,9 +208,9 @@ def _critical(launches: Sequence[Launch]) -> Iterator[Finding]:
 def _registry(root: Path, launches: Sequence[Launch]) -> Iterator[Finding]:
     for launch in launches:
         file = argument_value(launch.effective, "private-registry") or REGISTRIES
-        if launch.is_on("embedded-registry") and not (root / file.lstrip("/")).exists():
-            message = f"the embedded registry shares nothing without {file}"
-            remedy = f"write into that file on each node: mirrors: {_mirrors(launch)}"
+        if launch.is_on("embedded-registry") and not launch.registry_files and not (root / file.lstrip("/")).exists():
+            message = f"the embedded registry shares nothing without k3s.registries or {file}"
+            remedy = f"add to k3s.registries, or to that file on each node: mirrors: {_mirrors(launch)}"
             yield Finding("embedded registry", Severity.NOTE, message, remedy, code="k3s-registry-unused")
             return
 

@@ -25,6 +25,7 @@ _ARGUMENTS = MappingProxyType(
         "kube-controller-manager-arg": "another master's controllers take over sooner when this one is lost",
         "kubelet-arg": "keeps memory back from pods; see the setting memory_reserve.enabled",
         "embedded-registry": "k3s.embedded_registry",
+        "private-registry": "k3s.registries",
         "server": "the API server of the cluster to join",
         "cluster-init": "the first of several masters starts etcd, which the others join",
     }
@@ -106,9 +107,13 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
 def _files(launch: Launch, files: Iterable[File]) -> Iterator[Step]:
     for file in files:
         why = "holds the variables above" if file.mode == 0o600 and file.path.endswith(".env") else "runs the command"
+        if file.path.endswith(".pem"):
+            why = "p2p.proxy.ca"
         if not file.restarts:
             why = "a copy that survives upgrades of the system" if file.is_copy else "rotates the log"
         yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", why)
+    for file in launch.registry_files:
+        yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", "k3s.registries")
     for file in launch.manifests:
         runner = "the kubelet runs it by itself" if "/pod-manifests/" in file.path else "k3s deploys it"
         yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", f"from a network plugin: {runner}")

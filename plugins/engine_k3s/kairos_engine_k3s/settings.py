@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
 from kairos_core import After, Before, Role, ServiceSettings, Settings, setting
+from kairos_engine_k3s.registry_settings import Registries
 from kairos_engine_k3s.release import checked_channel, checked_mirror_url, checked_version
 
 
@@ -52,12 +53,13 @@ class Install(Settings):
 
 
 class ServerSettings(ServiceSettings):
-    """The section `k3s`, for masters. Its `install` settings also apply to workers."""
+    """The section `k3s`, for masters. Its `install` and `registries` also apply to workers."""
 
     ROLE: ClassVar[Role | None] = Role.MASTER
 
     embedded_registry: bool = setting(default=False, description="share container images between the nodes")
     install: Install = setting(default_factory=Install)
+    registries: Registries = setting(default_factory=Registries)
 
 
 class AgentSettings(ServiceSettings):
