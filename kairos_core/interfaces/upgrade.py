@@ -53,6 +53,17 @@ class Upgrader(ABC):
         """Return True if the installed release is part of an immutable OS image, whose upgrades replace it."""
         return False
 
+    def has_copied_images(self) -> bool:
+        """Return True if this machine got the engine's container images as a file, and so may reach no registry."""
+        return False
+
+    async def local_files(self) -> Mapping[str, Path]:
+        """Return the installed release's files, named as for `stage`, if this machine may be unable to download them.
+
+        The names of image archives contain `.tar`. Before the installation, these are the files that it will use.
+        """
+        return {}
+
     def minor_upgrade_problem(self, installed: str) -> str:
         """Return why this machine must not move to the next minor version yet, and what to do; otherwise ""."""
         return ""
@@ -61,7 +72,8 @@ class Upgrader(ABC):
     async def stage(self, version: str, files: Mapping[str, Path]) -> None:
         """Copy a release's files to this machine, and check that they can run. The running Kubernetes is not changed.
 
-        `files` may be empty for the version that the last `switch` has replaced.
+        `files` may be empty for the version that the last `switch` has replaced. For the installed version, it may have
+        only image archives. An engine may import images at once, because pods of the new version can arrive early.
         """
 
     async def migrate(self, version: str) -> None:  # noqa: B027 - most engines do this when they start

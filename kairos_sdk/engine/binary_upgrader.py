@@ -71,6 +71,8 @@ class BinaryUpgrader(Upgrader):
     """The change of this engine's settings that lets Kubernetes 1.35 and later run on cgroup v1."""
     first_build = ""
     """The suffix of a version's first release, such as `k3s1`. Upstream Kubernetes has none."""
+    import_directory = ""
+    """The directory, within the engine's data directory, whose image archives the engine imports while it runs."""
 
     def __init__(self, disk: Disk, home: Home) -> None:
         self.disk = disk
@@ -116,6 +118,22 @@ class BinaryUpgrader(Upgrader):
         found = self.find(self.programs[0]) if program else None
         return bool(program and found and program.samefile(found))
 
+    def has_copied_images(self) -> bool:
+        return any(self._images.glob("*/[!.]*"))
+
+    async def local_files(self) -> Mapping[str, Path]:
+        if not await asyncio.to_thread(self.has_copied_images):
+            return {}
+        version = await self.installed()
+        archives = self._archives(version) if version else {}
+        return {**self._installed_programs(), **archives} if archives else {}
+
+    def _installed_programs(self) -> dict[str, Path]:
+        return {name: Path(path) for name in self.programs if (path := self.find(name))}
+
+    def _archives(self, version: str) -> dict[str, Path]:
+        return {path.name: path for path in sorted((self._images / version).glob("[!.]*"))}
+
     async def hidden_os_version(self) -> str:
         """Return the version in the OS image if an upgrade has installed a binary that hides it; otherwise ""."""
         name = self.programs[0]
@@ -134,7 +152,20 @@ class BinaryUpgrader(Upgrader):
     async def stage(self, version: str, files: Mapping[str, Path]) -> None:
         with datastore_errors(f"store {self.engine} {version}"):
             await self._check_cgroups(version)
-            await finish_in_thread(self._copy, version, files)
+            await finish_in_thread(self._copy, version, files, await self._working_version())
+        if not files or any(name in self.programs for name in files):
+            await self._check_programs(version)
+        if self.import_directory and (data := self.disk.state().data_directory):
+            # The first master that is upgraded starts new system pods, also on the machines that still wait.
+            with datastore_errors("provide the container images"):
+                await finish_in_thread(self._import, version, self.disk.path(data) / self.import_directory, files)
+
+    async def _working_version(self) -> str:
+        with suppress(EngineError):
+            return await self.installed() or ""
+        return ""
+
+    async def _check_programs(self, version: str) -> None:
         for name, path in self._sources(version).items():
             try:
                 found = await self.version_of(name, str(path))
@@ -149,20 +180,30 @@ class BinaryUpgrader(Upgrader):
             await finish_in_thread(self._install, version, replaced[0] if replaced else "")
 
     def provide_images(self, directory: str) -> bool:
-        """Copy the container images of the last installed version, if any, to the engine's import directory. Blocks.
+        """Copy the container images of the installed and the staged version to the engine's import directory. Blocks.
 
         Returns True if that directory has the images of an upgrade.
         """
-        version = self.ordered
+        record = self._record()
         target = self.disk.path(directory)
         with datastore_errors("provide the container images"):
-            for archive in (self._images / version).glob("[!.]*") if version else ():
-                path = target / f"{_IMAGES}{version}-{archive.name}"
-                if not path.exists():
-                    _copy_whole(archive, path, 0o600)
-                for other in set(target.glob(f"{_IMAGES}*")) - {path}:
+            versions = [each.name for each in self._images.glob("*")]
+            wanted = [each for each in versions if each == record.version or each != record.previous]
+            provided = {path for version in wanted for path in self._import(version, target)}
+            if record.version and self._archives(record.version):  # otherwise older images are better than none
+                for other in set(target.glob(f"{_IMAGES}*")) - provided:
                     other.unlink()
             return any(target.glob(f"{_IMAGES}*"))
+
+    def _import(self, version: str, directory: Path, changed: Collection[str] = ()) -> list[Path]:
+        """Put a version's image archives into an import directory, and return their paths there. Raises OSError."""
+        paths = []
+        for name, archive in self._archives(version).items():
+            path = directory / f"{_IMAGES}{version}-{name}"
+            if name in changed or not path.exists():
+                _link_or_copy(archive, path)
+            paths.append(path)
+        return paths
 
     def remove(self) -> None:
         """Delete the versions that upgrades installed, and restore the administrator's own binaries. Blocking call."""
@@ -189,11 +230,11 @@ class BinaryUpgrader(Upgrader):
         files += [file for pattern in _KUBELET_SETTINGS for file in self.disk.root.glob(pattern)]
         return not any(_ALLOWS_CGROUP_V1.search(each.read_text(errors="replace")) for each in files if each.is_file())
 
-    def _copy(self, version: str, files: Mapping[str, Path]) -> None:
+    def _copy(self, version: str, files: Mapping[str, Path], installed: str) -> None:
         for name in self.programs:
             self._check_path(name)
         record = self._record()
-        self._delete_except({version, record.version, record.previous})
+        self._delete_except({version, installed, record.version, record.previous})
         for name, file in files.items():
             path = self.staged(version, name)
             if name in self.programs:
@@ -273,6 +314,15 @@ def _copy_whole(source: Path, path: Path, mode: int) -> None:
         shutil.copyfile(source, draft)
         draft.chmod(mode)
     sync_to_disk(path.parent, path.parent.parent)
+
+
+def _link_or_copy(archive: Path, path: Path) -> None:
+    try:
+        with replacing(path) as draft:
+            os.link(archive, draft)
+        sync_to_disk(path.parent)
+    except OSError:  # another file system
+        _copy_whole(archive, path, 0o600)
 
 
 def _link_over(source: Path, target: Path) -> None:

@@ -23,6 +23,7 @@ class K0sUpgrader(BinaryUpgrader):
     engine = "k0s"
     url = "https://github.com/k0sproject/k0s/releases/download"
     programs = ("k0s",)
+    import_directory = "images"
     first_build = "k0s.0"
     cgroup_v1_fix = "add --kubelet-extra-args=--fail-cgroupv1=false to k0s.args and k0s-worker.args"
 

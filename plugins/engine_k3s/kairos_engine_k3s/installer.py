@@ -71,7 +71,7 @@ class Installer:
         """The upgrader of this machine's k3s."""
         from kairos_engine_k3s.upgrade import K3sUpgrader  # noqa: PLC0415 - a node may never run Kubernetes
 
-        return K3sUpgrader(self._disk, HOME)
+        return K3sUpgrader(self._disk, HOME, self._install.source)
 
     def version_to_run(self, installed: str | None) -> str | None:
         """Return the version that `provide_program` will provide, if that is known. Raises EngineError."""

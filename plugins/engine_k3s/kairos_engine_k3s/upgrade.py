@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+import filecmp
+import platform
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 from kairos_core import ReleaseFile
+from kairos_engine_k3s.airgap import images_in, program_in
 from kairos_engine_k3s.binary import find_program, program_version
 from kairos_engine_k3s.launch import VERSION_SETTING
 from kairos_engine_k3s.release import FIRST_BUILD, RELEASES, assets_of, parse_version
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
+from kairos_sdk.errors import disk_errors
+from kairos_sdk.service.definition import Home
+from kairos_sdk.service.installed_files import Disk
 
 BEFORE_ETCD_3_6 = "v1.33.7+k3s3"
 """The first release of k3s 1.33 with etcd 3.5.26. From an older etcd, removed members can come back in etcd 3.6, which
@@ -21,13 +29,19 @@ Source: etcd.io, upgrades/upgrade_3_7; docs.k3s.io, release-notes."""
 
 
 class K3sUpgrader(BinaryUpgrader):
-    """Replaces the k3s binary. k3s migrates its data when it starts."""
+    """Replaces the k3s binary. k3s migrates its data when it starts. `source` is `k3s.install.source`."""
 
     engine = "k3s"
     url = RELEASES
     programs = ("k3s",)
     first_build = FIRST_BUILD
     cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"
+    import_directory = "agent/images"
+
+    def __init__(self, disk: Disk, home: Home, source: Path | None = None) -> None:
+        super().__init__(disk, home)
+        self._source = source
+        self._assets = assets_of(platform.machine())
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         assets = assets_of("armv7l" if architecture == "arm" else architecture)
@@ -36,6 +50,35 @@ class K3sUpgrader(BinaryUpgrader):
             ReleaseFile(name="k3s", path=f"{version}/{assets.program}", checksums=sums),
             ReleaseFile(name="images.tar.zst", path=f"{version}/{assets.images[0]}", checksums=sums, is_images=True),
         )
+
+    def has_copied_images(self) -> bool:
+        return bool(self._given_archive()) or super().has_copied_images()
+
+    async def local_files(self) -> Mapping[str, Path]:
+        with disk_errors("read the files of k3s"):
+            given = await asyncio.to_thread(self._given_files)
+        return {**given, **await super().local_files()}
+
+    def _given_archive(self) -> Path | None:
+        """Return the image archive from `k3s.install.source`. The copy that k3s imports outlasts a USB stick."""
+        copy = self.disk.state().images
+        if copy and self.disk.path(copy).is_file():
+            return self.disk.path(copy)
+        return images_in(self._source, self._assets)
+
+    def _given_files(self) -> dict[str, Path]:
+        """Return the files from `k3s.install.source`. After an upgrade, its k3s and k3s' own images are outdated."""
+        archive = self._given_archive()
+        given = program_in(self._source, self._assets)
+        program = self._installed_programs().get("k3s", given)
+        if program is None or not program.is_file() or (self._source is None and archive is None):
+            return {}
+        further = sorted(self._source.glob("image-*.tar")) if self._source else ()
+        files = {"k3s": program, **{each.name: each for each in further}}
+        is_current = filecmp.cmp(given, program) if given and given.is_file() else not self.ordered
+        if archive and is_current:
+            files[f"images.{archive.name.partition('.')[2]}"] = archive
+        return files
 
     def expected_version(self) -> str:
         return self.ordered or self.disk.read(VERSION_SETTING) or ""

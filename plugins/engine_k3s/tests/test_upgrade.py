@@ -2,10 +2,13 @@
 
 import errno
 import os
+import platform
 import shutil
 
 import pytest
 from kairos_engine_k3s import K3sEngine
+from kairos_engine_k3s.release import assets_of
+from kairos_engine_k3s.settings import ServerSettings
 
 from kairos_core import EngineError
 from kairos_sdk.engine.os_version import examine_os_version, use_os_version
@@ -144,3 +147,28 @@ async def test_an_os_image_that_is_too_old_or_too_new_is_refused(tmp_path, in_im
 async def test_another_system_has_no_os_version_to_return_to(upgrader):
     with pytest.raises(EngineError, match="nothing was changed"):
         await use_os_version(upgrader)
+
+
+async def test_the_images_of_an_upgrade_are_imported_before_the_machines_turn(upgrader, tmp_path):
+    upgrader.disk.remember(data_directory="/data")
+    imports = tmp_path / "data/agent/images"
+    for name in ("images.tar.gz", "image-shop.tar"):
+        (tmp_path / name).write_text(name)
+    archives = {name: tmp_path / name for name in ("images.tar.gz", "image-shop.tar")}
+    await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW), **archives})
+    assert (await upgrader.installed(), {each.read_text() for each in imports.iterdir()}) == (OLD, set(archives))
+    await upgrader.switch(NEW)
+    assert upgrader.provide_images("/data/agent/images")
+    assert {each.read_text() for each in imports.iterdir()} == set(archives)
+
+
+async def test_the_images_that_were_given_with_k3s_belong_only_to_its_version(tmp_path):
+    source = program(tmp_path / "stick/k3s", OLD).parent
+    (source / assets_of(platform.machine()).images[1]).write_text("images")
+    program(tmp_path / "usr/local/bin/k3s", OLD)
+    assert await K3sEngine(root=tmp_path).upgrader().local_files() == {}
+    upgrader = K3sEngine(ServerSettings.checked({"install": {"source": source}}), root=tmp_path).upgrader()
+    assert set(await upgrader.local_files()) == {"k3s", "images.tar.gz"}
+    await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
+    await upgrader.switch(NEW)
+    assert (set(await upgrader.local_files()), upgrader.has_copied_images()) == ({"k3s"}, True)

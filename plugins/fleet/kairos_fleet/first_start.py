@@ -89,7 +89,8 @@ async def _install_version(fleet: Fleet, definition: Definition, staged: Staged 
     order = fleet.rollouts.orders().get(KUBERNETES)
     if staged is None:
         if is_accepted and (release := definition.kubernetes):
-            await (await _upgrade_action(fleet)).install_before_start(release)
+            kept = fleet.definitions.with_kept_files().kubernetes
+            await (await _upgrade_action(fleet)).install_before_start(release, kept)
     elif is_accepted and order and order.belongs_to(origin):
         await (await _upgrade_action(fleet)).install_for_restore(order, is_staged=bool(staged.version))
     elif staged.version:

@@ -22,6 +22,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
+from kairos_fleet.kubernetes.kept_release import KeptRelease
 from kairos_fleet.messages import Message
 from kairos_fleet.offsite.report import TOPIC as OFFSITE_TOPIC
 from kairos_fleet.offsite.report import State, offsite_findings, read_state
@@ -76,6 +77,7 @@ class Fleet:
         callbacks = Callbacks(take_backup=self._take_backup, in_force=self._in_force)
         self.rollouts = Rollouts(host, self.directory, self.blobs, Actions(self, settings.accepts), callbacks)
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
+        self.kept_release = KeptRelease(host, self.blobs, self.definitions, self.rollouts)
         holdings = Holdings(host, self.blobs, self.directory, BackupDefinition(self.definitions, store))
         self.backups = Backups(holdings, self.inventory, backup)
         self.key_holders = KeyHolders(holdings, lambda: self.definitions.current().uid)
@@ -119,7 +121,7 @@ class Fleet:
         tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal, self.etcd)]
         tasks.append(asyncio.create_task(keep_mirror(self.backups)))
         tasks.append(asyncio.create_task(self._keep_offsite_copy()))
-        tasks.append(asyncio.create_task(self.key_holders.run()))
+        tasks += [asyncio.create_task(part.run()) for part in (self.key_holders, self.kept_release)]
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -188,7 +190,7 @@ class Fleet:
         if self._offsite.destination and not self.host.is_bridge:
             from kairos_fleet.offsite.writer import Writer  # noqa: PLC0415 - most machines write no copy
 
-            await Writer(self.backups, self._offsite, self._served_uid).run()
+            await Writer(self.backups, self._offsite, self._served_uid, self.kept_release).run()
         else:
             publish_entry(self.host, OFFSITE_TOPIC, None)
 

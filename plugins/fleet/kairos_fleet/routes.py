@@ -206,7 +206,7 @@ async def _rollouts(call: Call) -> Response:
             },
             "rollouts": rollouts,
             "waiting": waiting,
-            "definition": fleet.definitions.current().to_json(),
+            "definition": fleet.definitions.with_kept_files().to_json(),
             "differences": [each.to_json() for each in fleet.definitions.differences()],
             "successors": {
                 str(old): str(each.peer) for each in fleet.host.cluster_members() for old in each.predecessors

@@ -187,3 +187,17 @@ async def test_a_new_machine_keeps_the_k3s_of_its_os_image(tmp_path):
     assert engine.upgrader().is_from_os_image()
     with pytest.raises(FleetError, match=r"upgrade the OS to an image with v1\.32\.1"):
         await action.install_before_start(Target("k3s", "v1.32.1+k3s1"))
+
+
+async def test_an_undo_with_files_for_another_cpu_uses_the_machines_own_copy(tmp_path):
+    target = Target("k3s", OLD, {"s390x": {"k3s": Blob("0" * 64, 1)}})
+    order = replace(UNDO, target=target.to_json(), batches=(key_of(ME),))
+    _, action = await upgraded_machine(tmp_path, OLD, order)
+    assert await action.prepare(order) is Need.TURN
+
+
+async def test_the_files_that_masters_keep_replace_no_installed_program(tmp_path):
+    engine, action = new_machine(tmp_path, "v1.33.1+k3s1", None)
+    kept = Target.from_json(order_with_lost_files().target)
+    await action.install_before_start(Target("k3s", OLD), kept)
+    assert await engine.upgrader().installed() == "v1.33.1+k3s1"

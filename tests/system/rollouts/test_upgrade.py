@@ -56,10 +56,10 @@ async def add_node(lab: Lab, name: str, config: str) -> Agent:
 
 
 async def start_cluster(lab: Lab, releases: Path) -> tuple[list[Agent], Agent, str]:
-    """Return a master and a worker whose settings ask for OLD, a laptop, and their cloud-config."""
+    """Return a master and a worker that download OLD, a laptop, and their cloud-config."""
     publish(releases, OLD)
     network = Network.new(2, operator=True)
-    config = network.cloud_config(sections={"k3s": {"install": {"version": OLD, "source": str(releases / OLD)}}})
+    config = network.cloud_config(sections={"k3s": {"install": {"version": OLD, "url": releases.as_uri()}}})
     agents, laptop = [await add_node(lab, f"node-{n}", config) for n in (1, 2)], Agent(await lab.add("laptop"))
     laptop.configure(config)
     laptop.machine.path(KEY_FILE).write_text(network.operator_key)

@@ -12,6 +12,7 @@ from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import ignore_budgets_option
 from kairos_core import Upgrader, keep_old_names, load_engine
 from kairos_fleet.client.kubernetes_release import ReleaseSource
+from kairos_fleet.client.release_images import ImageNeeds, with_further_images
 from kairos_fleet.client.release_upload import architectures_of, describe_release, get_release, upload_release
 from kairos_fleet.client.rollout_waiting import RolloutCommand
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
@@ -21,6 +22,7 @@ from kairos_fleet.definition.kubernetes_target import (
     cluster_problems,
     sort_key,
 )
+from kairos_fleet.definition.record import Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
@@ -30,9 +32,8 @@ from kairos_sdk.host.kept_downloads import download_directory
 @click.command(cls=RolloutCommand)
 @click.argument("version", required=False)
 @click.option("--from", "place", metavar="DIRECTORY|URL", help="Get the files here, not from the engine's releases.")
-@click.option(
-    "--images", is_flag=True, help="Also send the container images of k3s or k0s, for sites without internet."
-)
+@click.option("--images", is_flag=True, help="Send the container images too. Implied if machines got theirs as a file.")
+@click.option("--no-images", is_flag=True, help="Do not imply --images, because all machines reach a registry.")
 @click.option("--backup/--no-backup", default=True, show_default=True, help="Take a backup first.")
 @ignore_budgets_option()
 @rollout_options
@@ -46,6 +47,7 @@ def kubernetes(
     """
     if version is None and place is None:
         raise click.UsageError("give a VERSION, or --from DIRECTORY.")
+    is_implied = not (options.pop("no_images", False) or images)
     client = RolloutClient(ApiClient(api))
     machines = client.machines()
     upgrader = _upgrader_of([each for each in machines if each.is_master])
@@ -53,17 +55,26 @@ def kubernetes(
     if problems := cluster_problems(machines, version):
         raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
     has_database = client.api.status().get("has_external_datastore") is True
+    needs = ImageNeeds.read(client.api, machines) if is_implied else ImageNeeds()
+    if needs.needing:
+        images = True
+        click.echo(f"{needs.explain()}.", err=True)
+    current = (Definition.from_json(client.definition) or Definition()).kubernetes
     with download_directory(f"{upgrader.engine} {version}") as downloads:
         source = ReleaseSource(place or upgrader.url, downloads)
         target, files = get_release(source, upgrader, version, architectures_of(machines), images=images)
+        if images:
+            target = with_further_images(target, current)
         previous = _previous(client, machines, target)
+        if previous and current:  # with the files that the masters keep
+            previous = Target.from_json(previous).completed_by(current).to_json()
         proposal = Proposal(
             kind=KIND,
             title=f"Upgrade Kubernetes to {version}",
             machines=machines,
             target=target.to_json(),
             previous=previous,
-            details=tuple(describe_release(machines, version, files, has_database=has_database)),
+            details=(*describe_release(machines, version, files, has_database=has_database), *needs.warnings(target)),
             drained=drained_for(version, machines),
             upload=lambda: upload_release(client.api, files),
             is_lasting=True,

@@ -182,8 +182,12 @@ class BackupClient:
 
     def read_setup(self, path: Path) -> NetworkSetup | None:
         """Return the setup in a backup file, or None if Kairos 0.4.0 or earlier has written it."""
-        content = archive.read_file(path, self._own_keys(), SETUP_FILE, MAX_SIZE)
+        content = self.read_file(path, SETUP_FILE, MAX_SIZE)
         return None if content is None else NetworkSetup.decode(content)
+
+    def read_file(self, path: Path, name: str, limit: int) -> bytes | None:
+        """Return one file of a backup, of at most `limit` bytes, or None if it has none of that name."""
+        return archive.read_file(path, self._own_keys(), name, limit)
 
     def unpack(self, path: Path, directory: Path) -> None:
         """Decrypt a file in the format of a backup into a new directory."""

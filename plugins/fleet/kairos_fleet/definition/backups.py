@@ -46,11 +46,11 @@ class BackupDefinition:
 
     def targets(self) -> Mapping[str, Any]:
         """Return the version and the applied settings, as the metadata of a backup names them."""
-        return _targets(self._definitions.current())
+        return _targets(self._definitions.with_kept_files())
 
     async def add_to(self, directory: Path) -> Mapping[str, Any]:
         """Add the definition to the files of a snapshot, and return its `targets`. Raises KairosError."""
-        definition = self._definitions.current()
+        definition = self._definitions.with_kept_files()
         store = self._store
         masters = self._definitions.observer.master_settings
         table = await asyncio.to_thread(masters.effective)

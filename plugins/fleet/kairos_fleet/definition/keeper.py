@@ -23,6 +23,7 @@ from kairos_core import ClusterInfo, EngineState, Finding, JobHost, PeerId, Role
 from kairos_core.host.damaged_files import read_json
 from kairos_fleet.definition import rules
 from kairos_fleet.definition.differences import DATA, Difference, Report, differences, findings, kept_versions
+from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.master_settings import Table, decode, encode, public
 from kairos_fleet.definition.observer import Observer
 from kairos_fleet.definition.record import INVALID, KUBERNETES, MAX_SHARED, Definition, read_shared
@@ -40,6 +41,9 @@ from kairos_sdk.text import clean
 logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-definition"
+
+RELEASE_TOPIC = "fleet-release"
+"""The files of Kubernetes that each machine keeps, if any. See `kairos_fleet.kubernetes.kept_release`."""
 
 TRIES = 20
 """How often a new master asks the others for their settings. They may not know yet that it is a master."""
@@ -80,6 +84,20 @@ class Definitions:
         if cluster is None:
             return Definition()
         return rules.authorized(rules.with_restore(self._latest(cluster), orders, cluster.origin), orders)
+
+    def kept_releases(self) -> list[Target]:
+        """Return what the masters keep of Kubernetes. It is empty in a cluster whose machines download that."""
+        cluster = self._host.cluster
+        entries = self._host.cluster_entries(RELEASE_TOPIC)
+        releases = []
+        for peer in sorted(cluster.masters & entries.keys()) if cluster else ():
+            with suppress(*INVALID):
+                releases.append(Target.from_json(entries[peer]))
+        return releases
+
+    def with_kept_files(self) -> Definition:
+        """Like `current`, but the release also has the files that the masters keep, and no order names."""
+        return rules.with_kept_files(self.current(), self.kept_releases())
 
     def in_force(self, view: View) -> View:
         """Return a view of the rollouts with only the orders that are in force."""

@@ -17,6 +17,9 @@ from kairos_sdk.datastore.compatibility import version_numbers
 
 KIND = "kubernetes"
 
+MAX_FILES = 24
+"""Files of a release for one CPU. An order must have room for those of two releases."""
+
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv6l": "arm", "armv7l": "arm", "armv8l": "arm"}
 
 
@@ -32,6 +35,23 @@ class Target:
     version: str
     files: Mapping[str, Mapping[str, Blob]] = field(default_factory=dict)
 
+    @property
+    def blobs(self) -> list[Blob]:
+        """The files for all CPUs."""
+        return list(dict.fromkeys(blob for blobs in self.files.values() for blob in blobs.values()))
+
+    def completed_by(self, other: Target) -> Target:
+        """Return this release with the files that only `other` has, if that is the same release."""
+        if (other.engine, other.version) != (self.engine, self.version):
+            return self
+        files = {arch: dict(blobs) for arch, blobs in self.files.items()}
+        for arch, blobs in other.files.items():
+            own = files.setdefault(arch, {})
+            for name, blob in blobs.items():
+                if name not in own and blob not in own.values() and len(own) < MAX_FILES:
+                    own[name] = blob
+        return Target(self.engine, self.version, files)
+
     def to_json(self) -> dict[str, Any]:
         """Return this Kubernetes release in JSON types."""
         files = {
@@ -44,6 +64,11 @@ class Target:
         """Parse a Kubernetes release from the JSON in a signed order. This is the inverse of `to_json`."""
         files = {arch: {name: Blob(*blob) for name, blob in blobs.items()} for arch, blobs in value["files"].items()}
         return cls(value["engine"], value["version"], files)
+
+
+def is_archive(name: str) -> bool:
+    """Return True if this file of a release has container images."""
+    return ".tar" in name
 
 
 def architecture_of(machine: str) -> str:

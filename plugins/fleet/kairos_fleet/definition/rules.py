@@ -1,7 +1,8 @@
 """Decides how the cluster's definition changes, and which rollout orders are in force. No I/O.
 
 A master writes the definition, but only the operator can make a machine run other files. So every machine takes
-applied settings and release files from a definition only if the operator's current order names them too.
+applied settings and release files from a definition only if the operator's current order names them too. The
+exception is a machine that lacks Kubernetes or its images, and is about to give itself to these masters anyway.
 """
 
 from __future__ import annotations
@@ -102,6 +103,15 @@ def authorized(definition: Definition, orders: Mapping[str, Order]) -> Definitio
     if definition.settings and definition.settings not in _named(order):
         return _with_target(definition, SETTINGS, order.previous or {})
     return definition
+
+
+def with_kept_files(definition: Definition, kept: Sequence[Target]) -> Definition:
+    """Add the files that masters keep of the definition's release. They replace none that an order names."""
+    if (release := definition.kubernetes) is None:
+        return definition
+    for each in kept:
+        release = release.completed_by(each)
+    return _with_target(definition, KUBERNETES, release.to_json())
 
 
 def first_definition(view: View, cluster: str) -> Definition:

@@ -20,6 +20,7 @@ from kairos_fleet.definition.kubernetes_target import (
     KIND,
     Target,
     architecture_of,
+    is_archive,
     is_within_skew,
     minor_of,
     sort_key,
@@ -28,6 +29,7 @@ from kairos_fleet.definition.kubernetes_target import (
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.fleet import Fleet
+from kairos_fleet.kubernetes.kept_release import blob_of, find_local_file
 from kairos_fleet.rollout.health import has_pod_network, wait_until_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
@@ -79,8 +81,10 @@ class KubernetesUpgrade(Action):
         problem = installed and step_problem(installed, target.version, upgrader.minor_upgrade_problem(installed))
         if problem and self._is_master():
             raise FleetError(problem)
+        has_new_images = False
         if installed == target.version:
             await self._keep_files(order, target)
+            has_new_images = await self._complete(order, target)
         else:
             await self._stage(order, target, waits=True)
         running = installed
@@ -89,7 +93,7 @@ class KubernetesUpgrade(Action):
             running = me.kubernetes  # someone may have replaced the binaries since Kubernetes has started
         if running == target.version:
             has_failed = order.attempt > 1 and self._host.engine_state is not EngineState.READY
-            return Need.TURN if has_failed else Need.NOTHING
+            return Need.TURN if has_failed or has_new_images else Need.NOTHING
         return Need.DRAIN if minor_of(running) != minor_of(target.version) else Need.TURN
 
     async def apply(self, order: Order) -> None:
@@ -116,14 +120,69 @@ class KubernetesUpgrade(Action):
     def files(self, order: Order) -> Collection[str]:
         return [digest for each in (order.target, order.previous) if each for digest in _digests(each)]
 
-    async def install_before_start(self, target: Target) -> None:
+    async def install_before_start(self, target: Target, kept: Target | None = None) -> None:
         """Install the cluster's version on a machine that is about to start in a new role. Raises KairosError.
 
         A machine that cannot get it, or has a newer one, keeps its own version if the masters support that. Without
-        any version or files, the machine's own settings install Kubernetes.
+        any version or files, the machine's own settings install Kubernetes. `kept` is the same release with the files
+        that the masters keep, which replace nothing that this machine has.
         """
+        has_kept_files = kept is not None and self._architecture in kept.files
+        target = self._without_foreign_files(self._fleet.rollouts.orders().get(KIND), target)
+        if kept and has_kept_files and not target.files:
+            await self._install_kept(kept)
         await self._install_or_refuse(target)
         self._fleet.definitions.observer.refused_version = ""
+        if kept and has_kept_files and await self._upgrader(kept).installed() == kept.version:
+            await self._try_to_add_images(None, kept)
+
+    def _without_foreign_files(self, order: Order | None, target: Target) -> Target:
+        """An undo or a restore may name only the files that masters with another CPU have kept. Ignore those."""
+        is_upgrade = order is not None and bool(order.source) and not order.origin
+        return target if is_upgrade or self._architecture in target.files else Target(target.engine, target.version)
+
+    async def _install_kept(self, kept: Target) -> None:
+        """Install the masters' files on a machine that has no Kubernetes, and was not given any."""
+        upgrader = self._upgrader(kept)
+        if await upgrader.installed() or any(map(is_archive, await upgrader.local_files())):
+            return
+        try:
+            await self._wait_for_files(None, kept)
+            await self._stage(None, kept)
+            await upgrader.switch(kept.version)
+        except KairosError as error:  # it may be able to download them. If not, it is here again in a few seconds
+            logger.warning("cannot get Kubernetes %s from the other machines: %s", kept.version, error)
+
+    async def _complete(self, order: Order, target: Target) -> bool:
+        """Get the images that an order names for the installed version. Return True if Kubernetes should restart."""
+        if not order.source:  # the order of a restore or an undo may name files that only lost machines had
+            await self._try_to_add_images(order, target)
+            return False
+        if self._upgrader(target).is_from_os_image():  # a turn would hide the Kubernetes of later images
+            await self._add_images(order, target)
+            return False
+        if not await self._missing_images(target):
+            return False
+        await self._stage(order, target, waits=True)
+        return True
+
+    async def _try_to_add_images(self, order: Order | None, target: Target) -> None:
+        try:
+            await self._add_images(order, target)
+        except KairosError as error:
+            logger.warning("cannot get the container images of Kubernetes %s: %s", target.version, error)
+
+    async def _add_images(self, order: Order | None, target: Target) -> None:
+        if missing := await self._missing_images(target):
+            files = {name: await self._fetch(order, blob) for name, blob in missing.items()}
+            await self._upgrader(target).stage(target.version, files)
+
+    async def _missing_images(self, target: Target) -> dict[str, Blob]:
+        """Return the image archives of the installed release that this machine lacks."""
+        wanted = {name: blob for name, blob in target.files.get(self._architecture, {}).items() if is_archive(name)}
+        local = await self._upgrader(target).local_files() if wanted else {}
+        present = [await blob_of(path) for name, path in local.items() if is_archive(name)]
+        return {name: blob for name, blob in wanted.items() if blob not in present}
 
     async def _install_or_refuse(self, target: Target) -> None:
         upgrader = self._upgrader(target)
@@ -216,6 +275,7 @@ class KubernetesUpgrade(Action):
 
     async def _stage(self, order: Order | None, target: Target, *, waits: bool = False) -> None:
         """Fetch and check a version. Only a preparation `waits` for a lost connection; a start must not."""
+        target = self._without_foreign_files(order, target)
         if target.files and self._architecture not in target.files:
             advice = f"Add them: kairos upgrade kubernetes {target.version}"
             raise FleetError(f"the upgrade has no files for {self._architecture}. {advice}")
@@ -255,6 +315,9 @@ class KubernetesUpgrade(Action):
             raise FleetError(f"{fetch_error} ({str(error).rstrip('.')})") from None
 
     async def _fetch(self, order: Order | None, blob: Blob, *, waits: bool = False) -> Path:
+        upgrader = self._host.engine.upgrader() if self._host.engine else None
+        if upgrader and (path := await find_local_file(upgrader, blob)):
+            return path
         if order is not None and blob.digest in _digests(order.target):
             if waits:
                 return await self._fleet.rollouts.download(order, blob)
@@ -286,4 +349,4 @@ class KubernetesUpgrade(Action):
 
 
 def _digests(target: Mapping[str, Any]) -> list[str]:
-    return [blob.digest for blobs in Target.from_json(target).files.values() for blob in blobs.values()]
+    return [blob.digest for blob in Target.from_json(target).blobs]

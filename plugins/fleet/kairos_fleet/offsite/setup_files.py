@@ -1,5 +1,7 @@
 """Keeps the files that signed values name, such as pushed images, in the copy outside the cluster.
 
+The release of Kubernetes is among them if the masters keep it.
+
     cluster-UID/setup/SALT/NAME.age   one file, in the format of a backup
 
 Their index has {"spans": {file: [first serial, last serial or null]}, "supersedes"}. A file stays while the copy has a
@@ -25,6 +27,7 @@ from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory
 from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
+from kairos_fleet.settings import NAME
 from kairos_sdk.blobs.downloads import Downloads
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.blobs.transfer import Blobs, LocalError
@@ -103,10 +106,18 @@ class SetupFiles:
         self._index: Index | None = None
         self._expired: Collection[str] = ()
         self._has_written = False
+        self._release: Sequence[Blob] = ()
+        self._release_store: BlobStore | None = None
+
+    def include_release(self, files: Sequence[Blob], store: BlobStore) -> None:
+        """Let `add` also upload the files of Kubernetes. They are in this plugin's `store`, or in that of a peer."""
+        self._release = files
+        self._release_store = store
 
     async def add(self, record: Record, kept: Collection[int], *, verifies: bool) -> None:
         """Upload the named files that the copy lacks. With `verifies`, first check the content of a random one."""
-        files = (file for key, each in self._host.named_files().items() for file in files_of(key, each))
+        files = [file for key, each in self._host.named_files().items() for file in files_of(key, each)]
+        files += [PluginFile(NAME, blob) for blob in self._release]
         named = {each.name_in(self._copy, self._key): each for each in files}
         search = await read_index(self._store, self._copy, KIND, self._key)
         previous = self._index = search.index
@@ -178,7 +189,7 @@ class SetupFiles:
 
     async def _fetch(self, file: PluginFile, target: BlobStore) -> bool:
         host = self._host
-        own = file.store_on(host)
+        own = self._release_store if self._release_store and file.blob in self._release else file.store_on(host)
         if await own.is_intact(file.blob):
             target.path(file.blob).symlink_to(own.path(file.blob).absolute())
             return True

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from kairos_core import KairosError, PeerId
 from kairos_fleet.backup.backups import Backups
@@ -31,6 +31,9 @@ from kairos_sdk.text import clean
 from kairos_sdk.transfers.meter import TransferMeter
 from kairos_sdk.transfers.watch import TransferState
 
+if TYPE_CHECKING:
+    from kairos_fleet.kubernetes.kept_release import KeptRelease
+
 logger = logging.getLogger(__name__)
 
 FIRST_RETRY = 15.0
@@ -50,7 +53,14 @@ class Writer:
     lost one before its data, and must not add its own backup to the copy meanwhile.
     """
 
-    def __init__(self, backups: Backups, settings: OffsiteSettings, cluster_uid: Callable[[], str | None]) -> None:
+    def __init__(
+        self,
+        backups: Backups,
+        settings: OffsiteSettings,
+        cluster_uid: Callable[[], str | None],
+        release: KeptRelease | None = None,
+    ) -> None:
+        self._release = release
         self._backups = backups
         self._host = backups.host
         self._me = backups.host.me.peer
@@ -155,6 +165,8 @@ class Writer:
             name = await claim_copy(store, record.snapshot.cluster_uid, owner, IndexKey.from_settings(settings))
             copy = Copy(store, settings, name)
             files = SetupFiles(self._host, store, settings, name)
+            if self._release:
+                files.include_release(self._release.files_for(record), self._release.store)
             is_check = bool(self._report.checked) and self._is_check_due()
             if is_check:  # first, because `add` hides the damage that it repairs
                 self._note(damaged=await copy.check(secrets.choice), checked=int(self._now()))

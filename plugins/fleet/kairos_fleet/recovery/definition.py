@@ -21,6 +21,7 @@ from kairos_fleet.definition.kubernetes_target import Target, minor_of, sort_key
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.choices import Machine
+from kairos_fleet.recovery.outside_release import OutsideRelease
 from kairos_fleet.recovery.session import MissingReleaseError, Session, Source
 from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
@@ -61,6 +62,9 @@ class Rollback:
         """Changes the backup's settings for another network."""
         self.ignore_budgets = False
         """Whether the drains for another minor version stop pods despite their disruption budgets."""
+        self.outside: OutsideRelease | None = None
+        """The backup's Kubernetes in the outside copy."""
+        self._source = ""  # the member that has the files from there
         self._needs_version = needs_version or place is not None
         if place is not None and session.signer is None:
             raise ControlError("--from needs an operator key. Without one, install the version on the new master")
@@ -77,13 +81,15 @@ class Rollback:
             version = version or self._version_of_objects(snapshot)
             last = self._client.orders().get(KUBERNETES)
             known = (*((last.target, last.previous) if last else ()), (targets or {}).get(KUBERNETES))
+            known += (self.current.targets.get(KUBERNETES),)
             found = [Target.from_json(each) for each in known if each and each["version"] == version]
-            self._known = max((Target(snapshot.engine, version), *found), key=lambda each: len(each.files))
+            self._known = max((Target(snapshot.engine, version), *found), key=lambda each: len(each.blobs))
             if targets is not None or self._needs_version or KUBERNETES in self._ended:
                 self._release = self._known
 
     def stage(self, target: Machine, source: Source) -> str:
         """Make a node prepare the backup, as `Session.stage` does. Get the backup's Kubernetes for it if necessary."""
+        self._bring_from_outside()
         if (origin := self._try_stage(target, source)) is None and self._release is None:
             self._release = self._known  # a machine may still have it
             origin = self._try_stage(target, source)
@@ -96,7 +102,22 @@ class Rollback:
         except FleetError as error:
             raise ControlError(f"cannot get Kubernetes {self._release.version} for the restore: {error}") from None
         self._needs_version = True
+        self._source = ""
         return self._session.stage(target, source, self._release.to_json())
+
+    def _bring_from_outside(self) -> None:
+        """Give the machines the release in the outside copy, unless running masters keep it."""
+        outside = self.outside
+        if outside is None or self._source or self._release is None or self._release.version != outside.release.version:
+            return
+        running = self.current.kubernetes
+        if running and self._session.cluster.ready_masters and set(outside.release.blobs) <= set(running.blobs):
+            return
+        try:
+            self._source = str(outside.upload(self._session.client))
+            self._release = outside.release
+        except FleetError as error:  # a machine may have it, or --from
+            self._session.say(f"Warning: cannot get Kubernetes from the copy: {error}.")
 
     def _try_stage(self, target: Machine, source: Source) -> str | None:
         """Return the ID of the prepared backup, or None if the node lacks the files of a release that it needs."""
@@ -147,8 +168,8 @@ class Rollback:
         upgrade = self._upgrade_away_from(version)
         if release and version == release.version:
             is_other = running is not None and running.version != version
-            if self._needs_version or self._is_unfinished(KUBERNETES) or is_other or upgrade:
-                self._order_release(release, origin, master)
+            if self._needs_version or self._is_unfinished(KUBERNETES) or is_other or upgrade or self._source:
+                self._order_release(release, origin, master, self._source)
         elif release:
             problem = f"the new master has no copy of Kubernetes {release.version}"
             if self._needs_version:
@@ -222,12 +243,12 @@ class Rollback:
             return None
         return order if any(each.kind == KUBERNETES for each in client.summaries()) else None
 
-    def _order_release(self, release: Target, origin: str, master: PeerId) -> None:
+    def _order_release(self, release: Target, origin: str, master: PeerId, source: str = "") -> None:
         running = self.current.kubernetes
         title = f"Return to Kubernetes {release.version}"
         previous = running.to_json() if running else None
         proposal = Proposal(kind=KUBERNETES, title=title, machines=(), target=release.to_json(), previous=previous)
-        self._sign(replace(proposal, masters_first=True), origin, master)
+        self._sign(replace(proposal, masters_first=True), origin, master, source)
 
     def _order_settings(self, target: Mapping[str, Any], origin: str, master: PeerId) -> None:
         """Order the backup's settings if they differ, or if only lost machines can give them to the remaining ones."""

@@ -80,7 +80,7 @@ class OldSetup:
         named = [(each.subject, files_of(each.subject, each.files)) for each in self._returning(self._orders)]
         wanted: dict[PluginFile, str] = {}
         for key, files in named:
-            names = {file: _name_in(index, file) for file in files}
+            names = {file: name_in_copy(index, file) for file in files}
             wanted |= {file: name for file, name in names.items() if name}
             if not all(names.values()):
                 self._without_files.append(key)
@@ -147,7 +147,7 @@ def _is_about_access(order: Order) -> bool:
     return order.kind == _GUEST
 
 
-def _name_in(index: Index | None, file: PluginFile) -> str:
+def name_in_copy(index: Index | None, file: PluginFile) -> str:
     """Return the name of a file in a copy, or "" if its index lacks it."""
     if index is None:
         return ""

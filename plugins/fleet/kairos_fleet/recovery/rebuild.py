@@ -192,7 +192,9 @@ class Rebuilder:
             return
         holders = [session.backups.upload(self._path, file.blob)]
         source = Source(file.blob, file.key, holders, snapshot=file.snapshot, targets=file.targets)
-        Rollback(session, source, place=choice.place).stage(target, source)
+        rollback = Rollback(session, source, place=choice.place)
+        rollback.outside = choice.release
+        rollback.stage(target, source)
         session.withdraw()
         click.echo(f"The drill has ended: {target.name} could become a master with this backup.")
         click.echo("Not tested: the database, the objects in it, and the volumes.")

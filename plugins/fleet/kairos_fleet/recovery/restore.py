@@ -24,6 +24,7 @@ from kairos_fleet.recovery import database
 from kairos_fleet.recovery.choices import Cluster, Machine, choose_target
 from kairos_fleet.recovery.colleagues import Colleagues
 from kairos_fleet.recovery.definition import Rollback
+from kairos_fleet.recovery.outside_release import OutsideRelease
 from kairos_fleet.recovery.same_token import SameToken
 from kairos_fleet.recovery.session import START, Session, Source
 from kairos_fleet.recovery.steps import (
@@ -56,8 +57,8 @@ class NewNetwork(Protocol):
 class Choice:
     """The backup and the machine that the user has named, if any. For the other fields, see `Rollback`.
 
-    `label` names a temporary file in the plan, which has come from the outside copy `copy`. With a `version`, the
-    user takes the external database back to that version of Kubernetes.
+    `label` names a temporary file in the plan, which has come from the outside copy `copy`, and `release` is its
+    Kubernetes there. With a `version`, the user takes the external database back to that version of Kubernetes.
     """
 
     backup: str | None = None
@@ -69,6 +70,7 @@ class Choice:
     copy: str = ""
     new_network: NewNetwork | None = None
     version: str = ""
+    release: OutsideRelease | None = None
 
 
 def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bool:
@@ -194,6 +196,7 @@ def _restore_backup(
         version=choice.version,
     )
     rollback.ignore_budgets = options.ignore_budgets
+    rollback.outside = choice.release
     if network := choice.new_network:
         rollback.adapt_settings = network.adapt_settings
     uid = rollback.current.uid or (newest.record.snapshot.cluster_uid if newest else "")

@@ -21,6 +21,7 @@ from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.files import file_digest
 from kairos_fleet.offsite.rebuild_state import RebuildState
 from kairos_fleet.recovery.outside import Copies, Found, choose_backup, download_backup, read_copies, uids_of
+from kairos_fleet.recovery.outside_release import OutsideRelease
 from kairos_fleet.recovery.protection import find_own_file
 from kairos_fleet.recovery.rebuild import Rebuilder, Request, read_state
 from kairos_fleet.recovery.restore import VOLUMES_FOLLOW, restore_cluster
@@ -89,7 +90,8 @@ def restore_outside_copy(request: Request, place: Destination, wanted: str | Non
         _restore_in_place(request, copies, found, is_replacement=is_own and running not in ("", found.uid))
     else:
         with _downloaded(copies, found) as path:
-            Rebuilder(request, path, (copies, found)).run()
+            choice = replace(request.choice, release=OutsideRelease.of_backup(copies, found, path))
+            Rebuilder(replace(request, choice=choice), path, (copies, found)).run()
 
 
 def _resume(request: Request, copies: Copies, found: Found, state: RebuildState) -> None:
@@ -125,7 +127,8 @@ def _restore_in_place(request: Request, copies: Copies, found: Found, *, is_repl
             raise ControlError(_OLDER_WRITERS.format(", ".join(older)))
         choice = replace(choice, force=True)  # the backup has another UID, but is from this cluster's file
     with _downloaded(copies, found) as path:
-        restore_cluster(request.client, replace(choice, backup=str(path)), request.options)
+        choice = replace(choice, backup=str(path), release=OutsideRelease.of_backup(copies, found, path))
+        restore_cluster(request.client, choice, request.options)
     if is_replacement:  # the network's ledger may have been lost with its machines
         click.echo("Images, notifications, DNS names, HTTPS and WireGuard guests return only in a new network.")
     _recover(request, copies, found, found.earlier_time)

@@ -1,0 +1,78 @@
+"""Decides which container images an upgrade of Kubernetes must send."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from kairos_app.api.client import ApiClient
+from kairos_fleet.definition.kubernetes_target import Target, is_archive
+from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.system.directories import cache_directory
+
+SHOWN = 3
+"""Machines that a line names."""
+
+
+@dataclass(frozen=True, slots=True)
+class ImageNeeds:
+    """The names of the machines that got their images as a file, and of those whose older agent does not say."""
+
+    needing: Sequence[str] = ()
+    unknown: Sequence[str] = ()
+
+    @classmethod
+    def read(cls, api: ApiClient, machines: Sequence[Machine]) -> ImageNeeds:
+        """Ask the agent for the machines' inventories. Raises KairosError."""
+        inventories = api.get("inventory")
+        needing = []
+        unknown = []
+        for each in machines:
+            has_copy = inventories.get(str(each.peer), {}).get("has_copied_images")
+            if has_copy or (has_copy is None and _has_deploy_brought(each.kubernetes)):
+                needing.append(each.name)
+            elif has_copy is None and each.engine:
+                unknown.append(each.name)
+        return cls(needing, unknown)
+
+    def explain(self) -> str:
+        """Return why images are sent unasked."""
+        return (
+            f"The images of {_listed(self.needing)} came as a file, so the new ones are needed too. If all machines "
+            "reach a registry, add --no-images"
+        )
+
+    def warnings(self, target: Target) -> list[str]:
+        """Return a line for the plan if machines may be left without images."""
+        if not self.unknown or any(is_archive(name) for blobs in target.files.values() for name in blobs):
+            return []
+        return [
+            f"No images are sent, and the older Kairos on {_listed(self.unknown)} does not say whether it needs them. "
+            "If the machines reach no registry, add --images."
+        ]
+
+
+def with_further_images(target: Target, current: Target | None) -> Target:
+    """Add the archives that the cluster has besides the engine's own, such as kube-vip's. Later machines need them."""
+    if current is None:
+        return target
+    further = {
+        architecture: {name: blob for name, blob in blobs.items() if _is_further(name)}
+        for architecture, blobs in current.files.items()
+        if architecture in target.files
+    }
+    return target.completed_by(replace(current, version=target.version, files=further))
+
+
+def _has_deploy_brought(version: str) -> bool:
+    """Return True if `kairos deploy` on this computer has downloaded this version's images, to copy them."""
+    releases = (cache_directory() / "k3s-releases").glob("*/k3s-airgap-images-*")
+    return any(each.parent.name == version for each in releases)
+
+
+def _is_further(name: str) -> bool:
+    return is_archive(name) and not name.startswith("images.tar")
+
+
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names[:SHOWN]) + (f" and {len(names) - SHOWN} more" if names[SHOWN:] else "")

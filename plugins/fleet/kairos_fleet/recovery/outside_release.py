@@ -1,0 +1,88 @@
+"""Reads the release of Kubernetes that the outside copy has for a backup, if that cluster could not download it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.output import say
+from kairos_core import PeerId
+from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.transfers import DownloadPrinter
+from kairos_fleet.definition.backups import DEFINITION
+from kairos_fleet.definition.kubernetes_target import Target
+from kairos_fleet.definition.record import INVALID, Definition
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.offsite.setup_files import PluginFile
+from kairos_fleet.recovery.old_setup import name_in_copy
+from kairos_fleet.recovery.outside import Copies, Found
+from kairos_fleet.settings import NAME
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.host.kept_downloads import download_directory
+from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.index import Index
+from kairos_sdk.offsite.store import Store
+from kairos_sdk.text import clean, format_size
+
+MAX_DEFINITION = 4 << 20
+"""Bytes of the definition in a backup, with the masters' settings."""
+
+
+@dataclass(frozen=True, slots=True)
+class OutsideRelease:
+    """A release with those files that the `index` of the copy at `place` has. Methods raise KairosError."""
+
+    place: Destination
+    index: Index
+    release: Target
+
+    @classmethod
+    def of_backup(cls, copies: Copies, found: Found, path: Path) -> OutsideRelease | None:
+        """Return the release of a backup that was downloaded to `path`, or None if the copy lacks it."""
+        index = copies.setups.get(found.index.cluster_uid)
+        if index is None or (named := _release_in(path)) is None:
+            return None
+        files = {}
+        for architecture, blobs in named.files.items():
+            present = {name: blob for name, blob in blobs.items() if name_in_copy(index, PluginFile(NAME, blob))}
+            if present:
+                files[architecture] = present
+        return cls(copies.place, index, Target(named.engine, named.version, files)) if files else None
+
+    def upload(self, api: ApiClient) -> PeerId:
+        """Store the files in the local agent, and return its peer ID."""
+        return [BackupClient(api).upload(path, blob) for blob, path in self.download()][-1]
+
+    def download(self) -> Iterator[tuple[Blob, Path]]:
+        """Yield each file, at a path that is deleted before the next one."""
+        size = format_size(sum(blob.size for blob in self.release.blobs))
+        say(f"Downloading Kubernetes {clean(self.release.version)} ({size}) from {self.place}.")
+        for blob in self.release.blobs:
+            name = name_in_copy(self.index, PluginFile(NAME, blob))
+            with disk_errors("use a temporary file"), download_directory(name) as directory:
+                asyncio.run(self._get(name, directory / "file.age"))
+                with tempfile.TemporaryDirectory(dir=directory) as scratch:
+                    BackupClient(ApiClient(None)).unpack(directory / "file.age", Path(scratch, "plain"))
+                    if not (path := Path(scratch, "plain", blob.digest)).is_file():
+                        raise FleetError(f"{name} in {self.place} is not the file that the backup names")
+                    yield blob, path
+
+    async def _get(self, name: str, path: Path) -> None:
+        async with Store(self.place) as store:
+            store.on_progress = DownloadPrinter()
+            await store.get(name, path, self.index.files[name])
+
+
+def _release_in(path: Path) -> Target | None:
+    """Return the release in a backup's definition. Its metadata may have no room for the files."""
+    content = BackupClient(ApiClient(None)).read_file(path, DEFINITION, MAX_DEFINITION)
+    with suppress(*INVALID):
+        definition = Definition.from_json(json.loads(content or b"{}")["definition"])
+        return definition.kubernetes if definition else None
+    return None
