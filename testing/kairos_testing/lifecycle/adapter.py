@@ -41,6 +41,9 @@ class EngineAdapter(ABC):
     runs_pods = False
     """True if pods really start, and the machines have the test kit's BusyBox image."""
 
+    is_kept_by_cluster = False
+    """True if later machines get Kubernetes from the cluster. `install` then gets "" as their version."""
+
     patience = 90.0
     """Seconds for which an unsettled cluster may show no progress."""
 

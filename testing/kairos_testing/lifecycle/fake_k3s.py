@@ -26,9 +26,7 @@ class FakeK3s(EngineAdapter):
 
     async def install(self, machine: Machine, version: str) -> None:
         _write_program(machine.path("/usr/local/bin"), version)
-        if any(machine.path("/sys/fs/cgroup").glob("*/tasks")):  # the host's cgroup v1, which 1.35 refuses by default
-            machine.path(_DROP_IN).parent.mkdir(parents=True, exist_ok=True)
-            machine.path(_DROP_IN).write_text("kubelet-arg+: [fail-cgroupv1=false]\n")
+        allow_cgroup_v1(machine)
 
     def next_version(self, version: str, *, is_minor: bool) -> str:
         patch = int(version.partition("+")[0].split(".")[2])
@@ -68,6 +66,13 @@ class FakeK3s(EngineAdapter):
     def replaced_pods(self, machine: Machine) -> Sequence[str]:
         file = machine.path(_DELETIONS)
         return re.findall(r"/pods/(\S+) kairos-failover\n", file.read_text()) if file.exists() else ()
+
+
+def allow_cgroup_v1(machine: Machine) -> None:
+    """Let the kubelet run on the host's cgroup v1, which 1.35 refuses by default."""
+    if any(machine.path("/sys/fs/cgroup").glob("*/tasks")):
+        machine.path(_DROP_IN).parent.mkdir(parents=True, exist_ok=True)
+        machine.path(_DROP_IN).write_text("kubelet-arg+: [fail-cgroupv1=false]\n")
 
 
 def _write_program(directory: Path, version: str) -> Path:

@@ -64,16 +64,20 @@ async def new_host(world: World) -> Host:
 async def install(world: World, host: Host, *, version: str = "", is_first: bool = False) -> None:
     """Install a blank machine, and wait until it is a member. Approve it if it asks for that.
 
-    By default it gets the first version of Kubernetes, unless the cluster has no files to upgrade it with.
+    By default it gets the first version of Kubernetes, unless the cluster has no files to upgrade it with. If the
+    cluster keeps its release, it gets none.
     """
     engine = world.engine
     current = world.model.definition.version
-    host.installed_with = version = version or (engine.first_version if current in world.model.sent else current)
+    if engine.is_kept_by_cluster and world.model.uid:
+        host.installed_with = version or current
+    else:
+        host.installed_with = version = version or (engine.first_version if current in world.model.sent else current)
     sections = engine.own_settings(with_shared=is_first and world.model.has_shared_settings and not world.model.uid)
     role = {"role": "master", **world.master_settings} if is_first else {}
     shared = " and shared settings" if sections != engine.own_settings(with_shared=False) else ""
     as_master = ", the role master" if role else ""
-    world.terminal.note(f"  {host.name} is installed with {version}{as_master}{shared}")
+    world.terminal.note(f"  {host.name} is installed with {version or 'no Kubernetes'}{as_master}{shared}")
     await host.boot_blank()
     for prepare in world.preparations:
         await prepare(host)

@@ -11,6 +11,7 @@ from contextlib import AbstractAsyncContextManager
 from random import Random
 
 from kairos_testing.lifecycle.conditions.database import database
+from kairos_testing.lifecycle.conditions.offline import offline
 from kairos_testing.lifecycle.conditions.small import small
 from kairos_testing.lifecycle.conditions.team import team
 from kairos_testing.lifecycle.sequence import Move
@@ -21,7 +22,7 @@ Watcher = Callable[[Move], AbstractAsyncContextManager[None]]
 
 Condition = Callable[[World], AbstractAsyncContextManager[Watcher]]
 
-CONDITIONS: dict[str, Condition] = {"small": small, "database": database, "team": team}
+CONDITIONS: dict[str, Condition] = {"small": small, "database": database, "team": team, "offline": offline}
 
 SHARE = 1 / 3
 """The share of seeds that draw each condition."""

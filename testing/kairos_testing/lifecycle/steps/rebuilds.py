@@ -195,10 +195,15 @@ async def _form_new_network(world: World, copy: _Copy, hosts: Sequence[Host]) ->
     world.model.sent.clear()
     world.api.forget_kubeconfig()
     await membership.start_bridge(world)
+    is_in_copy = world.engine.is_kept_by_cluster
     for host in hosts:
         version = copy.backup.contents.definition.version  # no machine of this network could send its files
-        await membership.install(world, host, version=version, is_first=host is hosts[0])
-    await backups.until_formed(world, hosts)
+        await membership.install(world, host, version="" if is_in_copy else version, is_first=host is hosts[0])
+        host.installed_with = version
+    if is_in_copy:
+        await world.until("there is a master", world.masters)
+    else:
+        await backups.until_formed(world, hosts)
 
 
 async def _second_world(world: World) -> World:
