@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -123,17 +123,19 @@ class Installer:
 
     async def provide_images(self, data_directory: str) -> None:
         """Copy the container images from the air-gap directory to k3s' import directory. Raises EngineError."""
-        from kairos_engine_k3s.airgap import copy_images, enable_import_cache, images_in  # noqa: PLC0415 - as above
+        from kairos_engine_k3s import airgap  # noqa: PLC0415 - a node may never run Kubernetes
 
         disk = self._disk
-        assets = self._assets
+        source = self._install.source
         has_upgrade_images = await finish_in_thread(self.upgrader.provide_images, f"{data_directory}/agent/images")
-        archive = await asyncio.to_thread(images_in, self._install.source, assets)
-        if archive is not None:
+        own = await asyncio.to_thread(airgap.images_in, source, self._assets)
+        further = await asyncio.to_thread(airgap.further_images_in, source, self._assets)
+        for archive in filter(None, (own, *further)):
+            copy = airgap.copy_images if archive == own else airgap.copy_further_images
             with self._with_backoff(await asyncio.to_thread(_signature, archive)):
-                await in_thread(lambda stopped: copy_images(archive, data_directory, disk, assets, stopped))
-        if has_upgrade_images or (await asyncio.to_thread(disk.state)).images:
-            await asyncio.to_thread(enable_import_cache, data_directory, disk)
+                await in_thread(partial(copy, archive, data_directory, disk, self._assets))
+        if has_upgrade_images or further or (await asyncio.to_thread(disk.state)).images:
+            await asyncio.to_thread(airgap.enable_import_cache, data_directory, disk)
 
     def _is_unasked_downgrade(self, installed: str) -> bool:
         """Return True if k3s is newer than `install.version`, and the operator has not changed that setting since."""

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from kairos_core import ReleaseFile
-from kairos_engine_k3s.airgap import images_in, program_in
+from kairos_engine_k3s.airgap import further_images_in, images_in, program_in
 from kairos_engine_k3s.binary import find_program, program_version
 from kairos_engine_k3s.launch import VERSION_SETTING
 from kairos_engine_k3s.release import FIRST_BUILD, RELEASES, assets_of, parse_version
@@ -73,7 +73,7 @@ class K3sUpgrader(BinaryUpgrader):
         program = self._installed_programs().get("k3s", given)
         if program is None or not program.is_file() or (self._source is None and archive is None):
             return {}
-        further = sorted(self._source.glob("image-*.tar")) if self._source else ()
+        further = further_images_in(self._source, self._assets)
         files = {"k3s": program, **{each.name: each for each in further}}
         is_current = filecmp.cmp(given, program) if given and given.is_file() else not self.ordered
         if archive and is_current:

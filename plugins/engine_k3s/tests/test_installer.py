@@ -17,6 +17,7 @@ from kairos_engine_k3s.launch import HOME
 from kairos_engine_k3s.settings import Install
 
 from kairos_core import Attachment, EngineError, EngineState, NodePlan, Role
+from kairos_sdk.engine.release_directory import SUMMARY, Summary
 from kairos_sdk.host.blocking import in_thread
 from kairos_sdk.service.child_process import ChildProcess
 from kairos_sdk.service.installed_files import Disk
@@ -229,6 +230,29 @@ async def test_k3s_is_downloaded_if_only_its_images_are_local(disk: Disk, releas
     await engine.provide_program()
     await engine.provide_images("/data")
     assert disk.path("/data/agent/images/k3s-airgap-images-amd64.tar.zst").read_bytes() == b"images"
+
+
+async def test_a_directory_from_kairos_fetch_gives_k3s_and_all_images_for_this_cpu(disk: Disk, tmp_path: Path) -> None:
+    source = tmp_path / "source"
+    files = {
+        f"{NEW}/k3s": script(NEW),
+        f"{NEW}/k3s-airgap-images-amd64.tar.zst": b"images",
+        "amd64/image-shop.tar": b"shop",
+        "amd64/._image-shop.tar": b"of macOS",
+        "arm64/image-other.tar": b"for another CPU",
+        SUMMARY: Summary(engine="k3s", version=NEW, architectures=("amd64", "arm64")).to_bytes(),
+    }
+    for name, content in files.items():
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        (source / name).write_bytes(content)
+    engine = made(disk, source=source)
+    await engine.provide_program()
+    await engine.provide_images("/data")
+    assert disk.path(PROGRAM).read_bytes() == script(NEW)
+    assert sorted(each.read_bytes() for each in disk.path("/data/agent/images").glob("*.tar*")) == [b"images", b"shop"]
+    disk.remember(running="this")
+    await engine.provide_images("/data")
+    assert disk.state().running == "this", "k3s restarts only for a new archive"
 
 
 async def test_k3s_gets_a_cache_of_imports_beside_an_archive_from_kairos(disk: Disk, tmp_path: Path) -> None:
