@@ -153,9 +153,9 @@ async def _until_stopped(
 
 
 def _make_node(config: Config, plugins: PluginRegistry, state: Path, kind: str) -> Node:
-    from kairos_app.install.agent_proxy import use_proxy
     from kairos_app.install.trial import Trial
     from kairos_core.agent.agent import Node
+    from kairos_sdk.host.agent_proxy import use_proxy
 
     if kind == "node" and config.p2p:  # a laptop has the same file, but is often in another network
         use_proxy(config.p2p)

@@ -15,6 +15,7 @@ from kairos_core.registry.builtin_names import DEFAULT_OFFERS
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
+from kairos_sdk.host.agent_proxy import proxy_environment
 
 __all__ = ["ConfigSummary", "summarize_config"]
 
@@ -38,6 +39,7 @@ class ConfigSummary:
     rebuilds: str = ""  # names the cluster whose outside copy this file was made from
     peers: tuple[str, ...] = ()  # the addresses in p2p.peers
     awaits_restore: bool = False  # Kubernetes starts only when that copy is restored
+    proxy_variables: tuple[str, ...] = field(default=(), repr=False)  # NAME=VALUE for p2p.proxy, with its password
 
 
 def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
@@ -68,4 +70,5 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         peers=tuple(map(str, p2p.peers)),
         rebuilds=terms.rebuilds,
         awaits_restore=terms.awaits_restore,
+        proxy_variables=tuple(f"{name}={value}" for name, value in proxy_environment(p2p).items()),
     )

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
-from kairos_app.install.agent_proxy import restore_environment
+from kairos_sdk.host.agent_proxy import restore_environment
 from kairos_sdk.host.oom_score import default_oom_score
 
 __all__ = ["restart_agent"]

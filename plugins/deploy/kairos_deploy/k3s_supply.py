@@ -73,6 +73,7 @@ class K3sSupply:
         self._version = config.install_setting("version") if is_managed else ""
         self._their_url = config.install_setting("url")
         self._our_url = choices.k3s_url or self._their_url
+        self._proxy = config.summary.proxy_variables
         self._source = choices.source
         self._always_bring = always_bring or choices.source is not None
         self._lock = asyncio.Lock()
@@ -92,7 +93,7 @@ class K3sSupply:
                 "this binary. Remove the file."
             )
         if not self._always_bring and not facts.has("brought-k3s"):
-            if not await machine.can_download_k3s(version, self._their_url):
+            if not await machine.can_download_k3s(version, self._their_url, self._proxy):
                 machine.say(f"cannot download k3s {version}, so it gets a copy from here")
             elif not await self._has_mirror_with_images(facts.arch):
                 return False

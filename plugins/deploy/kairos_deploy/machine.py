@@ -167,8 +167,15 @@ class Machine:
                     "To add one later, from an archive that has it: kairos upgrade agent ARCHIVE --with-plugin NAME"
                 )
 
-    async def can_download_k3s(self, version: str, url: str) -> bool:
-        return Facts(await self.ssh.step("check_k3s_download", version, url)).has("download")
+    async def can_download_k3s(self, version: str, url: str, proxy: Sequence[str] = ()) -> bool:
+        """Try it as the agent would. `proxy` has the variables for `p2p.proxy`, each as NAME=VALUE."""
+        found = Facts(await self.ssh.step("check_k3s_download", version, url, *proxy))
+        if found.has("login-proxy") and not found.has("download") and not proxy:
+            self.say(
+                "warning: logins use a proxy, but the agent and Kubernetes do not inherit it. To pull images through "
+                "it, the cluster needs the setting p2p.proxy.url"
+            )
+        return found.has("download")
 
     async def stage_k3s(self, files: Sequence[Path]) -> None:
         await self.ssh.step("begin_k3s")

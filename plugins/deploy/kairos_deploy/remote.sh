@@ -303,23 +303,28 @@ unpack() {
 
 staged_plugins() { say plugins "$(staged_kairos plugins list --json | tr -d '\n')"; }
 
-# Exports the proxy and the mirror of the agent's environment file, if there is one.
+# use_agent_environment [NAME=VALUE...]: the agent has its environment file and p2p.proxy, but not a login's variables.
 use_agent_environment() {
-    for name in HTTPS_PROXY HTTP_PROXY NO_PROXY SSL_CERT_FILE KAIROS_RESTIC_URL; do
+    if [ -n "${HTTPS_PROXY-}${HTTP_PROXY-}${https_proxy-}${http_proxy-}" ]; then say has login-proxy; fi
+    names='HTTPS_PROXY HTTP_PROXY NO_PROXY https_proxy http_proxy no_proxy SSL_CERT_FILE SSL_CERT_DIR CURL_CA_BUNDLE NETRC'
+    for name in $names; do unset "$name"; done
+    for name in $names KAIROS_RESTIC_URL; do
         value=$(sed -n "s/^$name=\"\{0,1\}\([^\"]*\).*/\1/p" /etc/kairos/agent.env 2>/dev/null) || true
         if [ -n "$value" ]; then export "$name=$value"; fi
     done
+    HOME=~root && export HOME "$@"
 }
 
-# check_k3s_download VERSION URL
+# check_k3s_download VERSION URL [NAME=VALUE...]
 check_k3s_download() {
-    use_agent_environment
-    if staged_kairos k3s download --check --url "$2" "$1"; then say has download; fi
+    version=$1 url=$2 && shift 2
+    use_agent_environment "$@"
+    if staged_kairos k3s download --check --url "$url" "$version"; then say has download; fi
 }
 
 # A Kairos without this command exits with 2, and needs no restic.
 check_restic_download() {
-    use_agent_environment
+    use_agent_environment "$@"
     installed_kairos volume fetch-restic --check || if [ $? = 1 ]; then say has no-download; fi
 }
 

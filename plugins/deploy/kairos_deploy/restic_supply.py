@@ -80,7 +80,7 @@ async def bring_restic(
             async with asyncio.timeout(TIMEOUT):
                 if given:
                     await _copy(given, machine)
-                elif mirror != "off" and (always or mirror or await _cannot_download(machine)):
+                elif mirror != "off" and (always or mirror or await _cannot_download(machine, config)):
                     await _copy(await download(machine.facts.arch), machine)
         except (DeployError, OSError) as error:
             reason = str(error) or "the copy takes too long. Run this command again"
@@ -99,9 +99,10 @@ async def _download(arch: str, directory: Path) -> Path:
     return Path(output.stdout.strip())
 
 
-async def _cannot_download(machine: Machine) -> bool:
+async def _cannot_download(machine: Machine, config: ConfigFile) -> bool:
     with suppress(DeployError):  # a firewall drops the packets
-        return Facts(await machine.ssh.step("check_restic_download", timeout=CHECK_TIMEOUT)).has("no-download")
+        report = await machine.ssh.step("check_restic_download", *config.summary.proxy_variables, timeout=CHECK_TIMEOUT)
+        return Facts(report).has("no-download")
     return True
 
 

@@ -8,8 +8,6 @@ import os
 from kairos_core.config import P2P
 from kairos_sdk.host.proxy import PROXY_CA
 
-__all__ = ["proxy_environment"]
-
 _REPLACED = "KAIROS_BEFORE_PROXY"
 """The variable with the values that the setting has replaced, as JSON."""
 

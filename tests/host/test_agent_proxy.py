@@ -6,9 +6,9 @@ from unittest import mock
 
 import pytest
 
-from kairos_app.install.agent_proxy import restore_environment, use_proxy
 from kairos_core import ConfigError
 from kairos_core.config import parse_config
+from kairos_sdk.host.agent_proxy import restore_environment, use_proxy
 from kairos_sdk.host.download import Downloader
 from kairos_sdk.host.proxy import proxy_for
 from kairos_testing.agents import Network
