@@ -7,13 +7,14 @@ import itertools
 import random
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 from kairos_discovery_dht.contacts import Contacts
 from kairos_discovery_dht.krpc import Contact
 from kairos_discovery_dht.policy import OWN, Policy
 from kairos_discovery_dht.rendezvous import Rendezvous
+from kairos_discovery_dht.reply_size import ReplySizes
 
 from kairos_core import Address, ProtocolError, RendezvousNames
 
@@ -39,6 +40,13 @@ class Host:
     timer: float = float("inf")
     found: dict[Address, float] = field(default_factory=dict)
     spoken_to: set[str] = field(default_factory=set)
+
+
+class AnySize(ReplySizes):
+    """Like BitTorrent clients, sends whole replies to short queries."""
+
+    def encode(self, query, source, values):
+        return super().encode(replace(query, size=10_000), source, values)
 
 
 class Internet:
@@ -150,6 +158,7 @@ def public(internet):
         for n in range(PUBLIC_NODES):
             host = net.add(200 - n, f"public node {n}", [])
             host.rendezvous.use(RendezvousNames((), frozenset()), 0.0)  # it runs no lookups
+            host.rendezvous._storage._sizes = AnySize(host.rendezvous._storage._me)
         ids = {address: net.hosts[address].rendezvous._families[0].questions.me for address in addresses}
         for n, address in enumerate(addresses):
             contacts = net.hosts[address].rendezvous.contacts

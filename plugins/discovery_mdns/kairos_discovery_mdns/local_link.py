@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Collection
 from typing import Any
 
-from zeroconf import DNSAddress, DNSOutgoing, DNSRecord, IPVersion, Zeroconf
+from zeroconf import DNSAddress, DNSOutgoing, DNSRecord, IPVersion, Zeroconf  # type: ignore[attr-defined]
 
 from kairos_discovery_mdns.lan import Lan
 
