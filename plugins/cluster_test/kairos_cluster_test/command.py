@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing, suppress
+from dataclasses import replace
 
 import click
+from click.core import ParameterSource
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
@@ -27,12 +29,17 @@ IMAGE = "docker.io/library/busybox:1.37"
 
 _EXAMPLES = {
     "kairos cluster test": "Test every node.",
-    "kairos cluster test --image registry.example/busybox:1.37": "Test a cluster that cannot reach Docker Hub.",
+    "kairos cluster test --image registry.example/busybox:1.37": "Pull BusyBox from your own registry.",
 }
 
 
 @click.command("test", epilog=examples(_EXAMPLES))
-@click.option("--image", default=IMAGE, show_default=True, metavar="IMAGE", help="The BusyBox image for the pods.")
+@click.option(
+    "--image",
+    default=IMAGE,
+    metavar="IMAGE",
+    help=f"The BusyBox for the pods.  [default: one that the nodes have, or else {IMAGE}]",
+)
 @timeout_option("2m", "How long to wait for each step.")
 @api_option
 @json_option
@@ -45,8 +52,9 @@ def command(image: str, timeout: float, api: str | None, as_json: bool) -> None:
     with closing(ApiClient(api)) as agent:
         client = KubernetesClient(fetch_kubeconfig(agent, wait=timeout), OWNER)
         lan = read_lan_addresses(agent)
+    may_choose = click.get_current_context().get_parameter_source("image") is ParameterSource.DEFAULT
     try:
-        report = run(_test(client, lan, Options(image=image, timeout=timeout)))
+        report = run(_test(client, lan, Options(image=image, timeout=timeout), may_choose_image=may_choose))
     except asyncio.CancelledError:
         raise click.Abort from None
     if as_json:
@@ -57,9 +65,13 @@ def command(image: str, timeout: float, api: str | None, as_json: bool) -> None:
         raise SystemExit(1)
 
 
-async def _test(client: KubernetesClient, lan: LanAddresses, options: Options) -> Report:
+async def _test(
+    client: KubernetesClient, lan: LanAddresses, options: Options, *, may_choose_image: bool = False
+) -> Report:
     async with step("Reading the cluster"):
         survey = await retry(lambda: survey_cluster(client, lan))
+    if may_choose_image:
+        options = replace(options, image=survey.choose_image(options.image))
     report = Report(survey.nodes, survey.skipped)
     namespace = Namespace(client, options)
     checking = asyncio.create_task(Checks(namespace, survey, options, report).run())

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,6 +21,11 @@ LanAddresses = Mapping[str, Sequence[str]]
 
 HTTP = 80
 
+_BUSYBOX = re.compile(
+    r"docker\.io/(library/|rancher/(mirrored-)?library-)busybox:1\.(3[2-9]|[4-9]\d)[\w.-]{0,30}", re.ASCII
+)
+"""A public BusyBox with the options that the probes use. The archive of k3s' images has one, for its volumes."""
+
 MAX_ADDRESSES = 8
 """Addresses on which one node tests the Ingress."""
 
@@ -32,6 +39,7 @@ class Node:
     lacks_pod_network: bool = False
     is_tainted: bool = False
     has_host_port: bool = False
+    busybox_images: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +49,11 @@ class Survey:
     nodes: Mapping[str, Node]
     skipped: Mapping[Check, str]
     ingress_class: str | None = None
+
+    def choose_image(self, default: str) -> str:
+        """Return the BusyBox that most Ready nodes have, so that they need no registry."""
+        counts = Counter(image for node in self.nodes.values() if node.is_ready for image in node.busybox_images)
+        return max(counts, key=lambda image: (counts[image], image == default, image), default=default)
 
     def ingress_addresses(self, published: Collection[str]) -> dict[str, list[str]]:
         """Return the addresses on which each node should reach an Ingress, given those in the Ingress' status."""
@@ -100,12 +113,14 @@ async def survey_cluster(client: KubernetesClient, lan: LanAddresses) -> Survey:
 def _read_node(item: Object, lan: LanAddresses, serving: Collection[str]) -> Node:
     status = item.get("status", {})
     own = valid_addresses(each["address"] for each in status.get("addresses", ()) if each["type"] == "InternalIP")
+    images = {name for each in status.get("images") or () for name in each.get("names") or ()}
     return Node(
         addresses=list(dict.fromkeys((own[0], *lan.get(own[0], ())))) if own else (),
         is_ready=any((each["type"], each["status"]) == ("Ready", "True") for each in status.get("conditions", ())),
         lacks_pod_network=lacks_only_pod_network(item),
         is_tainted=bool(item.get("spec", {}).get("taints")),
         has_host_port=item["metadata"]["name"] in serving,
+        busybox_images=frozenset(filter(_BUSYBOX.fullmatch, images)),
     )
 
 

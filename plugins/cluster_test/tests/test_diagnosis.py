@@ -3,7 +3,7 @@
 import pytest
 from kairos_cluster_test.diagnosis import Probe, diagnose, partners_of
 from kairos_cluster_test.report import Check, Report
-from kairos_cluster_test.survey import Node, Survey, valid_addresses
+from kairos_cluster_test.survey import Node, Survey, _read_node, valid_addresses
 
 
 def report_of(nodes, is_broken):
@@ -69,3 +69,26 @@ def test_the_ingress_is_expected_on_a_lan_address_only_behind_a_host_port():
 
 def test_only_ip_addresses_are_taken_from_other_machines():
     assert valid_addresses(["192.0.2.7", "$(id)", "fd00::1%$(id)", "fe80::1", "127.0.0.1", 7, None]) == ["192.0.2.7"]
+
+
+DEFAULT = "docker.io/library/busybox:1.37"
+OF_K3S = "docker.io/rancher/mirrored-library-busybox:1.37.0"
+
+
+@pytest.mark.parametrize(
+    ("images", "chosen"),
+    [
+        ([[OF_K3S], [OF_K3S, DEFAULT]], OF_K3S),
+        ([[OF_K3S, DEFAULT]], DEFAULT),
+        ([["docker.io/rancher/library-busybox:1.32.1"], []], "docker.io/rancher/library-busybox:1.32.1"),
+        ([["registry.example/busybox:1.37", "docker.io/library/busybox:1.28", f"{OF_K3S} --privileged"]], DEFAULT),
+        ([None], DEFAULT),
+    ],
+)
+def test_the_pods_use_a_public_busybox_that_the_nodes_have(images, chosen):
+    ready = [{"type": "Ready", "status": "True"}]
+    items = [
+        {"metadata": {"name": "a"}, "status": {"conditions": ready, "images": [{"names": each}]}} for each in images
+    ]
+    nodes = {str(number): _read_node(item, {}, ()) for number, item in enumerate(items)}
+    assert Survey(nodes=nodes, skipped={}).choose_image(DEFAULT) == chosen
