@@ -189,7 +189,7 @@ class Parts(SharedParts):
             return {"records": []}
         if name == "progress" and not self._has_started("owner"):
             return {}
-        if name == "restic" and not (self.directory / "restic").exists():
+        if name == "restic" and not (self.directory / "restic").exists() and not self._has_started("transfers"):
             return {}
         handler = _HANDLERS[name](self)
         return await handler(caller, request)

@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from kairos_volumes.cli.outside_copy import is_outside_copy
@@ -11,6 +12,7 @@ from kairos_volumes.cli.restoring import restore
 from kairos_volumes.holding.retention import DAY, HOUR
 from kairos_volumes.offsite import copying, writer
 from kairos_volumes.offsite.copying import Outcome
+from kairos_volumes.restic import release
 from kairos_volumes.topics import HEALTH, OFFSITE, REPORTS
 from kairos_volumes.volume import Report
 
@@ -434,3 +436,18 @@ async def test_the_writer_waits_five_seconds_before_a_run_and_30_after_a_failure
 @pytest.mark.parametrize(("place", "expected"), [("s3://bucket/home", "s3://bucket/home"), (".", Path())])
 def test_the_option_from_takes_a_bucket_or_a_directory(place, expected):
     assert restore.make_context("restore", ["db", "--from", place]).params["directory"] == expected
+
+
+@pytest.mark.parametrize("is_offline", [True, False])
+async def test_only_the_copy_of_a_cluster_without_internet_has_restic(world, monkeypatch, is_offline):
+    monkeypatch.setattr(release, "SHA256", {"arm64": hashlib.sha256(b"restic").hexdigest()})
+    parts = world.site.master.parts
+    upgrader = SimpleNamespace(has_copied_images=lambda: is_offline)
+    engine = SimpleNamespace(upgrader=lambda: upgrader, kubelet_settings=lambda: None)
+    monkeypatch.setattr(type(parts.host), "engine", engine, raising=False)
+    (parts.directory / "restic").mkdir(parents=True)
+    (parts.directory / "restic" / release.file_name("arm64")).write_bytes(b"restic")
+    world.store.spool = parts.directory / "restic"
+    await world.back_up(b"data")
+    await world.copy()
+    assert (b"restic" in await asyncio.to_thread(read_back, world.nas)) == is_offline

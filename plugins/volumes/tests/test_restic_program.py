@@ -16,6 +16,7 @@ from kairos_volumes.restic.program import restic_program
 from kairos_volumes.settings import VolumeSettings
 
 from kairos_core import Address, Identity, KairosError, Member, Stream, TransportError
+from kairos_sdk.blobs.store import Blob
 from kairos_testing.isolation import ISOLATED
 from kairos_testing.jobs import FakeJobHost, running
 from kairos_testing.releases import served
@@ -196,3 +197,11 @@ def test_the_check_saves_nothing_and_fails_without_the_file(server, tmp_path):
     assert not list(tmp_path.iterdir())
     server.files.clear()
     assert "404" in str(CliRunner().invoke(fetch_restic, arguments).exception)
+
+
+async def test_a_machine_gets_the_restic_that_a_restore_has_uploaded(add, server):
+    laptop, node = await add("laptop"), await add("node")
+    packed = PACKED["amd64"]
+    uploads = laptop.jobs["volumes"].parts().transfers.blobs
+    await uploads.upload(Blob(release.SHA256["amd64"], len(packed)), 0, packed)
+    assert ((await node.program()).read_bytes(), server.asked) == (PROGRAMS["amd64"], [])

@@ -26,6 +26,7 @@ from kairos_volumes.cli.client import VolumeClient
 from kairos_volumes.cli.downloads import FilesProgress, route_of
 from kairos_volumes.cli.export import is_uploaded, upload
 from kairos_volumes.offsite.contents import KIND, Contents, repository_in
+from kairos_volumes.offsite.restic_copy import download_restic
 from kairos_volumes.record import Record, parse_files
 
 _NO_FILE = "0" * 64
@@ -50,6 +51,7 @@ class OutsideCopy:
         self.destination = destination
         self._indexes: dict[Record, Index] = {}
         self._has_invalid_index = False
+        self._has_sent_restic = False
         asyncio.run(self._read_indexes())
 
     @property
@@ -152,6 +154,10 @@ class OutsideCopy:
     async def _pass_on(self, client: VolumeClient, record: Record, file: Path) -> list[Blob]:
         """Download each file of a backup into `file`, and upload it from there. Return all of them."""
         async with Store(self.destination) as store:
+            if not self._has_sent_restic:
+                async for program in download_restic(store, self._indexes[record].cluster_uid, file):
+                    upload(client, program, file)
+                self._has_sent_restic = True
             files = await self._read_list(store, record, file)
             upload(client, record.files, file)
             progress = FilesProgress(f"{record.claim}: downloading", files.values())

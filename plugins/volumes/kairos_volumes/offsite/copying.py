@@ -53,6 +53,7 @@ from kairos_volumes.offsite.contents import (
 )
 from kairos_volumes.offsite.coverage import Coverage, coverage_of, smallest_first
 from kairos_volumes.offsite.report import LATE
+from kairos_volumes.offsite.restic_copy import copy_restic
 from kairos_volumes.offsite.spool import Spool, open_spool
 from kairos_volumes.outside_claims import CopiedClaim
 from kairos_volumes.record import Record, parse_files
@@ -124,6 +125,7 @@ async def copy_volumes(  # noqa: PLR0913 - its released parameters cannot move i
         await run.forget(keep_all=settings.keep_all)
         await run.add_newest(listing["volumes"])
     await run.finish(keep_all=settings.keep_all)
+    await copy_restic(parts, store, name)
     return run.outcome
 
 

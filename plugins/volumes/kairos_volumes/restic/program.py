@@ -92,7 +92,10 @@ class Supply:
 
     async def on_restic(self, caller: PeerId, request: Message) -> Message:
         sizes = {}
-        for arch in release.SHA256:
+        for arch, digest in release.SHA256.items():
+            for blobs in self._parts.stores:  # a restore uploads the files of the outside copy
+                with suppress(OSError):
+                    sizes[arch] = (blobs.store.directory / digest).stat().st_size
             with suppress(OSError):
                 sizes[arch] = (self._directory / release.file_name(arch)).stat().st_size
         return sizes
