@@ -14,6 +14,7 @@ In other directories, a file may also be at the top, or in a subdirectory with t
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from contextlib import suppress
@@ -26,9 +27,10 @@ from kairos_core.interfaces.upgrade import Upgrader
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.checksums import parse_checksum_paths, parse_checksums
 from kairos_sdk.host.files import file_digest
+from kairos_sdk.system.directories import cache_directory
 from kairos_sdk.text import clean
 
-__all__ = ["CHECKSUMS", "IMAGE_PREFIX", "SUMMARY", "ReleaseDirectory", "Summary", "local_path"]
+__all__ = ["CHECKSUMS", "IMAGE_PREFIX", "SUMMARY", "ReleaseDirectory", "Summary", "local_path", "rebuild_directory"]
 
 CHECKSUMS = "SHA256SUMS"
 SUMMARY = "kairos-fetch.json"
@@ -62,6 +64,14 @@ def local_path(place: str) -> Path | None:
     from urllib.request import url2pathname  # noqa: PLC0415 - an agent loads no HTTP client
 
     return Path(url2pathname(urlsplit(place).path))
+
+
+def rebuild_directory(rebuilds: str) -> Path:
+    """Return where `kairos init --from` saves the release of the cluster that `ConfigSummary.rebuilds` names.
+
+    Only that cluster's masters vouch for those files, so no other cluster may get them from a shared cache.
+    """
+    return cache_directory() / "rebuilds" / hashlib.sha256(rebuilds.encode()).hexdigest()[:16]
 
 
 class ReleaseDirectory:

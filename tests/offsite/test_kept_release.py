@@ -2,14 +2,16 @@
 
 import asyncio
 import shutil
+import sys
 
 import pytest
 
+from kairos_sdk.engine.release_directory import ReleaseDirectory
 from kairos_testing.agents import Agent
 from kairos_testing.lifecycle.conditions.offline import IMPORTS, SOURCE, OfflineK3s
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.virtual import run
-from tests.offsite.mirrored import Mirrored
+from tests.offsite.mirrored import FETCH, Mirrored
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 
@@ -19,6 +21,7 @@ DAY = 86400
 
 async def start(lab):
     cluster = await Mirrored.form(lab, 0)
+    cluster.laptop.configure(cluster.network.cloud_config(sections={"k3s": {"install": {"version": OLD}}}))
     (lab.programs / "k3s").unlink()
     return cluster
 
@@ -96,6 +99,20 @@ async def lost_master(lab):
     cluster = await start(lab)
     master = await add(cluster, is_given=True)
     worker = await add(cluster, is_given=True)
+    await cluster.kairos(*stick(cluster, PATCH))
+    await cluster.mirror(*cluster.place)
+    laptop = cluster.laptop.machine
+    environment = {**cluster.environment, "XDG_CACHE_HOME": "/run/cache"}
+    file = (await laptop.run(sys.executable, "-c", FETCH, *cluster.place, env=environment)).stdout
+    assert (PATCH in file, OLD in file) == (True, False)
+    [saved] = map(ReleaseDirectory, laptop.path("/run/cache/kairos/rebuilds").iterdir())
+    assert all(map(saved.is_intact, saved.listed))
+    assert {name.partition("/")[2].replace("arm64", "amd64").replace("k3s-amd64", "k3s") for name in saved.listed} == {
+        "k3s",
+        "k3s-airgap-images-amd64.tar.zst",
+        "image-shop.tar",
+    }
+
     backup = await cluster.back_up()
     shutil.rmtree(worker.machine.path(SOURCE))  # it was a USB stick
     await master.machine.power_off()
@@ -104,10 +121,10 @@ async def lost_master(lab):
     await spare.start()
     await asyncio.sleep(60)
     await cluster.kairos("restore", backup, "--to", "spare", "--yes")
-    assert imported(spare) == {f"images of {OLD}", "shop"}
+    assert imported(spare) == {f"images of {PATCH}", "shop"}
 
 
-def test_a_worker_has_the_release_for_the_restore_of_a_lost_master():
+def test_the_outside_copy_and_a_worker_have_the_release_for_a_lost_master():
     run(lost_master, seed=1)
 
 

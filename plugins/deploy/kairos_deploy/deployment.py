@@ -27,6 +27,7 @@ from kairos_deploy.facts import CONFIG
 from kairos_deploy.growth import advise, count_masters, remember
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
 from kairos_deploy.kairos_supply import KairosSupply
+from kairos_deploy.kept_release import ClusterRelease, approve_files, rebuild_source
 from kairos_deploy.kubectl_access import check_kubectl, set_up_kubectl, wait_for_bridge
 from kairos_deploy.machine import K3S_SOURCE, Machine, on_each, raise_for
 from kairos_deploy.masters import Masters, print_lines
@@ -79,6 +80,7 @@ class Deployment:
         self._options = options
         self._kairos = KairosSupply(options.release, distribution_names(options.without), scratch)
         self._cluster_plugins = ClusterPlugins()
+        self._k3s_choices = options.choices
         self._cgroups = MemoryCgroups(is_allowed=options.enable_cgroup, timeout=options.timeout)
         self._masters = Masters(machines, is_automatic=options.has_automatic_masters)
 
@@ -123,13 +125,17 @@ class Deployment:
             await bridge.start()
             await self._forget_erased_cluster(bridge)
             has_cluster = not is_new and await self._has_cluster(bridge)
+            if not has_cluster and (saved := rebuild_source(config, {each.facts.arch for each in self._machines})):
+                self._k3s_choices = replace(self._k3s_choices, source=saved)
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
             changing = [machine for machine in self._machines if self._needs_change(machine, config)]
             self._confirm(changing, config)
             if has_cluster and not all(map(is_installed, changing)):
                 self._cluster_plugins = await ClusterPlugins.read(bridge)
-            await self._stage(changing, config, has_cluster=has_cluster)
+            kept = await ClusterRelease.read(bridge) if has_cluster else ClusterRelease()
+            k3s = K3sSupply(config, self._k3s_choices, always_bring=self._options.bring_k3s, cluster=kept)
+            await self._stage(changing, config, k3s, has_cluster=has_cluster)
         except KairosError:
             if is_new:  # no machine has this token, and the next run may have other hosts or options
                 config.path.unlink()
@@ -149,6 +155,8 @@ class Deployment:
         cluster_id = self._cluster_id()
         await wait_for_bridge(bridge, cluster_id)
         await self._masters.name_spares(bridge)
+        if k3s.brought and len({*k3s.brought, *kept.files}) > 1:
+            await approve_files(bridge, config.summary.network_id, k3s.brought)
         if config.summary.awaits_restore and all(each.status.is_in_first_generation for each in self._machines):
             restore = bridge.shell_command("restore DESTINATION")
             click.echo(f"The cluster has an external database, so Kubernetes starts only with: {restore}")
@@ -263,7 +271,7 @@ class Deployment:
         is_open = config.summary.engine == "k3s" and not any(map(config.install_setting, ("version", "source")))
         if not is_open or all(map(is_installed, self._machines)):
             return config
-        if version := await choose_version(self._machines, self._options.choices, config, has_cluster=has_cluster):
+        if version := await choose_version(self._machines, self._k3s_choices, config, has_cluster=has_cluster):
             config = config.with_k3s_version(version)
             await finish_in_thread(config.save, replace=True)
             click.echo(f"Pinned k3s {version} in {config.path}.")
@@ -286,8 +294,9 @@ class Deployment:
         )
         confirm_replacements(changing, config, self._kairos, deployed, yes=self._options.yes)
 
-    async def _stage(self, machines: Sequence[Machine], config: ConfigFile, *, has_cluster: bool) -> None:
-        k3s = K3sSupply(config, self._options.choices, always_bring=self._options.bring_k3s)
+    async def _stage(
+        self, machines: Sequence[Machine], config: ConfigFile, k3s: K3sSupply, *, has_cluster: bool
+    ) -> None:
         newcomers = [machine for machine in self._machines if not machine.status.cluster_id]
         # Without a quorum in the token, minimum_nodes would change the quorum.
         could_split = has_cluster and config.summary.quorum and len(newcomers) >= config.summary.nodes_to_start

@@ -12,6 +12,7 @@ from kairos_app.cli.output import printable
 from kairos_core import KairosError, Upgrader, load_engine
 from kairos_deploy.config_file import RELEASE, ConfigFile
 from kairos_deploy.facts import Facts, disk_problems
+from kairos_deploy.kept_release import ClusterRelease
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import Choices, resolve_k3s_version
 from kairos_deploy.processes import DeployError, run_kairos
@@ -65,12 +66,20 @@ class K3sSupply:
     """Copies the pinned k3s version and its images to the machines that may reach no registry.
 
     These are all machines with `always_bring`, with a directory, or with a mirror that has the images. Otherwise they
-    are those that cannot download k3s.
+    are those that cannot download k3s. If the `cluster` has files of k3s, their version counts, and a machine gets
+    a copy only with `always_bring`, or if they lack its images.
     """
 
-    def __init__(self, config: ConfigFile, choices: Choices, *, always_bring: bool) -> None:
+    def __init__(
+        self, config: ConfigFile, choices: Choices, *, always_bring: bool, cluster: ClusterRelease | None = None
+    ) -> None:
         is_managed = config.summary.engine == "k3s" and not config.install_setting("source")
-        self._version = config.install_setting("version") if is_managed else ""
+        self._pinned = config.install_setting("version") if is_managed else ""
+        self._cluster = cluster or ClusterRelease()
+        self._version = self._pinned and (self._cluster.version or self._pinned)
+        self._prefers_peers = not always_bring
+        self.brought: dict[str, list[Path]] = {}
+        """The files that machines have got, by CPU architecture."""
         self._their_url = config.install_setting("url")
         self._our_url = choices.k3s_url or self._their_url
         self._proxy = config.summary.proxy_variables
@@ -80,18 +89,20 @@ class K3sSupply:
         self._downloads: dict[str, list[Path] | KairosError] = {}
 
     async def stage(self, machine: Machine) -> bool:
-        """Copy k3s to a machine if needed, and return True if it was copied. Raises DeployError."""
+        """Copy k3s to a machine if needed, and return True if it has a copy. Raises DeployError."""
         facts = machine.facts
         version = self._version
         if self._source and not version:
             machine.say("warning: gets neither Kubernetes nor images from the directory, because it has its own")
         if not version or (facts.get("k3s") == version and not self._always_bring):
             return False
-        if facts.get("k3s") != version and facts.get("program.k3s") not in ("", REPLACEABLE):
+        if facts.get("k3s") not in (version, self._pinned) and facts.get("program.k3s") not in ("", REPLACEABLE):
             raise DeployError(
                 f"{facts.get('program.k3s')} is k3s {facts.get('k3s')}, not {version}, and Kairos does not replace "
                 "this binary. Remove the file."
             )
+        if self._comes_from_peers(facts):
+            return facts.has("brought-k3s")  # an earlier copy stays in use
         if not self._always_bring and not facts.has("brought-k3s"):
             if not await machine.can_download_k3s(version, self._their_url, self._proxy):
                 machine.say(f"cannot download k3s {version}, so it gets a copy from here")
@@ -108,7 +119,13 @@ class K3sSupply:
                 raise DeployError(
                     f"{files[0]} is {f'k3s {found}' if found else 'no k3s for this machine'}, not {version}."
                 )
+        self.brought[facts.arch] = files
         return True
+
+    def _comes_from_peers(self, facts: Facts) -> bool:
+        """Only an upgrade's files replace a k3s that a machine has already."""
+        is_taken = facts.get("k3s") in ("", self._version) or self._version != self._pinned
+        return self._prefers_peers and is_taken and self._cluster.is_complete_for(facts.arch)
 
     async def _has_mirror_with_images(self, arch: str) -> bool:
         try:

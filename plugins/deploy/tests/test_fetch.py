@@ -16,6 +16,7 @@ from kairos_deploy.container_images import archive_name, full_name
 from kairos_deploy.facts import Facts
 from kairos_deploy.fetch_command import fetch
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
+from kairos_deploy.kept_release import ClusterRelease
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import Choices
 from kairos_deploy.processes import DeployError
@@ -299,3 +300,13 @@ async def test_a_machine_that_reaches_a_mirror_gets_the_mirrors_images(home, mac
         del home.server.files["/v1.34.98%2Bk3s1/k3s-airgap-images-arm64.tar.zst"]
     assert await stage(home, machine, Choices()) is has_images
     assert ("k3s-airgap-images-arm64.tar.zst" in machine.ssh.files) is has_images
+
+
+@pytest.mark.parametrize(
+    ("files", "is_copied"),
+    [({"arm64": ["k3s", "images.tar.zst"]}, False), ({"arm64": ["k3s"]}, True), ({"amd64": ["images.tar"]}, True)],
+)
+async def test_deploy_copies_k3s_only_if_the_cluster_lacks_it_for_that_cpu(fetched, machine, files, is_copied):
+    config = ConfigFile.read(fetched.config)
+    supply = K3sSupply(config, choices_for(fetched.stick), always_bring=False, cluster=ClusterRelease(OLD, files))
+    assert (await supply.stage(machine), bool(machine.ssh.files), bool(supply.brought)) == (is_copied,) * 3

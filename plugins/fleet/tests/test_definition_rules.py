@@ -207,3 +207,14 @@ JSON = st.recursive(
 def test_a_damaged_definition_is_ignored_or_becomes_a_valid_one(name, value):
     parsed = Definition.from_json({**START.to_json(), name: value})
     assert parsed is None or Definition.from_json(parsed.to_json()) == parsed
+
+
+def test_kept_files_replace_none_that_an_order_names_and_a_workers_need_approval():
+    signed, kept, images = (Blob(digit * 64, 1) for digit in "123")
+    release = Target("k3s", "v1.34.1+k3s1", {"amd64": {"k3s": signed}})
+    of_master = replace(release, files={"amd64": {"k3s": kept, "images.tar": images}})
+    outdated = replace(of_master, version="v1.33.1+k3s1", files={"arm64": {"k3s": kept}})
+    definition = rules.with_kept_files(Definition(targets={"kubernetes": release.to_json()}), [of_master, outdated])
+    assert definition.kubernetes.files == {"amd64": {"k3s": signed, "images.tar": images}}
+    assert rules.only_approved(of_master, {"amd64": [images.digest]}).files == {"amd64": {"images.tar": images}}
+    assert rules.only_approved(of_master, {"arm64": [kept.digest]}).files == {}

@@ -182,19 +182,15 @@ class BackupClient:
 
     def read_setup(self, path: Path) -> NetworkSetup | None:
         """Return the setup in a backup file, or None if Kairos 0.4.0 or earlier has written it."""
-        content = self.read_file(path, SETUP_FILE, MAX_SIZE)
+        content = archive.read_file(path, self._own_keys(), SETUP_FILE, MAX_SIZE)
         return None if content is None else NetworkSetup.decode(content)
-
-    def read_file(self, path: Path, name: str, limit: int) -> bytes | None:
-        """Return one file of a backup, of at most `limit` bytes, or None if it has none of that name."""
-        return archive.read_file(path, self._own_keys(), name, limit)
 
     def unpack(self, path: Path, directory: Path) -> None:
         """Decrypt a file in the format of a backup into a new directory."""
         archive.read(path, self._own_keys(), directory)
 
     def _own_keys(self) -> list[str]:
-        keys = [_as_ssh_key(identity) for identity in self._identities()]
+        keys = [as_ssh_key(identity) for identity in self._identities()]
         if not keys:
             raise MissingKeyError(
                 f"no operator key is on this machine. {_FIND_KEY}. If the network has none, run: kairos bridge"
@@ -226,5 +222,6 @@ def _listed(document: dict[str, Any]) -> Listed:
     return Listed(Record.from_json(document["record"]), peers, names)
 
 
-def _as_ssh_key(identity: Identity) -> str:
+def as_ssh_key(identity: Identity) -> str:
+    """Return a private key in the format with which `archive` decrypts a backup."""
     return identity.private_key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()

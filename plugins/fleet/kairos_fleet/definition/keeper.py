@@ -86,13 +86,24 @@ class Definitions:
         return rules.authorized(rules.with_restore(self._latest(cluster), orders, cluster.origin), orders)
 
     def kept_releases(self) -> list[Target]:
-        """Return what the masters keep of Kubernetes. It is empty in a cluster whose machines download that."""
+        """Return what the masters keep of Kubernetes. It is empty in a cluster whose machines download that.
+
+        A file of another machine counts only if `kairos deploy` has signed its hash, for a CPU that masters may lack.
+        """
         cluster = self._host.cluster
         entries = self._host.cluster_entries(RELEASE_TOPIC)
+        if cluster is None or not entries:
+            return []
+        approved = self._host.signed_values(f"{RELEASE_TOPIC}/{self._host.me.cluster}/")
+        peers = entries.keys() if approved else entries.keys() & cluster.masters
         releases = []
-        for peer in sorted(cluster.masters & entries.keys()) if cluster else ():
+        for peer in sorted(peers, key=lambda peer: (peer not in cluster.masters, peer)):
             with suppress(*INVALID):
-                releases.append(Target.from_json(entries[peer]))
+                release = Target.from_json(entries[peer])
+                if peer not in cluster.masters:
+                    release = rules.only_approved(release, approved)
+                if release.files and release not in releases:
+                    releases.append(release)
         return releases
 
     def with_kept_files(self) -> Definition:

@@ -114,6 +114,15 @@ def with_kept_files(definition: Definition, kept: Sequence[Target]) -> Definitio
     return _with_target(definition, KUBERNETES, release.to_json())
 
 
+def only_approved(release: Target, approved: Mapping[str, Collection[str]]) -> Target:
+    """Return a release with only the files whose hashes are listed for their CPU architecture."""
+    files = {
+        architecture: {name: blob for name, blob in blobs.items() if blob.digest in approved.get(architecture, ())}
+        for architecture, blobs in release.files.items()
+    }
+    return replace(release, files={architecture: blobs for architecture, blobs in files.items() if blobs})
+
+
 def first_definition(view: View, cluster: str) -> Definition:
     """Return the definition from which a cluster without one starts: the state before its current rollouts."""
     order = view.orders.get(SETTINGS)

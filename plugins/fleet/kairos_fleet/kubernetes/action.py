@@ -277,6 +277,8 @@ class KubernetesUpgrade(Action):
         """Fetch and check a version. Only a preparation `waits` for a lost connection; a start must not."""
         target = self._without_foreign_files(order, target)
         if target.files and self._architecture not in target.files:
+            if await self._stage_given_files(target):
+                return
             advice = f"Add them: kairos upgrade kubernetes {target.version}"
             raise FleetError(f"the upgrade has no files for {self._architecture}. {advice}")
         blobs = target.files.get(self._architecture, {})
@@ -296,6 +298,15 @@ class KubernetesUpgrade(Action):
                 f"the cluster runs {target.version}, but no upgrade has sent the files of that version "
                 f"({str(error).rstrip('.')}). Send them: kairos upgrade kubernetes {target.version}"
             ) from None
+
+    async def _stage_given_files(self, target: Target) -> bool:
+        """Use the files that a new machine was given. Return False unless they have this version."""
+        upgrader = self._upgrader(target)
+        with suppress(EngineError):
+            if not await upgrader.installed() and (files := await upgrader.local_files()):
+                await upgrader.stage(target.version, files)
+                return True
+        return False
 
     async def _wait_for_files(self, order: Order | None, target: Target) -> None:
         """Fetch the files of a version, with some patience. After a power cut, their holders are starting too."""

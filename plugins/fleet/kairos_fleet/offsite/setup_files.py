@@ -6,6 +6,7 @@ The release of Kubernetes is among them if the masters keep it.
 
 Their index has {"spans": {file: [first serial, last serial or null]}, "supersedes"}. A file stays while the copy has a
 backup within its span. `supersedes` is that of `RebuildState`.
+With "has_release", the files include the Kubernetes of the newest backup.
 """
 
 from __future__ import annotations
@@ -159,10 +160,12 @@ class SetupFiles:
     async def _write_index(self, stored: Mapping[str, StoredFile], spans: Mapping[str, Span]) -> None:
         host = self._host
         state = RebuildState.from_json(host.signed_values(PREFIX).get(host.me.cluster))
-        content = {
+        content: dict[str, object] = {
             "spans": {name: list(spans[name]) for name in stored},
             "supersedes": list(state.supersedes) if state and not state.is_drill else [],
         }
+        if self._release:
+            content["has_release"] = True
         previous = self._index
         has_changed = (previous.files, previous.content) != (stored, content) if previous else any(content.values())
         if has_changed:
