@@ -321,7 +321,7 @@ def _reading() -> Iterator[None]:
         if isinstance(reason, ssl.SSLCertVerificationError):
             raise _PermanentError(
                 f"{reason.verify_message}; is the clock right, and does this machine trust the certificate's issuer?"
-                " To trust another issuer, set SSL_CERT_FILE"
+                " To trust another issuer, set SSL_CERT_FILE, or p2p.proxy.ca for the nodes"
             ) from None
         if isinstance(reason, InvalidURL | ValueError):  # their text quotes the address, and a proxy's has a password
             raise _PermanentError("the URL, its redirect or the proxy's address (HTTPS_PROXY) is invalid") from None

@@ -98,7 +98,7 @@ class Refusal(Exception):
             (self.is_throttled, "the service limits the rate of requests. Try again later, or set a speed limit"),
             (self.code in _WRONG_REGION, "the bucket is in another region. Check the region and the endpoint"),
             (300 <= self.status < 400, "the endpoint redirects to another address. Use that address as the endpoint"),
-            (self.status == 407, "the proxy refuses the login. Check the user and password in HTTPS_PROXY"),
+            (self.status == 407, "the proxy refuses the login. Check it in p2p.proxy.url or HTTPS_PROXY"),
             (self.status in (401, 403), f"access is denied. Check the bucket's name, and that the key has {right}"),
             (self.status == 413, "the upload is too large for the server. Let its reverse proxy accept 100 MB"),
             (self.is_transient, "the service has failed. Try again later. If it is yours, check its log and its disk"),

@@ -143,7 +143,7 @@ def explain_connection(error: exceptions.HTTPError, endpoint: str) -> str:
             advice = "Check this machine's clock, and the certificate's dates"
         return f"the certificate of {endpoint} is not trusted: {cause.verify_message.rstrip('.')}. {advice}"
     if isinstance(error, exceptions.ProxyError):
-        return f"the proxy does not connect to {endpoint}. Check HTTPS_PROXY and HTTP_PROXY, or add it to NO_PROXY"
+        return f"the proxy does not connect to {endpoint}. Check p2p.proxy, or HTTPS_PROXY, HTTP_PROXY and NO_PROXY"
     if is_interruption(error):
         return f"the connection to {endpoint} breaks. Check the network, and whether the service uses http or https"
     if isinstance(error, exceptions.SSLError):

@@ -50,11 +50,11 @@ class ServiceRouteJob(Job):
         if host.engine is None:
             return
         await host.wait_until(lambda: host.engine_state is not EngineState.ABSENT)
-        networks = (await host.closed_ports()).inbound.networks
+        cluster = await host.closed_ports()
         try:
             with closing(netlink.Monitor()) as monitor:
-                while networks:
-                    self._converge(networks)
+                while cluster.inbound.networks:
+                    self._converge(cluster.inbound.networks, cluster.interface)
                     await monitor.wait(INTERVAL)
         finally:
             if not host.is_needed:
@@ -65,10 +65,13 @@ class ServiceRouteJob(Job):
             return [f"removed the route to {route.destination}" for route in _delete_routes(keep=())]
         return ()
 
-    def _converge(self, networks: Sequence[str]) -> None:
+    def _converge(self, networks: Sequence[str], vpn: str) -> None:
         try:
             present = netlink.routes()
-            wanted = list(missing_routes(networks, present, lan_addresses()))
+            # A machine with only IPv6 has its one IPv4 address in the VPN.
+            addresses = netlink.interface_addresses()
+            in_vpn = [LanAddress(vpn, str(each.own.ip)) for each in addresses if each.interface == vpn]
+            wanted = list(missing_routes(networks, present, (*lan_addresses(), *in_vpn)))
             _delete_routes(keep=wanted)
             for route in wanted:
                 if route not in present:
@@ -81,13 +84,13 @@ class ServiceRouteJob(Job):
 
 
 def missing_routes(
-    networks: Iterable[str], present: Iterable[netlink.Route], lan: Sequence[LanAddress]
+    networks: Iterable[str], present: Iterable[netlink.Route], own: Sequence[LanAddress]
 ) -> Iterator[netlink.Route]:
-    """Yield a route for each network that no route of another program covers."""
+    """Yield a route for each network that no other program's route covers, at the first suitable own address."""
     others = [each.destination for each in present if each.protocol != PROTOCOL]
     for network in (ip_network(each, strict=False) for each in networks):
         is_covered = any(network[0] in other and other.prefixlen <= network.prefixlen for other in others)
-        interface = next((each.interface for each in lan if ip_address(each.host).version == network.version), None)
+        interface = next((each.interface for each in own if ip_address(each.host).version == network.version), None)
         if interface and not is_covered:
             yield netlink.Route(interface, network, metric=METRIC, protocol=PROTOCOL)
 

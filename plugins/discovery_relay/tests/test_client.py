@@ -304,3 +304,18 @@ def test_a_late_probe_reply_does_not_mark_a_relay_as_healthy():
     assert ours.request_to_send(["slow", "quick"], 3.0)
     ours.receive("slow", reply, 3.1)
     assert ours.silent == {"slow"}
+
+
+async def test_a_relay_that_keeps_failing_in_the_same_way_is_logged_once(monkeypatch, caplog):
+    monkeypatch.setattr(link, "MIN_RETRY", 0.01)
+    caplog.set_level("INFO")
+    attempts = []
+
+    async def refuse(self):
+        attempts.append(self)
+        raise OSError(101, "Network is unreachable")
+
+    monkeypatch.setattr(link.RelayLink, "_run_connection", refuse)
+    async with member(free_port()):
+        await until(lambda: len(attempts) > 3)
+    assert caplog.text.count("not connected to the relay") == 1

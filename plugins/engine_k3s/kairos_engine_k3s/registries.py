@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
+from yaml.representer import SafeRepresenter
 
 from kairos_core import EngineError, SecretStr
 from kairos_engine_k3s.launch import HOME, Launch
@@ -83,7 +84,7 @@ def _merged(theirs: yaml.MappingNode, ours: dict[str, Any]) -> yaml.MappingNode:
     """Return the user's document with our entries, which replace those for the same registry."""
     sections = {key.value: (key, section) for key, section in theirs.value if isinstance(key, yaml.ScalarNode)}
     # Go's parser and Python's differ on which unquoted words are numbers, so all text is quoted.
-    for key, section in yaml.compose(yaml.safe_dump(ours, default_style='"'), yaml.SafeLoader).value:
+    for key, section in SafeRepresenter(default_style='"').represent_data(ours).value:
         _, own = sections.get(key.value, (key, None))
         names = [name.value for name, _ in section.value]
         if isinstance(own, yaml.MappingNode):

@@ -4,12 +4,12 @@ import json
 
 import pytest
 import yaml
-from kairos_engine_k3s import ServerSettings
+from kairos_engine_k3s import K3sEngine, ServerSettings
 from kairos_engine_k3s.launch import HOME, Launch
 from kairos_engine_k3s.registries import GENERATED, REGISTRIES, with_registries
 
 from kairos_app.doctor.partial_config import read_partial_config
-from kairos_core import ConfigError, EngineError
+from kairos_core import Attachment, ConfigError, EngineError, NodePlan, Role, SecretStr
 from kairos_core.config import parse_config
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -105,3 +105,12 @@ def test_a_mistake_is_refused_without_showing_a_password(registries, problem):
     with pytest.raises(ConfigError, match=problem) as caught:
         parse(registries)
     assert "hunter2" not in str(caught.value)
+
+
+def test_the_plan_names_the_files_and_shows_no_password(tmp_path):
+    server = ServerSettings(registries=parse("{configs: {a: {auth: {username: ann, password: hunter2}}}}"))
+    plan = NodePlan(Role.MASTER, "node-1", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("the-token"))
+    shown = repr(K3sEngine(server, root=tmp_path).preview(plan).steps)
+    assert f"--private-registry={GENERATED}" in shown
+    assert f"{GENERATED} 0600" in shown
+    assert "hunter2" not in shown
