@@ -160,3 +160,13 @@ async def test_the_agent_makes_services_reachable_while_there_is_no_default_rout
     # The new address wakes the agent at once, as one from DHCP would.
     await ip(machine, f"route add default via {other.ipv4}\naddress add 192.0.2.7/24 dev eth0")
     await eventually(lambda: machine.run("sh", "-c", "! ip route | grep 'proto 77'"), STEP)
+
+
+@pytest.mark.thorough
+async def test_a_machine_with_only_ipv6_routes_to_services_through_the_vpn(lab: Lab) -> None:
+    install_engine(lab)
+    machine = await lab.add("node-1")
+    await machine.run("ip", "-4", "address", "flush", "dev", "eth0")
+    agents = await launch([machine], Network.new(1))
+    await until(agents, lambda seen: seen[0]["me"]["engine"] == "ready", STEP, "it serves")
+    assert "dev kairos0" in (await eventually(lambda: machine.run("ip", "route", "get", "10.43.0.1"), STEP)).stdout
