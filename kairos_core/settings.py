@@ -47,6 +47,12 @@ class Settings:
     They are moved below that key, with a warning.
     """
 
+    IS_NAMED_ENTRY: ClassVar[bool] = False
+    """Set this for the values of a mapping whose keys the user chooses, such as `Mapping[str, Mirror]`.
+
+    A name alone is then an entry with the default settings, and an unknown key in an entry is an error, not ignored.
+    """
+
     def __init_subclass__(cls) -> None:
         dataclasses.dataclass(frozen=True, kw_only=True)(cls)
 

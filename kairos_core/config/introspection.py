@@ -109,9 +109,10 @@ def models(annotation: Any) -> tuple[Model, ...]:
 
 
 def entry_models(annotation: Any) -> tuple[Model, ...]:
-    """Return the settings models of a mapping whose keys the user chooses, such as `Mapping[str, Mirror]`."""
+    """Return the settings models of a mapping whose keys the user chooses; see `Settings.IS_NAMED_ENTRY`."""
     values = (get_args(part)[-1] for part in types(annotation) if get_origin(part) in (Mapping, dict))
-    return tuple(model for value in values for model in models(value))
+    found = (model for value in values for model in models(value))
+    return tuple(model for model in found if issubclass(model, Settings) and model.IS_NAMED_ENTRY)
 
 
 def select(node: YamlNode, annotation: Any) -> Any:

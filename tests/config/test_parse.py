@@ -1,5 +1,6 @@
 """Parsing files into a Config: merging, scalars, deprecated keys, plugin sections and warnings."""
 
+from collections.abc import Mapping
 from dataclasses import FrozenInstanceError
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -10,6 +11,7 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator
 from kairos_core.config import P2P, Config, parse_config
 from kairos_core.errors import ConfigError
 from kairos_core.model import Address, Role
+from kairos_core.settings import Settings, setting
 
 
 def p2p(token: str, *lines: str) -> P2P:
@@ -388,3 +390,17 @@ class Grumpy(BaseModel):
 def test_a_plugin_may_raise_a_config_error_of_its_own(token: str) -> None:
     with pytest.raises(ConfigError, match=r"^a.yaml, line 1: lab: no name is good enough$"):
         parse_config([("a.yaml", "lab: {name: x}")], {"lab": Grumpy})
+
+
+class Device(Settings):
+    port: int = 1
+
+
+class Devices(Settings):
+    devices: Mapping[str, Device] = setting(default_factory=dict)
+
+
+def test_unknown_keys_in_a_plugins_mapping_are_ignored_unless_it_asks_for_the_check(token: str) -> None:
+    text = f"p2p: {{network_token: {token}, plc: {{devices: {{pump: {{port: 2, note: old}}}}}}}}"
+    config = parse_config([("a.yaml", text)], {"p2p.plc": Devices})
+    assert config.settings["p2p.plc"] == Devices(devices={"pump": Device(port=2)})

@@ -27,6 +27,8 @@ def _hosts(entries: Mapping[str, object]) -> Mapping[str, object]:
 class Mirror(Settings):
     """Where the images of one registry come from."""
 
+    IS_NAMED_ENTRY = True
+
     endpoint: tuple[Annotated[str, After(_endpoint)], ...] = setting(
         default=(), description="URLs that are tried in this order, before the registry itself"
     )
@@ -65,6 +67,8 @@ class Tls(Settings):
 
 class Access(Settings):
     """How to connect to one registry or mirror."""
+
+    IS_NAMED_ENTRY = True
 
     auth: Auth = setting(default_factory=Auth, repr=False)
     tls: Tls = setting(default_factory=Tls)
