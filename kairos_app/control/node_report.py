@@ -17,6 +17,7 @@ from kairos_app.health.cluster_checks import CLOCK_SKEW, ClusterFacts, configura
 from kairos_app.health.damaged_files import GUESSABLE_IDENTITY, examine_damaged_files, examine_damaged_ledger
 from kairos_app.health.duplicate_nodes import examine_addresses, examine_copies, examine_namesakes
 from kairos_app.health.etcd_latency import examine_distance, examine_etcd_size
+from kairos_app.health.ip_versions import examine_absent_nodes, examine_seeds
 from kairos_app.health.ledger_usage import ENTRY_NOT_PUBLISHED, examine_refused, quota_warning
 from kairos_app.health.listed_members import examine_listed
 from kairos_app.health.peer_paths import examine_paths
@@ -34,13 +35,16 @@ from kairos_core.health.connectivity import examine_reach
 from kairos_core.health.master_reports import examine_cordons
 from kairos_core.health.situation import Situation
 from kairos_core.host.damaged_files import damaged_files
-from kairos_core.host.lan_addresses import is_linked
+from kairos_core.host.lan_addresses import is_linked, lan_addresses, routed_versions
 from kairos_core.interfaces import Discovery, Network
 from kairos_core.interfaces.job import Activity, Job, Metric
 from kairos_core.model import Cause, Finding, FindingKind, PeerId, Severity
+from kairos_core.net.prefixes import ConnectedNetwork
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
 from kairos_sdk.findings import DISK_READ_ONLY, OTHER_MACHINES, THIS_MACHINE
+from kairos_sdk.overlay.entries import VPN_TOPIC
+from kairos_sdk.overlay.lan import Lan
 
 if TYPE_CHECKING:
     from kairos_sdk.blobs.disk_space import DiskCheck
@@ -210,6 +214,7 @@ class NodeReport:
             among += (*examine_distance(view, decision, round_trips), *examine_etcd_size(situation))
         among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
         among += tuple(examine_cordons(reported))
+        among += tuple(self._of_ip_versions(situation))
         if node.listed.describe() and (unreached := examine_listed(node.listed, time.monotonic(), self._forward())):
             among += (unreached,)
         if node.kind == "node" and node.job_host.vpn_subnet is None and node.job_host.me.is_in_vpn:
@@ -218,6 +223,19 @@ class NodeReport:
         disks = self._of_disks(situation.name_of(view.me)) if node.kind == "node" else ()
         damage = self._of_damage()
         return (*rotation, *among, *around, *disks, *damage, *([quota] if quota else ()), *node.leases.examine())
+
+    def _of_ip_versions(self, situation: Situation) -> Iterator[Finding]:
+        """Name a missing IP version as the reason why machines do not answer."""
+        others = situation.nodes - {situation.view.me}
+        p2p = self._node.config.p2p
+        seeds = p2p.peers if p2p and not others else ()
+        if not seeds and others <= situation.view.alive:
+            return
+        own = lan_addresses()  # `read_lan` needs Linux
+        networks = tuple(ConnectedNetwork(each.interface, each.network) for each in own if each.network)
+        lan = Lan(tuple(each.host for each in own), networks=networks, versions=routed_versions())
+        yield from examine_seeds(lan, seeds, is_bridge=self._node.kind == "operator")
+        yield from examine_absent_nodes(situation, lan, self._node.job_host.published(VPN_TOPIC))
 
     def _of_damage(self) -> Iterator[Finding]:
         if self._driver.gossip.identity.is_guessable:

@@ -40,6 +40,7 @@ class ConfigSummary:
     peers: tuple[str, ...] = ()  # the addresses in p2p.peers
     awaits_restore: bool = False  # Kubernetes starts only when that copy is restored
     proxy_variables: tuple[str, ...] = field(default=(), repr=False)  # NAME=VALUE for p2p.proxy, with its password
+    has_relays: bool = False  # p2p.relays is not empty
 
 
 def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
@@ -71,4 +72,5 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         rebuilds=terms.rebuilds,
         awaits_restore=terms.awaits_restore,
         proxy_variables=tuple(f"{name}={value}" for name, value in proxy_environment(p2p).items()),
+        has_relays=bool(p2p.relays),
     )

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address, ip_network
 
+from kairos_app.doctor.pod_ip_versions import examine_pod_ip_versions
 from kairos_app.health.cluster_checks import configuration_advice
 from kairos_core.agent.plan_preview import possible_roles
 from kairos_core.config import Config
 from kairos_core.config.cidr_overlap import KubernetesRange, kubernetes_ranges, overlap_warnings
 from kairos_core.errors import KairosError
+from kairos_core.host.lan_addresses import routed_versions
 from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.host.netlink import InterfaceAddress, interface_addresses
 from kairos_core.model import Finding, FindingKind, Role, Severity
 from kairos_core.registry.builtin_names import has_ranges_in_plugin, neighbour_elastic_ips
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.node_ip import wanted_addresses
+from kairos_core.system import IS_LINUX
+from kairos_sdk.kernel.sysctls import has_ipv6
 
 _SHOWN = 4
 """Maximum number of local networks listed in a message."""
@@ -30,6 +34,10 @@ class HostNetworks:
     """This machine's addresses."""
 
     cards: Sequence[InterfaceAddress]
+    versions: frozenset[int] = field(default=frozenset(), kw_only=True)
+    """The IP versions in which this machine reaches other sites."""
+    allows_ipv6: bool = field(default=True, kw_only=True)
+    """Whether the kernel lets new interfaces have IPv6 addresses."""
 
     @property
     def lan(self) -> list[InterfaceAddress]:
@@ -38,7 +46,8 @@ class HostNetworks:
 
 
 def read_host_networks() -> HostNetworks:
-    return HostNetworks(interface_addresses())
+    allows_ipv6 = has_ipv6() or not IS_LINUX  # `kairos plan` also runs on laptops
+    return HostNetworks(interface_addresses(), versions=routed_versions(), allows_ipv6=allows_ipv6)
 
 
 def examine_host_networks(
@@ -59,6 +68,7 @@ def examine_host_networks(
     yield from _lan(around, taken)
     yield from _elastic_ip(config, around, roles, taken)
     yield from _node_ip(config, around)
+    yield from examine_pod_ip_versions(config, around.versions, allows_ipv6=around.allows_ipv6)
 
 
 def _lan(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Finding]:

@@ -28,6 +28,7 @@ from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.traffic import Meter, MeteredTransport
 from kairos_core.cluster import leave_requests, roles
 from kairos_core.config import Config
+from kairos_core.config.cidr_overlap import has_ipv6_pods
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms, parse_token
 from kairos_core.deprecation import attribute_alias
@@ -257,6 +258,7 @@ class Node:
             discoveries=self.parts.discoveries.values(),
             approvals=self.trust.approvals if self.trust else None,
             wanted_addresses=wanted_addresses(self.config),
+            has_ipv6_pods=has_ipv6_pods(self.config),
             leases=self.leases,
             inherited=lambda: inherited_address(self.reconciler),
             lan=self.lan,

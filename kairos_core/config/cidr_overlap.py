@@ -71,6 +71,11 @@ def kubernetes_ranges(config: CloudConfig) -> tuple[KubernetesRange, ...]:
     )
 
 
+def has_ipv6_pods(config: CloudConfig) -> bool:
+    """Return True if this node's configuration has an IPv6 range for pods."""
+    return any(each.who == "pods" and each.network.version == 6 for each in kubernetes_ranges(config))
+
+
 def _ours(config: CloudConfig) -> Iterator[tuple[str, Network]]:
     if config.p2p is not None and config.p2p.vpn.create:
         address = config.p2p.vpn.env.get("ADDRESS", "")

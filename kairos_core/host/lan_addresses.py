@@ -15,9 +15,10 @@ from kairos_core.host.netlink import interface_addresses
 from kairos_core.model import Address, Attachment
 from kairos_core.system import IS_LINUX
 
-__all__ = ["LanAddress", "default_interface", "lan_addresses"]
+__all__ = ["LanAddress", "default_interface", "lan_addresses", "routed_versions"]
 
 _ELSEWHERE = Address("198.51.100.1", 9)  # in no real network (RFC 5737), so it takes the default route
+_ELSEWHERE_IPV6 = Address("2001:db8::1", 9)  # the same (RFC 3849)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +76,21 @@ def default_interface() -> str | None:
     if not IS_LINUX:
         return attachment_of(_source_of_route(_ELSEWHERE) or "").interface or None
     return next((route.interface for route in netlink.default_routes(4)), None)
+
+
+def routed_versions() -> frozenset[int]:
+    """Return the IP versions in which this machine can reach other sites: it has a default route and an address."""
+    return frozenset(version for version in (4, 6) if _is_routed(version))
+
+
+def _is_routed(version: int) -> bool:
+    source = _source_of_route(_ELSEWHERE if version == 4 else _ELSEWHERE_IPV6)
+    if source is not None:
+        return not ip_address(source).is_link_local
+    try:  # an exit node's rules block IPv6 for everything but Kairos' own traffic
+        return IS_LINUX and bool(netlink.default_routes(version))
+    except OSError:  # a sandbox without netlink
+        return False
 
 
 def lan_attachment(towards: Iterable[Address] = ()) -> Attachment:

@@ -181,6 +181,11 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
         return None
 
     @property
+    def has_ipv6_pods(self) -> bool:
+        """Whether the configuration gives the pods IPv6 addresses. Unlike `pods`, this is known from the start."""
+        return False
+
+    @property
     def pods(self) -> PodNetworks | None:
         """The address ranges of Kubernetes pods; None while they are unknown.
 

@@ -21,6 +21,9 @@ MAX_MTU = 1500 - OVERHEAD
 one link on the way has the usual MTU of 1500, which halves the throughput."""
 MIN_MTU = 1280
 """The minimum MTU of IPv6. If the underlay's MTU is too small for it, the outer datagrams are fragmented."""
+IPV6_PODS_MTU = MIN_MTU + OVERHEAD
+"""1360 bytes: the smallest MTU that leaves IPv6 its minimum inside the pod network's own tunnel. Over IPv6, VXLAN adds
+70 bytes and WireGuard 80."""
 DEFAULT_ROUTES: tuple[Prefix, ...] = (IPv4Network("0.0.0.0/0"), IPv6Network("::/0"))
 MAX_ROUTES = 64
 """Routes accepted from one node. The limit keeps one entry from filling every node's routing table."""
@@ -136,7 +139,8 @@ class VpnSettings(Settings):
     port: int = setting(default=0, ge=0, le=65535)
     """The tunnel's UDP port. 0 picks a free port, and reuses it after a restart if possible."""
     mtu: int | None = setting(default=None, ge=MIN_MTU, le=MAX_MTU)
-    """The tunnel's MTU, from 1280 to 1420. Default: the smallest MTU of this machine's LAN interfaces minus 80."""
+    """The tunnel's MTU, from 1280 to 1420. Default: the smallest MTU of this machine's LAN interfaces minus 80, but
+    at least 1360 if the pods have IPv6."""
     firewall: bool = False
     """Whether to block Kubernetes' ports for all traffic from outside the VPN. Works with any network plugin."""
 
@@ -199,6 +203,9 @@ class VpnSettings(Settings):
         """The pool of VPN addresses: the setting `subnet` if it is set, otherwise the network of `env.ADDRESS`."""
         return self.subnet or (self._static.network if self._static else DEFAULT_SUBNET)
 
-    def inner_mtu(self, underlay: int) -> int:
+    def inner_mtu(self, underlay: int, *, has_ipv6_pods: bool = False) -> int:
         """Return the tunnel's MTU for a given underlay MTU. The setting `mtu` overrides it."""
-        return self.mtu if self.mtu is not None else min(MAX_MTU, max(MIN_MTU, underlay - OVERHEAD))
+        if self.mtu is not None:
+            return self.mtu
+        smallest = IPV6_PODS_MTU if has_ipv6_pods else MIN_MTU
+        return min(MAX_MTU, max(smallest, underlay - OVERHEAD))

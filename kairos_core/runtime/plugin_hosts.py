@@ -93,6 +93,7 @@ class NodeCallbacks:
     approvals: Approvals | None = None
     wanted_addresses: tuple[str, ...] = ()
     """The node IPs in the administrator's Kubernetes arguments."""
+    has_ipv6_pods: bool = field(default=False, kw_only=True)
     leases: Leases | None = field(default=None, kw_only=True)
     """The node's knowledge of VPN addresses. None: only the ledger is read."""
     inherited: Callable[[], addresses.Holding | None] = field(default=lambda: None, kw_only=True)
@@ -326,6 +327,10 @@ class NodeNetworkHost(NetworkHost):
     @property
     def is_needed(self) -> bool:
         return self._callbacks.goes_on() and not self._is_lost
+
+    @property
+    def has_ipv6_pods(self) -> bool:
+        return self._callbacks.has_ipv6_pods
 
     @property
     def pods(self) -> PodNetworks | None:

@@ -9,16 +9,17 @@ The node signs its entry, so the key is bound to its identity.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from ipaddress import ip_address
 from typing import Any
 
 from kairos_core.model import Address
 from kairos_core.net.vpn_settings import MAX_ROUTES
 from kairos_sdk.overlay.pods import NO_PODS, PodPrefixes, parse_pod_prefixes
 
-__all__ = ["RECORD_VERSION", "VPN_TOPIC", "VpnEntry", "parse_entry"]
+__all__ = ["RECORD_VERSION", "VPN_TOPIC", "VpnEntry", "parse_entry", "read_ip_versions"]
 
 VPN_TOPIC = "vpn"
 RECORD_VERSION = 2
@@ -73,6 +74,29 @@ def parse_entry(value: Mapping[str, Any]) -> VpnEntry | None:
         seen=tuple(_parse_seen(value.get("seen", ()))),
         pods=pods,
     )
+
+
+def read_ip_versions(value: Mapping[str, Any]) -> tuple[frozenset[int], tuple[str, ...]]:
+    """Return the IP versions in which the node of a `vpn` entry reaches other sites, and its addresses. Never raises.
+
+    Without the field `ip_versions`, they are the versions of its addresses.
+    """
+    listed = value.get("hosts")
+    listed = listed[:MAX_ENTRY_HOSTS] if isinstance(listed, list | tuple) else ()
+    hosts = tuple(host for host in listed if isinstance(host, str))
+    stated = value.get("ip_versions")
+    if isinstance(stated, list | tuple):
+        return frozenset(version for version in (4, 6) if version in stated[:2]), hosts
+    return versions_of(hosts), hosts
+
+
+def versions_of(hosts: Iterable[str]) -> frozenset[int]:
+    """Return the IP versions of those hosts that are IP addresses."""
+    versions = set()
+    for host in hosts:
+        with suppress(ValueError):
+            versions.add(ip_address(host).version)
+    return frozenset(versions)
 
 
 def _parse_seen(texts: Any) -> Iterator[Address]:

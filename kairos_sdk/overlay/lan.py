@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kairos_core.host import netlink
+from kairos_core.host.lan_addresses import routed_versions
 from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.net.prefixes import ConnectedNetwork
 from kairos_core.net.vpn_settings import SHORTEST_PREFIX
@@ -20,6 +21,8 @@ class Lan:
     mtu: int = 1500
     """Bytes; the smallest MTU of the interfaces that have these addresses."""
     networks: tuple[ConnectedNetwork, ...] = ()
+    versions: frozenset[int] = field(default=frozenset(), kw_only=True)
+    """The IP versions in which this machine reaches other sites."""
 
 
 def read_lan(tunnel: str) -> Lan:
@@ -40,4 +43,5 @@ def read_lan(tunnel: str) -> Lan:
         if route.destination.prefixlen >= SHORTEST_PREFIX[route.destination.version]  # not another VPN's 0.0.0.0/1
         if route.interface not in ("lo", tunnel)
     }
-    return Lan(tuple(hosts), min((mtu for _, mtu in found), default=1500), tuple(sorted(networks, key=str)))
+    smallest_mtu = min((mtu for _, mtu in found), default=1500)
+    return Lan(tuple(hosts), smallest_mtu, tuple(sorted(networks, key=str)), versions=routed_versions())

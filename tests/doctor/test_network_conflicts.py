@@ -23,7 +23,7 @@ def found() -> Found:
     """Return a function that checks a configuration on a machine with the given addresses on eth0, eth1, …"""
     plugins = load_plugins()
 
-    def examine(addresses: str, text: str = "", *, p2p: str = "") -> list[Finding]:
+    def examine(addresses: str, text: str = "", *, p2p: str = "", **machine) -> list[Finding]:
         document = f"p2p: {{network_token: {TOKEN}{p2p}}}\n{text}"
         config = parse_config([("a.yaml", document)], plugins.sections())
         cards = [InterfaceAddress(f"eth{place}", ip_interface(each)) for place, each in enumerate(addresses.split())]
@@ -31,9 +31,42 @@ def found() -> Found:
             InterfaceAddress("lo", ip_interface("127.0.0.1/8")),
             InterfaceAddress("cni0", ip_interface("10.42.0.1/24")),
         ]
-        return list(examine_host_networks(config, plugins, HostNetworks(cards)))
+        return list(examine_host_networks(config, plugins, HostNetworks(cards, **machine)))
 
     return examine
+
+
+DUAL_STACK = "k3s: {args: ['--cluster-cidr=10.42.0.0/16,fd42::/56', '--service-cidr=10.43.0.0/16,fd43::/112'%s]}"
+
+
+@pytest.mark.parametrize(
+    ("versions", "text", "said"),
+    [
+        ({6}, "", "this machine has only IPv6, and the pods have only IPv4"),
+        ({6}, DUAL_STACK % "", "the pods' IPv6 range fd42::/56 is private"),
+        ({4}, "k3s: {args: ['--cluster-cidr=fd42::/56']}", "this machine has only IPv4, and the pods have only IPv6"),
+        ({6}, DUAL_STACK % ", --flannel-ipv6-masq", ""),
+        ({4}, DUAL_STACK % "", ""),
+        ({4, 6}, "", ""),
+        (set(), "", ""),
+    ],
+)
+def test_pods_that_cannot_use_the_machines_only_ip_version_are_reported(
+    found: Found, versions: set[int], text: str, said: str
+) -> None:
+    findings = found("3ffe::1/64", text, versions=frozenset(versions))
+    assert [said in each.message for each in findings] == [True] * bool(said)
+
+
+def test_dual_stack_needs_ipv6_in_the_kernel_and_room_in_the_vpn(found: Found) -> None:
+    def codes(text: str, **options: object) -> list[str]:
+        return [each.code for each in found("192.168.1.7/24", text, **options)]
+
+    assert codes(DUAL_STACK % "", allows_ipv6=False) == ["ipv6-disabled"]
+    assert codes(DUAL_STACK % "", p2p=", vpn: {mtu: 1349}") == ["mtu-too-small-for-ipv6"]
+    assert codes(DUAL_STACK % "", p2p=", vpn: {mtu: 1350}") == []
+    assert codes(DUAL_STACK % ", --flannel-backend=host-gw", p2p=", vpn: {mtu: 1280}") == []
+    assert codes("", p2p=", vpn: {mtu: 1280}", allows_ipv6=False) == []
 
 
 @pytest.mark.parametrize(

@@ -71,6 +71,11 @@ def test_the_tunnel_mtu_is_derived_from_the_lan_mtu(underlay: int, setting: int 
     assert VpnSettings(mtu=setting).inner_mtu(underlay) == expected
 
 
+@pytest.mark.parametrize(("underlay", "expected"), [(1500, 1420), (1450, 1370), (1400, 1360), (1280, 1360)])
+def test_the_tunnel_mtu_leaves_room_for_ipv6_pods(underlay: int, expected: int) -> None:
+    assert VpnSettings().inner_mtu(underlay, has_ipv6_pods=True) == expected
+
+
 def test_by_default_no_routes_are_advertised_or_accepted() -> None:
     settings = VpnSettings()
     assert (settings.routes, settings.accept_routes, settings.forward, settings.router) == ((), (), False, None)

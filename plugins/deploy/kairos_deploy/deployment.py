@@ -25,6 +25,7 @@ from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.growth import advise, count_masters, remember
+from kairos_deploy.ip_versions import check_ip_versions
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
 from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.kept_release import ClusterRelease, approve_files, rebuild_source
@@ -127,6 +128,7 @@ class Deployment:
             has_cluster = not is_new and await self._has_cluster(bridge)
             if not has_cluster and (saved := rebuild_source(config, {each.facts.arch for each in self._machines})):
                 self._k3s_choices = replace(self._k3s_choices, source=saved)
+            await check_ip_versions(self._machines, config, bridge, has_cluster=has_cluster)
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
             changing = [machine for machine in self._machines if self._needs_change(machine, config)]

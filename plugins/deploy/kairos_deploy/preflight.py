@@ -48,6 +48,7 @@ PREDICTIVE_NOTES = frozenset(
         "k3s-flag-removed",
         "nm-cloud-setup",
         "no-service-route",
+        "pods-lack-ip-version",
         "selinux-label-missing",
         "selinux-policy-missing",
     )

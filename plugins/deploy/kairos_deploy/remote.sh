@@ -76,8 +76,27 @@ inspect() {
     inspect_persistence k3s /etc/rancher /var/lib/rancher/k3s
     inspect_persistence k0s /var/lib/k0s
     inspect_persistence kubeadm /etc/kubernetes /var/lib/etcd /var/lib/kubelet
+    inspect_networks
     inspect_kubernetes
     inspect_kairos
+}
+
+# The IP versions that have a default route, and the networks that need none. `ip` also finds a VPN's own tables.
+inspect_networks() {
+    if ip -4 route get 198.51.100.1 >/dev/null 2>&1; then say has ipv4; fi
+    while read -r interface network _ _ _ _ _ mask _; do
+        if [ "$mask" = 00000000 ] && [ "$interface" != '*' ]; then say has ipv4; fi
+        say network "$interface $network $mask"
+    done </proc/net/route || true
+    [ -e /proc/net/if_inet6 ] || return 0
+    ipv6_address=''
+    while read -r address _ length scope _ interface; do
+        if [ "$scope" = 00 ]; then say network "$interface $address $length"; fi
+        if [ "$scope" = 00 ] && [ "$interface" != kairos0 ]; then ipv6_address=$address; fi
+    done </proc/net/if_inet6 || true
+    while read -r _ length _ _ _ _ _ _ _ interface; do
+        if [ "$length" = 00 ] && [ "$interface" != lo ] && [ -n "$ipv6_address" ]; then say has ipv6; fi
+    done </proc/net/ipv6_route || true
 }
 
 has_memory_cgroup() {

@@ -14,9 +14,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from importlib.resources import files
+from ipaddress import ip_address
 from itertools import chain
 from pathlib import Path
 
+from kairos_core.host.lan_addresses import routed_versions
 from kairos_core.system import IS_WINDOWS
 from kairos_deploy.processes import DeployError, Output, read_text, run, started
 from kairos_deploy.remote_shell import LOST, SERVE, run_in_shell
@@ -256,7 +258,24 @@ def _login_error(destination: str, output: Output) -> DeployError:
         return PromptNeededError(
             "the machine accepts none of your SSH keys. Check the user name, and load the key: ssh-add"
         )
-    return DeployError(f"cannot log in: {output.reason.rstrip('.')}. Check that this works: ssh {destination} id")
+    advice = _missing_version_advice(text) or f"Check that this works: ssh {destination} id"
+    return DeployError(f"cannot log in: {output.reason.rstrip('.')}. {advice}")
+
+
+def _missing_version_advice(errors: str) -> str:
+    """Return advice if ssh has no route to a host because this computer lacks its IP version, and otherwise ""."""
+    failed = re.search(r"connect to host (\S+) port \d+: (Network is unreachable|No route|Address family)", errors)
+    own = routed_versions() if failed else frozenset()
+    if not failed or len(own) != 1:
+        return ""
+    ours, missing = (4, 6) if 4 in own else (6, 4)
+    try:
+        needs_it = ip_address(failed[1]).version == missing
+    except ValueError:  # a name; a default route rules this error out for the version that this computer has
+        needs_it = failed[2] != "No route"
+    if not needs_it:
+        return ""
+    return f"This computer has no IPv{missing}. Use a network that has it, or an IPv{ours} address of the machine."
 
 
 def _changed_key_advice(destination: str, errors: str) -> str:

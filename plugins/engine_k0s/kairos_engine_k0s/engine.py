@@ -53,6 +53,7 @@ from kairos_engine_k0s.tokens import format_tokens
 from kairos_engine_k0s.upgrade import K0sUpgrader
 from kairos_engine_k0s.users import create_users, examine_users
 from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.engine.dual_stack import keep_ipv6_default_route
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
@@ -131,7 +132,8 @@ class K0sEngine(Engine):
             await self._supervisor.stop(launch.service)  # pods keep running
             await finish_in_thread(self._disk.write, moved)
         facts = controller_facts(lasting, plan) if launch.is_controller else worker_config(self._controller)
-        later = (*launch.manifests, facts, *marker)
+        sysctls = await asyncio.to_thread(keep_ipv6_default_route, self._disk, launch.spec.pod_ranges)
+        later = (*launch.manifests, facts, *marker, *sysctls)
         has_news = await asyncio.to_thread(
             lambda: has_new_token(self._disk, launch) or has_new_worker_config(self._disk, facts)
         )

@@ -44,7 +44,7 @@ from kairos_engine_k3s.binary import (
 from kairos_engine_k3s.certificates import CERTIFICATES
 from kairos_engine_k3s.cluster_settings import K3sClusterSettings, in_running_order
 from kairos_engine_k3s.configuration import read_configuration
-from kairos_engine_k3s.dual_stack import stable_ipv6
+from kairos_engine_k3s.dual_stack import check_mtu, stable_ipv6
 from kairos_engine_k3s.flannel import pod_networks, stale_files
 from kairos_engine_k3s.health import HealthChecker
 from kairos_engine_k3s.installer import Installer
@@ -71,6 +71,7 @@ from kairos_engine_k3s.reserve import examine_reserve, kubelet_kubeconfig, with_
 from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
+from kairos_sdk.engine.dual_stack import keep_ipv6_default_route
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.apply import WantedService, converge_service
@@ -130,7 +131,8 @@ class K3sEngine(Engine):
         return await program_version(program) if program else None
 
     async def apply(self, plan: NodePlan) -> None:
-        await asyncio.to_thread(self._launch_of, plan)  # reject an invalid plan before changing anything
+        launch = await asyncio.to_thread(self._launch_of, plan)  # reject an invalid plan before changing anything
+        sysctls = await asyncio.to_thread(self._prepare_ipv6, launch)
         async with self._changing:
             await recover(self._disk, self._supervisor)
             program = await self._installer.provide_program()
@@ -153,7 +155,7 @@ class K3sEngine(Engine):
             wanted = WantedService(
                 name=launch.service,
                 read_at_start=(*self._supervisor.files(launch.definition, program), *launch.registry_files),
-                read_later=(*launch.manifests, *emptied, *saved, *marker),
+                read_later=(*launch.manifests, *emptied, *saved, *marker, *sysctls),
                 compared=(*self._supervisor.files(launch.lasting, program), *launch.registry_files),
                 removed_at_restart=await asyncio.to_thread(stale_files, self._disk, launch),
                 has_news=has_news,
@@ -267,6 +269,14 @@ class K3sEngine(Engine):
         launch = replace(launch, arguments=arguments, inherited=inherited, node_networks=node_networks(place))
         launch = with_registries(launch, self._server.registries, self._disk)
         return with_reserve(launch, block, self._reserve)
+
+    def _prepare_ipv6(self, launch: Launch) -> tuple[File, ...]:
+        """Prepare the kernel if the pods have IPv6, and return the files for the next boot. Raises EngineError."""
+        pods = launch.of_cluster("cluster-cidr")
+        if ":" in pods and not launch.has_custom_cni:
+            backend = argument_value(launch.master.effective, "flannel-backend") or "vxlan"
+            check_mtu(self._disk, argument_value(launch.effective, "flannel-iface"), backend)
+        return keep_ipv6_default_route(self._disk, pods.split(","))
 
     def _launches(self, plans: Sequence[NodePlan]) -> list[Launch]:
         """Return the k3s start settings for each possible role, or only for the role of the installed k3s service."""

@@ -52,6 +52,14 @@ async def test_k3s_does_not_start_if_a_required_ipv6_address_is_missing(tmp_path
     assert "--node-ip=10.1.0.7,<the IPv6 address of kairos0>" in [step.text for step in engine.preview(MASTER).steps]
 
 
+async def test_k3s_does_not_start_if_flannels_ipv6_tunnel_would_be_too_narrow(tmp_path: Path) -> None:
+    (tmp_path / "sys/class/net/kairos0").mkdir(parents=True)
+    (tmp_path / "sys/class/net/kairos0/mtu").write_text("1320\n")
+    engine = K3sEngine(ServerSettings(args=(*DUAL, "--node-ip=10.1.0.7,fd00::7")), root=tmp_path)
+    with pytest.raises(EngineError, match=r"kairos0 has 1320\. Set p2p\.vpn\.mtu: 1350"):
+        await engine.apply(MASTER)
+
+
 def test_only_a_stable_global_ipv6_address_is_chosen_for_the_node(tmp_path: Path) -> None:
     rows = [
         ("fe80::1", "40 20 80 eth0"),

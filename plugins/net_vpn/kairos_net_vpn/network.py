@@ -40,6 +40,7 @@ from kairos_sdk.overlay.attachment import PSK_PURPOSE, lease_address, preview_at
 from kairos_sdk.overlay.entries import RECORD_VERSION, VPN_TOPIC
 from kairos_sdk.overlay.forwarding import RP_FILTER, want_forwarding
 from kairos_sdk.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
+from kairos_sdk.overlay.ip_versions import ip_version_fields, keys_without_common_version
 from kairos_sdk.overlay.lan import Lan, read_lan
 from kairos_sdk.overlay.topology import RosterView, RoutePolicy
 from kairos_sdk.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
@@ -156,7 +157,8 @@ class VpnNetwork(Network):
             subnet = ula_subnet(host.secret(ULA_PURPOSE))
             ipv6 = IPv6Interface((ula_address(subnet, address), subnet.prefixlen))
         ipv4 = IPv4Interface((address, settings.pool.prefixlen))
-        return TunDevice(settings.interface, ipv4, settings.inner_mtu(lan.mtu), ipv6, vnet=self._allowed.vnet)
+        mtu = settings.inner_mtu(lan.mtu, has_ipv6_pods=host.has_ipv6_pods)
+        return TunDevice(settings.interface, ipv4, mtu, ipv6, vnet=self._allowed.vnet)
 
     def _configuration(self, host: NetworkHost, device: TunDevice, lan: Lan) -> Configure:
         return Configure(
@@ -164,7 +166,7 @@ class VpnNetwork(Network):
             psk=host.secret(PSK_PURPOSE),
             address=str(device.address.ip),
             subnet=str(self._settings.pool),
-            mtu=self._settings.inner_mtu(lan.mtu),
+            mtu=self._settings.inner_mtu(lan.mtu, has_ipv6_pods=host.has_ipv6_pods),
             ipv6=str(device.ipv6 or ""),
             routes=tuple(map(str, self._settings.offered)),
             timing=self._timing,
@@ -209,7 +211,7 @@ class _AttachedNode:
         self._roster: tuple[RosterView, Roster] | None = None
         self._unusable: frozenset[PeerId] = frozenset()
         self._admitted: Mapping[bytes, AdmittedGuest] = {}
-        mtu = settings.inner_mtu(lan.mtu)
+        mtu = settings.inner_mtu(lan.mtu, has_ipv6_pods=host.has_ipv6_pods)
         ula = device.ipv6.network if device.ipv6 is not None else None
         self._node = ThisNode(device.name, device.address.ip, settings.pool, port, mtu, host.secret(PSK_PURPOSE), ula)
         self.admin_requests = AdminRequests(host, self._node, is_port_fixed=bool(settings.port))
@@ -269,6 +271,7 @@ class _AttachedNode:
         entry |= {"address": str(self._device.address.ip), "hosts": list(self._lan.hosts), "seen": [*self.outside.seen]}
         entry |= {"ipv6": self._device.ipv6 is not None, "routes": list(map(str, self._settings.offered))}
         entry |= {"pods": self._pods.pods.document} if self._pods.pods.own else {}
+        entry |= ip_version_fields(self._lan)
         entry |= {"exit": True} if self.exits.is_offered else {}
         entry |= {"guest_rules": True, "guest_port": self._guest_port}
         entry |= {} if self._has_nft else {"nft": False}
@@ -319,7 +322,7 @@ class _AttachedNode:
                 self._host.renew()
             before = self._lan
             self._lan = self._lan_cache.get()
-            if self._lan.hosts != before.hosts:
+            if (self._lan.hosts, self._lan.versions) != (before.hosts, before.versions):
                 self._supervisor.report_address_change()
                 self._publish()
             if not self._has_nft and find_nft() is not None:
@@ -440,6 +443,8 @@ class _AttachedNode:
             ends=sum(when > now - DROP_WINDOW for when in supervisor.ends),
             pods_trouble=self._pods.trouble,
             has_fallback=self._pods.pods.has_fallback,
+            ip_versions=self._lan.versions,
+            without_common_version=keys_without_common_version(self._lan, self._host.published(VPN_TOPIC).values()),
         )
         yield from diagnose(condition)
         yield from self.exits.examine()

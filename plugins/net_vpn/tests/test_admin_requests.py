@@ -335,6 +335,26 @@ def publish_more(host: FakeNetworkHost, **fields: Any) -> None:
     host.publish("vpn", {**host.published("vpn")[host.identity.peer_id], **fields})
 
 
+@pytest.mark.parametrize(
+    ("fields", "endpoint"),
+    [
+        ({"hosts": ["10.0.0.2", "192.88.99.1", "3ffe::1"]}, "192.88.99.1:7000"),
+        ({"hosts": ["192.168.1.2", "192.168.1.110", "3ffe::1"]}, "192.168.1.2:7000"),
+        ({"hosts": ["169.254.0.2", "192.168.1.2"]}, "192.168.1.2:7000"),
+        ({"hosts": ["fd00::1", "3ffe::1"]}, "[3ffe::1]:7000"),
+        ({"hosts": ["10.0.0.2", "3ffe::1"], "ip_versions": [6]}, "[3ffe::1]:7000"),
+    ],
+)
+async def test_a_guest_gets_the_address_that_it_can_reach(
+    ledger: SharedLedger, fields: dict[str, Any], endpoint: str
+) -> None:
+    requests, host = make_requests(ledger, 1)
+    publish_more(host, **fields)
+    answer = await add(requests)
+    assert [node["endpoint"] for node in answer["nodes"]] == [endpoint]
+    assert ("ipv6_only" in answer["warnings"]) == endpoint.startswith("[")
+
+
 async def test_a_node_with_a_public_address_is_the_first_dns_server(ledger: SharedLedger) -> None:
     for number in (1, 2, 3):
         requests, host = make_requests(ledger, number)

@@ -37,6 +37,19 @@ def found(it: Condition) -> dict[str, Finding]:
     return {finding.check: finding for finding in diagnose(it)}
 
 
+def test_a_missing_ip_version_is_not_blamed_on_the_firewall() -> None:
+    apart = {"ip_versions": frozenset({4}), "without_common_version": frozenset({KEYS["node-1"]})}
+    cause = "this machine has only IPv4, and node-1 has only IPv6"
+    alone = found(condition(member("node-1", "waiting", None), **apart))["VPN peers"].remedy
+    relayed = found(condition(member("node-1", path="relay node-2"), member("node-2"), **apart))["VPN paths"].remedy
+    for remedy in (alone, relayed):
+        assert remedy.startswith(cause)
+        assert "UDP" not in remedy
+    both = found(condition(member("node-1", "waiting", None), member("node-2", "waiting", None), **apart))["VPN peers"]
+    assert both.remedy.startswith(cause)
+    assert "For the others, allow inbound UDP" in both.remedy
+
+
 def test_a_healthy_vpn_gives_only_ok_findings() -> None:
     findings = found(condition(member("node-1"), member("node-2"), drops={VpnDrop.NO_ROUTE: 10_000}))
     assert {name: each.verdict for name, each in findings.items()} == {

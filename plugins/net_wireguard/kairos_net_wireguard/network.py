@@ -112,4 +112,5 @@ def _interface(host: NetworkHost, settings: VpnSettings, place: Place) -> Interf
 
 def _place(host: NetworkHost, settings: VpnSettings, address: IPv4Address, lan: Lan) -> Place:
     ula = ula_subnet(host.secret(ULA_PURPOSE)) if settings.ipv6 and has_ipv6() else None
-    return Place(address, ula, settings.inner_mtu(lan.mtu), host.secret(PSK_PURPOSE))
+    mtu = settings.inner_mtu(lan.mtu, has_ipv6_pods=host.has_ipv6_pods)
+    return Place(address, ula, mtu, host.secret(PSK_PURPOSE))

@@ -22,6 +22,7 @@ from kairos_sdk.overlay.attachment import PSK_PURPOSE
 from kairos_sdk.overlay.entries import VPN_TOPIC
 from kairos_sdk.overlay.forwarding import RP_FILTER, read_sources, want_loose_reverse_path
 from kairos_sdk.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
+from kairos_sdk.overlay.ip_versions import ip_version_fields, keys_without_common_version
 from kairos_sdk.overlay.lan import read_lan
 from kairos_sdk.overlay.local_pods import LocalPods
 from kairos_sdk.overlay.subnets import MAX_OFFERED
@@ -212,6 +213,7 @@ class AttachedNode:
     def _publish(self) -> None:
         entry: dict[str, Any] = {"key": self._key, "port": self._state.port, "address": str(self._place.address)}
         entry |= {"hosts": list(self._lan.hosts), "ipv6": self._place.ula is not None}
+        entry |= ip_version_fields(self._lan)
         entry |= {"routes": list(map(str, self._settings.routes))}
         entry |= {"pods": self._pods.pods.document} if self._pods.pods.own else {}
         if (forwarded := self._host.mapped(self._state.port)) is not None:  # this call also renews the port mapping
@@ -251,7 +253,12 @@ class AttachedNode:
     def examine(self) -> tuple[Finding, ...]:
         """Return the health findings for the running VPN."""
         kernel = self._interface.kernel.examine(explained={self._filter.table, RP_FILTER})
-        condition = replace(self._condition(), is_up=self._interface.is_up())
+        condition = replace(
+            self._condition(),
+            is_up=self._interface.is_up(),
+            ip_versions=self._lan.versions,
+            without_common_version=keys_without_common_version(self._lan, self._host.published(VPN_TOPIC).values()),
+        )
         return (*diagnose(condition, time.time()), *self._filter.examine(), *kernel)
 
 

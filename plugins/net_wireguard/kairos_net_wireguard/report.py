@@ -14,6 +14,7 @@ from kairos_core import Finding, Prefix, Severity
 from kairos_core.model import FindingKind
 from kairos_net_wireguard.kernel_state import SILENT_AFTER, KernelPeer, KernelState
 from kairos_net_wireguard.roster import WantedPeer
+from kairos_sdk.overlay.ip_versions import describe_missing_version
 
 SESSION_GRACE = 30.0
 """Seconds that a live node may have no session before it is reported. Two endpoints are tried in that time."""
@@ -46,6 +47,10 @@ class Condition:
     """Each guest's access rules, as fields of the report."""
     is_up: bool = field(default=True, kw_only=True)
     """Whether the kernel reports the interface as up, with its address."""
+    ip_versions: frozenset[int] = field(default=frozenset(), kw_only=True)
+    """The IP versions in which this machine reaches other sites."""
+    without_common_version: frozenset[bytes] = field(default=frozenset(), kw_only=True)
+    """The public keys of the nodes that have only the other IP version."""
 
 
 def report(condition: Condition, unix_now: float) -> dict[str, Any]:
@@ -89,10 +94,19 @@ def _describe(key: bytes, wanted: WantedPeer, condition: Condition, unix_now: fl
     }
 
 
+def _advice(condition: Condition, silent: Mapping[bytes, str]) -> str:
+    """Return how to get a handshake with some peers, whose names are given by public key."""
+    firewall = f"allow UDP port {condition.state.port} in the firewalls between the nodes"
+    apart = [name for key, name in silent.items() if key in condition.without_common_version]
+    if not apart:
+        return firewall
+    advice = f"{describe_missing_version(condition.ip_versions, apart)}: give one side both IP versions"
+    return advice if len(apart) == len(silent) else f"{advice}. For the others, {firewall}"
+
+
 def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
     """Yield the health findings for the running VPN."""
     state = report(condition, unix_now)
-    port = f"UDP port {state['port']}"
     if not condition.is_up:
         message = f"{condition.interface} is down or missing, or lacks the address {condition.address}"
         yield Finding(
@@ -109,20 +123,14 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
         f"the interface {state['interface']} is up with the address {state['address']}, using kernel WireGuard",
     )
     overdue = {base64.b64encode(key).decode() for key, age in condition.since.items() if age >= SESSION_GRACE}
-    silent = [
-        each["name"] or each["key"][:8]
+    silent = {
+        base64.b64decode(each["key"]): each["name"] or each["key"][:8]
         for each in state["members"]
         if each["state"] == "waiting" and each["key"] in overdue
-    ]
+    }
     if silent:
-        message = f"no handshake with {', '.join(silent)}, although gossip reports them alive"
-        yield Finding(
-            "VPN peers",
-            Severity.WRONG,
-            message,
-            f"allow {port} in the firewalls between the nodes",
-            kind=_VPN_PEERS_UNREACHABLE,
-        )
+        message = f"no handshake with {', '.join(silent.values())}, although gossip reports them alive"
+        yield Finding("VPN peers", Severity.WRONG, message, _advice(condition, silent), kind=_VPN_PEERS_UNREACHABLE)
     else:
         yield Finding(
             "VPN peers", Severity.OK, f"{state['sessions']} of {state['peers']} peers have a WireGuard session"

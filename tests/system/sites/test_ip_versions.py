@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kairos_testing.agents import Network, install_engine, launch, until
+from kairos_testing.agents import Network, Status, install_engine, launch, until
 from kairos_testing.lab import Lab
+from kairos_testing.lab.hosting import Hosting
 from kairos_testing.sites import TIMEOUT, until_pings
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
@@ -31,3 +32,34 @@ async def test_a_kernel_without_ipv6_joins_a_node_with_ipv6_in_another_subnet(la
     log = agents[1].process.log.read_text()
     assert "not supported" not in log
     assert "Traceback" not in log
+
+
+def warns(status: Status, words: str) -> bool:
+    return any(words in warning for warning in status["warnings"])
+
+
+@pytest.mark.thorough
+async def test_a_node_with_both_versions_connects_the_others_and_they_name_the_cause_without_it(lab: Lab) -> None:
+    install_engine(lab)
+    hosting = await Hosting.start(lab)
+    both = await hosting.add_server("both")
+    ipv4 = await hosting.add_server("four", ipv6=False)
+    ipv6 = await hosting.add_server("six", ipv4=False)
+    await hosting.add_private_device(ipv6)  # its IPv4 address there leads nowhere
+    network = Network.new(3)
+    [four] = await launch([ipv4], network, peers=[f"[{both.ipv6}]:7373"])
+    await until([four], lambda seen: warns(seen[0], "this machine has no IPv6"), TIMEOUT, "the missing version")
+    await four.stop()
+    peers = [f"{both.ipv4}:7373", f"[{both.ipv6}]:7373"]
+    [relay, four, six] = await launch([both, ipv4, ipv6], network, peers=peers)
+    await until_pings([relay, four, six])
+    await relay.stop()
+    await until([four], lambda seen: warns(seen[0], "only IPv4, and six has only IPv6"), TIMEOUT, "the cause")
+    await until([six], lambda seen: warns(seen[0], "only IPv6, and four has only IPv4"), TIMEOUT, "the cause")
+    await relay.start()
+    await until(
+        [four, six],
+        lambda seen: not any(warns(each, ", and four") or warns(each, ", and six") for each in seen),
+        TIMEOUT,
+        "no warning",
+    )

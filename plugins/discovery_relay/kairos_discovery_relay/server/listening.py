@@ -119,14 +119,12 @@ def allow_connections(wanted: int) -> int:
 
 
 def _listen(address: Address) -> socket.socket:
-    """Listen on an address. For `::` or an empty host, accept both IPv4 and IPv6."""
-    is_ipv6 = address.is_ipv6 or not address.host
-    is_dual = address.host in ("", "::") and socket.has_dualstack_ipv6()
-    family = socket.AF_INET6 if is_ipv6 and (address.host or is_dual) else socket.AF_INET
+    """Listen on an address. For `::` or an empty host, accept IPv4, and IPv6 if the kernel has it."""
+    host = "" if address.host == "::" else address.host
+    is_dual = not host and socket.has_dualstack_ipv6()
+    family = socket.AF_INET6 if is_dual or ":" in host else socket.AF_INET
     try:
-        listener = socket.create_server(
-            (address.host, address.port), family=family, backlog=BACKLOG, dualstack_ipv6=is_dual
-        )
+        listener = socket.create_server((host, address.port), family=family, backlog=BACKLOG, dualstack_ipv6=is_dual)
     except OSError as error:
         raise NetworkError(_listen_error(address, error)) from None
     # Accepted connections inherit these options. Source: socket(7), tcp(7).

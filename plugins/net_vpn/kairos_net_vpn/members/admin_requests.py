@@ -9,7 +9,7 @@ import asyncio
 import base64
 import binascii
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
 from typing import Any, NoReturn
@@ -17,7 +17,7 @@ from typing import Any, NoReturn
 from kairos_core import Address, GuestAccess, NetworkError, NetworkHost, PeerId, VpnSettings, write_guests
 from kairos_net_vpn.members.delegation import Delegation
 from kairos_sdk.overlay.attachment import PSK_PURPOSE
-from kairos_sdk.overlay.entries import VPN_TOPIC, VpnEntry, parse_entry
+from kairos_sdk.overlay.entries import VPN_TOPIC, VpnEntry, parse_entry, read_ip_versions
 from kairos_sdk.overlay.guests import (
     GUESTS_TOPIC,
     MAX_DISMISSED,
@@ -119,6 +119,7 @@ class AdminRequests:
                     name=node["name"],
                     port=Address.parse(node["endpoint"]).port,
                     is_public=_is_public(node),
+                    is_ipv6=_is_ipv6(node),
                     is_dns_server=str(_address_of(node)) in answer.get("dns", ()),
                     has_names=holder in names,
                     lacks_nft=entry.get("nft") is False,
@@ -130,6 +131,7 @@ class AdminRequests:
         found: dict[str, str] = {}
         if not (answer["endpoint"] and answer["keepalive"]):  # otherwise the nodes send first
             found.update(guest_warnings.port_warnings(nodes, is_port_fixed=is_port_fixed))
+            found.update(guest_warnings.ipv6_warnings(nodes))
         if "all" not in answer["allow"]:
             found.update(guest_warnings.nft_warnings(nodes))
         if not answer["routes"]:  # a router keeps its own DNS servers
@@ -376,7 +378,7 @@ class AdminRequests:
         leases = self._host.leases(self._node.pool)
         dead = {link.peer for link in self._host.links() if not link.alive}
         servers = [node for node in nodes if node["dns"]]
-        servers.sort(key=lambda node: (leases[_address_of(node)] in dead, not _is_public(node)))
+        servers.sort(key=lambda node: (leases[_address_of(node)] in dead, not _is_public(node), _is_ipv6(node)))
         return [str(_address_of(node)) for node in servers[:2]]
 
     def _nodes(self, guest: Guest) -> list[dict[str, Any]]:
@@ -396,19 +398,38 @@ class AdminRequests:
             entry = parse_entry(published)
             hosts = [host for host in entry.hosts if _is_address(host)] if entry is not None else []
             if entry is not None and entry.port and hosts and published.get("address") == str(address):
-                host = f"[{hosts[0]}]" if ":" in hosts[0] else hosts[0]
+                host = _host_for_guests(hosts, read_ip_versions(published)[0])
                 node: dict[str, Any] = {
                     "name": names.get(holder, holder.short),
                     "key": base64.b64encode(entry.key).decode(),
                 }
                 node["dns"] = dns_servers.get(holder, {}).get("guests") is True
-                found.append({**node, "endpoint": f"{host}:{entry.port}", "allowed": self._allowed(address, entry)})
+                node["endpoint"] = str(Address(host, entry.port))
+                found.append({**node, "allowed": self._allowed(address, entry)})
         return found
 
     def _allowed(self, address: IPv4Address, entry: VpnEntry) -> list[str]:
         """Return the AllowedIPs of a node: its IPv4 address, and its IPv6 address where it has one."""
         ula = self._node.ula if entry.has_ipv6 else None
         return [f"{address}/32", *([f"{ula_address(ula, address)}/128"] if ula is not None else [])]
+
+
+def _host_for_guests(hosts: Sequence[str], versions: Container[int]) -> str:
+    """Return the address of a node that the most guests can reach. `versions` are those that lead to other sites.
+
+    A public IPv4 address is best. A private one still comes before IPv6, because a home's router blocks connections
+    to both, and only the IPv6 prefix changes.
+    """
+
+    def rank(host: str) -> tuple[bool, int, bool, bool]:
+        address = ip_address(host)
+        return address.version not in versions, address.version, not address.is_global, address.is_link_local
+
+    return min(hosts, key=rank)
+
+
+def _is_ipv6(node: Mapping[str, Any]) -> bool:
+    return Address.parse(node["endpoint"]).is_ipv6
 
 
 def _may_use_dns(rules: Sequence[str]) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
@@ -11,6 +11,7 @@ from typing import Any
 from kairos_core import Finding, Severity
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_net_vpn.records.drops import VpnDrop
+from kairos_sdk.overlay.ip_versions import ADD_IP_VERSION, describe_missing_version
 
 SESSION_GRACE = 15.0
 """Seconds that a live node may have no session before it is reported. The handshake and the statistics that show it
@@ -77,6 +78,10 @@ class Condition:
     """The problem with routing pod traffic through the VPN; empty if there is none."""
     has_fallback: bool = True
     """Whether flannel carries the pod traffic that the VPN does not."""
+    ip_versions: frozenset[int] = field(default=frozenset(), kw_only=True)
+    """The IP versions in which this machine reaches other sites."""
+    without_common_version: frozenset[bytes] = field(default=frozenset(), kw_only=True)
+    """The public keys of the nodes that have only the other IP version."""
 
 
 def diagnose(condition: Condition) -> Iterator[Finding]:
@@ -119,7 +124,8 @@ def _tunnel(condition: Condition) -> Finding:
 
 def _peers(condition: Condition) -> Finding:
     awaited = [member for member in condition.report["members"] if _alive_for(condition, member) > SESSION_GRACE]
-    missing = sorted(_name(member) for member in awaited if _is_unreached(condition, member))
+    unreached = [member for member in awaited if _is_unreached(condition, member)]
+    missing = sorted(map(_name, unreached))
     if not awaited:
         message = "the other nodes have just joined" if condition.awaited else "no other node is online"
         return Finding("VPN peers", Severity.OK, message)
@@ -134,15 +140,17 @@ def _peers(condition: Condition) -> Finding:
         message = f"{names}, the only other live node, cannot be reached through the VPN"
     elif len(missing) < len(awaited):
         message = f"{names} cannot be reached through the VPN, {len(awaited) - len(missing)} others can"
-    return Finding("VPN peers", Severity.WRONG, message, _firewall_advice(condition), kind=_VPN_PEERS_UNREACHABLE)
+    return Finding("VPN peers", Severity.WRONG, message, _advice(condition, unreached), kind=_VPN_PEERS_UNREACHABLE)
 
 
 def _relayed(condition: Condition) -> Iterator[Finding]:
-    paths = [(_name(member), str(member["path"])) for member in condition.report["members"] if member["path"]]
-    relayed = [f"{name} through {path.removeprefix('relay ')}" for name, path in paths if path.startswith("relay ")]
+    members = [member for member in condition.report["members"] if str(member["path"]).startswith("relay ")]
+    relayed = [f"{_name(member)} through {member['path'].removeprefix('relay ')}" for member in members]
     if relayed:
         message = f"relayed instead of direct, which is slower: {', '.join(sorted(relayed))}"
-        yield Finding("VPN paths", Severity.NOTE, message, _firewall_advice(condition), code="vpn-relayed")
+        yield Finding(
+            "VPN paths", Severity.NOTE, message, _advice(condition, members, is_relayed=True), code="vpn-relayed"
+        )
 
 
 def _pods(condition: Condition) -> Iterator[Finding]:
@@ -208,6 +216,13 @@ def _name(member: Mapping[str, Any]) -> str:
     return str(member["name"] or member["key"][:8])
 
 
-def _firewall_advice(condition: Condition) -> str:
-    advice = f"allow inbound UDP port {condition.report['port']} here, and the other nodes' ports; see: "
-    return Remedy(advice, Command("kairos vpn peers"))
+def _advice(condition: Condition, members: Sequence[Mapping[str, Any]], *, is_relayed: bool = False) -> str:
+    """Return how to get a direct path to these members."""
+    ports = f"allow inbound UDP port {condition.report['port']} here, and the other nodes' ports; see: "
+    firewall = Remedy(ports, Command("kairos vpn peers"))
+    apart = [_name(each) for each in members if base64.b64decode(each["key"]) in condition.without_common_version]
+    if not apart:
+        return firewall
+    fix = "give one side both IP versions" if is_relayed else ADD_IP_VERSION
+    advice = f"{describe_missing_version(condition.ip_versions, apart)}: {fix}"
+    return advice if len(apart) == len(members) else Remedy(f"{advice}. For the others, ", firewall)

@@ -23,6 +23,7 @@ class ListedNode:
     name: str
     port: int
     is_public: bool = False
+    is_ipv6: bool = False
     is_dns_server: bool = False
     has_names: bool = True
     lacks_nft: bool = False
@@ -45,6 +46,12 @@ def port_warnings(nodes: Sequence[ListedNode], *, is_port_fixed: bool) -> Iterat
         yield "random_port", text
 
 
+def ipv6_warnings(nodes: Sequence[ListedNode]) -> Iterator[tuple[str, str]]:
+    """Yield a warning if the file has only an IPv6 address for some node."""
+    if only_ipv6 := [node for node in nodes if node.is_ipv6]:
+        yield "ipv6_only", f"These nodes have only IPv6, so the guest's network needs it too: {_names(only_ipv6)}."
+
+
 def nft_warnings(nodes: Sequence[ListedNode]) -> Iterator[tuple[str, str]]:
     """Yield a warning for a guest with access rules if a node cannot enforce them."""
     if lacking := [node for node in nodes if node.lacks_nft]:
@@ -63,8 +70,8 @@ def dns_warnings(nodes: Sequence[ListedNode], *, may_use_dns: bool) -> Iterator[
         text = (
             f"The guest's DNS servers ({_names(servers)}) have private addresses. Outside their network, it resolves "
             "no names at all while the tunnel is on. Turn the tunnel off when you leave; on iOS, On-Demand Activation "
-            "for only your Wi-Fi does that. To use it anywhere, forward a UDP port on your router to such a node, and "
-            "use: kairos vpn peer add --public-endpoint"
+            "for only your Wi-Fi does that. To use it anywhere, forward a UDP port on your router to such a node, or "
+            "look up the public address of a cloud server. Then use: kairos vpn peer add --public-endpoint"
         )
         yield PRIVATE_ENDPOINTS, text
 
