@@ -13,13 +13,17 @@ from typing import Any
 
 from kairos_sdk.host.nftables import Ruleset
 
+MDNS = "5353/udp"
+MDNS_GROUPS = {"ip": "224.0.0.251", "ip6": "ff02::fb"}
+
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
     """The traffic that a firewall must allow.
 
     The `ports` (such as "2379-2380/tcp") are allowed on the interface `lan`. All traffic is allowed from `interface`
-    and from `networks`.
+    and from `networks`. MDNS is allowed only to its multicast groups, which routers do not forward: other programs
+    share that port, and some answer any host.
     """
 
     ports: tuple[str, ...] = ()
@@ -28,9 +32,14 @@ class Allowance:
     lan: str = ""
 
     @property
+    def unicast_ports(self) -> list[str]:
+        return [port for port in self.ports if port != MDNS]
+
+    @property
     def by_protocol(self) -> dict[str, list[str]]:
+        """The ports that are allowed at all addresses."""
         ports: dict[str, list[str]] = {}
-        for port in self.ports:
+        for port in self.unicast_ports:
             numbers, _, protocol = port.partition("/")
             ports.setdefault(protocol, []).append(numbers)
         return ports
@@ -85,10 +94,17 @@ class Blocker:
         is_seen = self.chain["family"] in (family, "inet")
         return [each for each in allowed.networks if is_seen and (":" in each) == (family == "ip6")]
 
+    def _mdns_groups(self, allowed: Allowance) -> dict[str, str]:
+        """Return the multicast groups to allow in this chain, by family."""
+        groups = MDNS_GROUPS.items() if MDNS in allowed.ports else ()
+        return {family: group for family, group in groups if self.chain["family"] in (family, "inet")}
+
     def _nftables(self, allowed: Allowance) -> Iterator[str]:
         insert = f"nft insert rule {shlex.join(self._path.split())}"
         for protocol, ports in allowed.by_protocol.items():
             yield f"{insert} {protocol} dport '{{ {', '.join(ports)} }}' accept"
+        for family, group in self._mdns_groups(allowed).items():
+            yield f"{insert} {family} daddr {group} udp dport 5353 accept"
         if allowed.interface:
             yield f"{insert} iifname {allowed.interface} accept"
         for family in ("ip", "ip6"):
@@ -103,6 +119,8 @@ class Blocker:
         insert = f"{self.chain['command']} -I {self.chain['name']}"
         for protocol, ports in allowed.by_protocol.items():
             yield f"{insert} -p {protocol} -m multiport --dports {','.join(ports).replace('-', ':')} -j ACCEPT"
+        for group in self._mdns_groups(allowed).values():
+            yield f"{insert} -d {group} -p udp --dport 5353 -j ACCEPT"
         if allowed.interface:
             yield f"{insert} -i {allowed.interface} -j ACCEPT"
         yield from (f"{insert} -s {network} -j ACCEPT" for network in self._networks(allowed, self.chain["family"]))
@@ -120,14 +138,21 @@ class Blocker:
         allow = f"ufw {'route ' * self._forwards}{'prepend ' * is_denying}allow"  # the first matching rule decides
         for protocol, ports in allowed.by_protocol.items():
             yield f"{allow} proto {protocol} to any port {','.join(ports).replace('-', ':')}"
+        if groups := self._mdns_groups(allowed):
+            # Only ufw's IPv4 rules are read. It refuses an IPv6 address unless it filters IPv6.
+            for group in dict.fromkeys((MDNS_GROUPS["ip"], *groups.values())):
+                yield f"{allow} proto udp to {group} port 5353"
         if allowed.interface:
             yield f"{allow} in on {allowed.interface}"
         yield from (f"{allow} from {network}" for network in allowed.networks)
 
     def _firewalld(self, allowed: Allowance) -> Iterator[str]:
         command = "firewall-cmd --permanent"
-        if allowed.ports:
-            yield " ".join((command, *self._zone(allowed.lan), *(f"--add-port={port}" for port in allowed.ports)))
+        in_zone = " ".join((command, *self._zone(allowed.lan)))
+        if allowed.unicast_ports:
+            yield " ".join((in_zone, *(f"--add-port={port}" for port in allowed.unicast_ports)))
+        if MDNS in allowed.ports:
+            yield f"{in_zone} --add-service=mdns"
         if allowed.interface:
             yield f"{command} --zone=trusted --add-interface={allowed.interface}"
         if allowed.networks:

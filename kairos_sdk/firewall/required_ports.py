@@ -10,17 +10,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 
 from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.model import API_PORT, Finding, NodePlan, Preview, Severity
-from kairos_sdk.firewall.commands import Allowance, Blocker
+from kairos_sdk.firewall.commands import MDNS as MDNS  # noqa: PLC0414 - part of this module's interface
+from kairos_sdk.firewall.commands import MDNS_GROUPS, Allowance, Blocker
+from kairos_sdk.firewall.rules import TUNNEL_PORTS
 from kairos_sdk.host.nftables import Packet, Passage, Ruleset, first_port, passages
 from kairos_sdk.host.ufw import is_let_in
 
-MDNS = "5353/udp"
-_MDNS_GROUPS = {4: "224.0.0.251", 6: "ff02::fb"}
+_STRANGERS = {4: "203.0.113.1", 6: "2001:db8::1"}
+"""The sources of sample packets from the internet (RFC 5737, RFC 3849). They are evaluated, not sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,9 +68,61 @@ def examine_firewall(ruleset: Ruleset | None, ufw: str, openings: RequiredPorts,
         )
     allowed = Allowance(openings.ports, openings.interface, openings.networks, lan[0].interface if lan else "")
     found = examine_packets("firewall", ruleset, list(_packets(openings, lan)), allowed, ufw)
+    if found.verdict is Severity.OK:
+        return _public_mdns(ruleset, ufw, lan) or found
+    if refusal := _public_tunnel(ruleset, ufw, openings, lan):
+        return refusal
     if found.verdict is Severity.WRONG and openings.networks:
         return _with_forwarding(found, ruleset, openings)
     return found
+
+
+def _verdict(ruleset: Ruleset, ufw: str, packet: Packet) -> Severity:
+    return examine_packets("firewall", ruleset, [("", packet)], Allowance(), ufw).verdict
+
+
+def _public_mdns(ruleset: Ruleset, ufw: str, lan: Sequence[LanAddress]) -> Finding | None:
+    """Return a note if a firewall has a rule that opens mDNS' port to the internet, as Kairos 0.6.0 suggested."""
+    for address in (each for each in lan if ip_address(each.host).is_global):
+        stranger = _STRANGERS[ip_address(address.host).version]
+        query = Packet("udp", 5353, address.interface, stranger, destination=address.host)
+        has_firewall = _verdict(ruleset, ufw, replace(query, port=5354)) is Severity.WRONG
+        if has_firewall and _verdict(ruleset, ufw, query) is Severity.OK:
+            return Finding(
+                "firewall",
+                Severity.NOTE,
+                f"the firewall opens {MDNS} (mDNS) to the internet at {address.host}. Kairos does not answer there, "
+                "but other programs, such as avahi, may",
+                "remove that port from the firewall's rules, and run the doctor again: it prints a rule for multicast "
+                "only, if one is needed",
+                code="mdns-port-public",
+            )
+    return None
+
+
+def _public_tunnel(ruleset: Ruleset, ufw: str, openings: RequiredPorts, lan: Sequence[LanAddress]) -> Finding | None:
+    """Return a finding without commands if they would open the pods' tunnel to the internet.
+
+    Only the user knows the addresses of the other nodes.
+    """
+    # The tunnel uses IPv4 if the machine has it.
+    used = [each for each in lan if ":" not in each.host] or lan
+    public = next((each for each in used if ip_address(each.host).is_global), None)
+    if public is None:
+        return None
+    for port in (each for each in TUNNEL_PORTS if f"{each}/udp" in openings.ports):
+        packet = Packet("udp", port, lan[0].interface, lan[0].host, destination=lan[0].host)
+        if _verdict(ruleset, ufw, packet) is Severity.WRONG:
+            return Finding(
+                "pod network",
+                Severity.WRONG,
+                f"the firewall blocks {port}/udp, which pods need without the VPN. That port has no authentication, "
+                f"and this machine has the public address {public.host}",
+                f"use the VPN, or allow {', '.join(each for each in openings.ports if each != MDNS)} only from the "
+                "addresses of all nodes, including this one",
+                code="tunnel-port-public",
+            )
+    return None
 
 
 def _with_forwarding(found: Finding, ruleset: Ruleset, openings: RequiredPorts) -> Finding:
@@ -143,7 +197,7 @@ def _packets(openings: RequiredPorts, lan: Sequence[LanAddress]) -> Iterator[tup
     interface, host = (lan[0].interface, lan[0].host) if lan else ("", "")
     for port in openings.ports:
         if port == MDNS:
-            group = _MDNS_GROUPS[6 if ":" in host else 4]
+            group = MDNS_GROUPS["ip6" if ":" in host else "ip"]
             yield f"{port} (mDNS)", Packet("udp", 5353, interface, host, destination=group, source_port=5353)
         else:
             yield port, Packet(*first_port(port), interface, host, destination=host)

@@ -31,7 +31,9 @@ def is_let_in(rules: str, packet: Packet, *, by_default: bool) -> bool:
 
 def _applies(rule: Sequence[str], packet: Packet) -> bool:
     try:
-        action, protocol, ports, _, _, source, *rest = (word for word in rule if not word.startswith("comment="))
+        action, protocol, ports, destination, _, source, *rest = (
+            word for word in rule if not word.startswith("comment=")
+        )
         direction, _, interface = rest[-1].partition("_")
         return (
             not action.startswith("route:")
@@ -39,6 +41,7 @@ def _applies(rule: Sequence[str], packet: Packet) -> bool:
             and interface in ("", packet.interface)
             and protocol in ("any", packet.protocol)
             and (ports == "any" or any(_has(each, packet.port) for each in ports.split(",")))
+            and (not ip_network(destination).is_multicast or ip_address(packet.destination).is_multicast)
             and (source == _ANYWHERE or (packet.source != "" and ip_address(packet.source) in ip_network(source)))
         )
     except (ValueError, IndexError):  # a rule in the format of another ufw version

@@ -42,12 +42,12 @@ def listed(rules: str) -> str:
     return f"nft 'add table inet t; add chain inet t input {{ type filter hook input priority 0; {rules} }}'"
 
 
-def examined(script: str, needed: RequiredPorts, ufw: str = "") -> Finding:
+def examined(script: str, needed: RequiredPorts, ufw: str = "", lan: list[LanAddress] = LAN) -> Finding:
     done = subprocess.run(
         ["unshare", "--net", "sh", "-ec", f"{script}\nnft -j list ruleset"],
         capture_output=True, text=True, check=True, timeout=20,
     )  # fmt: skip
-    return examine_firewall(json.loads(done.stdout)["nftables"], ufw, needed, LAN)
+    return examine_firewall(json.loads(done.stdout)["nftables"], ufw, needed, lan)
 
 
 @pytest.mark.system
@@ -123,3 +123,39 @@ def test_the_commands_that_open_ufw_also_let_it_forward_to_pods() -> None:
     ]
     # Flannel adds rules of its own, so a policy such as Docker's alone keeps no machine from becoming a node.
     assert examine_firewall([forward], "", openings("kairos0"), LAN).verdict is Severity.OK
+
+
+SERVER = [LanAddress("eth0", "192.88.99.7"), LanAddress("eth0", "3ffe:7::1")]
+DROPPING = {"family": "inet", "table": "t", "name": "input", "hook": "input", "policy": "drop"}
+
+
+def test_ufw_opens_the_port_of_mdns_only_for_multicast_and_a_wider_rule_is_noted() -> None:
+    needed = RequiredPorts(("7373/udp", "5353/udp"))
+    assert examine_firewall(UFW, "### tuple ### allow tcp 22 0.0.0.0/0 any 0.0.0.0/0 in", needed, SERVER).commands == (
+        "ufw allow proto udp to any port 7373",
+        "ufw allow proto udp to 224.0.0.251 port 5353",
+    )
+    rule = "### tuple ### allow udp {} any 0.0.0.0/0 in\n"
+    narrow = rule.format("7373 0.0.0.0/0") + rule.format("5353 224.0.0.251")
+    wide = rule.format("5353,7373 0.0.0.0/0")
+    assert examine_firewall(UFW, narrow, needed, SERVER).verdict is Severity.OK
+    assert examine_firewall(UFW, wide, needed, SERVER).code == "mdns-port-public"
+    assert examine_firewall(UFW, wide, needed, LAN).verdict is Severity.OK
+    assert examine_firewall([], "", needed, SERVER).verdict is Severity.OK
+
+
+def test_no_command_opens_the_pods_tunnel_at_a_public_address() -> None:
+    ruleset = [{"chain": DROPPING}]
+    for lan in (SERVER, SERVER[1:], [*LAN, *SERVER]):
+        found = examine_firewall(ruleset, "", openings("eth0"), lan)
+        assert (found.verdict, found.code, found.commands) == (Severity.WRONG, "tunnel-port-public", ())
+        assert found.check != "firewall", "deploy runs the remedy of that check"
+        assert examine_firewall(ruleset, "", openings("kairos0"), lan).code == "firewall-blocks"
+    home = [*LAN, SERVER[1]]
+    assert examine_firewall(ruleset, "", openings("eth0"), home).code == "firewall-blocks"
+
+
+@pytest.mark.system
+def test_the_pods_tunnel_may_be_opened_for_the_nodes_only() -> None:
+    script = listed("policy drop; ip saddr { 192.88.99.7, 192.88.99.8 } accept;")
+    assert examined(script, openings("eth0"), lan=SERVER).code == "firewall-blocks"  # the pods' ranges are left

@@ -8,6 +8,7 @@ import pytest
 
 from kairos_testing.agents import Network
 from kairos_testing.lab import Lab, Machine
+from kairos_testing.lab.hosting import Hosting
 from tests.system.doctor.test_doctor_advice import configured, findings
 from tests.system.host_firewalls import FIREWALLD, UFW, install_firewalls
 
@@ -52,11 +53,15 @@ udp.bind(("", 5353))
 udp.setsockopt(0, socket.IP_ADD_MEMBERSHIP, socket.inet_aton("224.0.0.251") + bytes(4))
 open("/run/listening", "w")
 while True:
-    udp.recv(9)
-    open("/run/mdns", "w")
+    open("/run/mdns-" + udp.recv(9).decode(), "w")
 """
 CONNECT = "import socket, sys; socket.create_connection((sys.argv[1], 7373), float(sys.argv[2]))"
-MULTICAST = "import socket; socket.socket(type=socket.SOCK_DGRAM).sendto(b'x', ('224.0.0.251', 5353))"
+MDNS = """
+import socket, sys
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.sendto(b"unicast", (sys.argv[1], 5353))
+udp.sendto(b"multicast", ("224.0.0.251", 5353))
+"""
 
 
 async def serve(machine: Machine) -> None:
@@ -93,8 +98,9 @@ async def test_firewall_advice_opens_ports_and_allows_forwarding_on_a_subnet_rou
         await gate.run("sh", "-ec", found[check]["remedy"], timeout=100)
     assert await connects(neighbor, gate.ipv4)
     assert await connects(gate.inside("member"), "192.168.5.2")
-    await neighbor.run(sys.executable, "-S", "-c", MULTICAST)
-    await gate.run("sh", "-c", "until [ -e /run/mdns ]; do sleep 0.1; done")
+    await neighbor.run(sys.executable, "-S", "-c", MDNS, gate.ipv4)
+    await gate.run("sh", "-c", "until [ -e /run/mdns-multicast ]; do sleep 0.1; done")
+    assert not gate.path("/run/mdns-unicast").exists()
     found = await by_check(gate)
     assert [found[check]["verdict"] for check in ("firewall", "forwarding")] == ["ok", "ok"], found
 
@@ -124,3 +130,34 @@ async def test_doctor_does_not_report_ok_for_a_firewall_rule_it_cannot_evaluate(
     assert (found["verdict"], "7373/udp" in found["message"]) == ("note", True)
     await node.run("umount", "--lazy", "/usr")
     assert (await by_check(node))["firewall"]["verdict"] == "note", "legacy rules exist, and no program lists them"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("setup", "opening", "closing"),
+    [
+        (
+            UFW,
+            "ufw allow proto udp to any port 7373,7376,5353",
+            "ufw allow proto udp to any port 7373,7376; ufw delete allow proto udp to any port 5353,7373,7376",
+        ),
+        (
+            FIREWALLD,
+            "firewall-cmd --permanent --zone=work --add-port=5353/udp; firewall-cmd --reload",
+            "firewall-cmd --permanent --zone=work --remove-port=5353/udp; firewall-cmd --reload",
+        ),
+    ],
+    ids=["ufw", "firewalld"],
+)
+async def test_doctor_notes_the_mdns_rule_of_an_older_version_until_it_is_removed(
+    lab: Lab, setup: str, opening: str, closing: str
+) -> None:
+    server = await configured(lab, Network.new(1).cloud_config(vpn={"port": 7376}))
+    await (await Hosting.start(lab)).move(server)
+    await install_firewalls(server)
+    await server.run("sh", "-ec", f"{setup}\n{opening}", timeout=200)
+    await server.run("sh", "-ec", (await by_check(server))["firewall"]["remedy"], timeout=200)
+    assert (await by_check(server))["firewall"]["code"] == "mdns-port-public"
+
+    await server.run("sh", "-ec", closing, timeout=200)
+    assert (await by_check(server))["firewall"]["verdict"] == "ok"
