@@ -104,12 +104,17 @@ async def test_the_table_of_who_reaches_what_is_true_and_reserved_ports_stay_wit
             "local user": visitors.local_user(cluster),
         }
         await check_refusals(cluster, her_kubectl, columns["pod"])
+        # After the guests, whose files would otherwise name a public address, to which their LAN has no route.
+        stranger, public = await visitors.add_stranger(cluster)
+        outside = Addresses([each.ipv4 for each in public], [each.ipv6 for each in public], addresses.vpn)
+        public_targets = await node_targets(cluster, outside) | await shop_targets(cluster, outside)
 
         async def observe():
             await until_all_succeed(visitors.root(cluster), [each for row in targets.values() for each in row.usual])
             await until_all_succeed(columns["guest"], [f"ping -c1 -W2 {address}" for address in addresses.vpn])
             await eventually(lambda: her_kubectl.get("pods", "--namespace=team"), TIMEOUT)
-            return {name: await reached_by(visitor, targets) for name, visitor in columns.items()}
+            reached = {name: await reached_by(visitor, targets) for name, visitor in columns.items()}
+            return reached | {"stranger": await reached_by(stranger, public_targets)}
 
         by_default = await observe()
         await check_reserved_ports(cluster, targets, columns["neighbor"])
@@ -117,6 +122,7 @@ async def test_the_table_of_who_reaches_what_is_true_and_reserved_ports_stay_wit
 
         await cluster.restart_with(apps={"private": True})
         await until_none_succeeds(columns["neighbor"], targets[INGRESS].attempts)
+        await until_none_succeeds(stranger, public_targets[INGRESS].attempts)
         compare_with_manual(by_default, await observe())
 
         await check_without_rules(cluster, targets, columns, phone)

@@ -10,6 +10,7 @@ from kairos_testing.kubernetes import Kubectl
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.system_packages import fetch_busybox
+from kairos_testing.lab.hosting import Hosting
 from tests.system.real_cluster import TIMEOUT, kairos
 from tests.system.vpn.test_wireguard_guests import join
 
@@ -87,6 +88,18 @@ async def add_computer(cluster, name):
     computer = await cluster.add_computer(name)
     install_busybox(computer)
     return computer
+
+
+async def add_stranger(cluster):
+    """Give the nodes public addresses too. Return a host on the internet, and those addresses."""
+    hosting = await Hosting.start(cluster.lab)
+    public = [await hosting.add_public_device(agent.machine) for agent in cluster.agents]
+    computer = await hosting.add_server("stranger")
+    install_busybox(computer)
+    for each in public:
+        for address in (each.ipv4, each.ipv6):
+            await computer.run("ping", "-c1", "-w20", address)
+    return Visitor([on_machine(computer)]), public
 
 
 async def add_neighbor(cluster):
