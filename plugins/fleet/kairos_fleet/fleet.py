@@ -17,12 +17,12 @@ from kairos_fleet.backup.mirror import keep_mirror, mirror_findings
 from kairos_fleet.certificates.renewal import Renewal
 from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.definition.keeper import Definitions
+from kairos_fleet.definition.kept_release import KeptRelease
 from kairos_fleet.definition.record import KUBERNETES
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
-from kairos_fleet.kubernetes.kept_release import KeptRelease
 from kairos_fleet.messages import Message
 from kairos_fleet.offsite.report import TOPIC as OFFSITE_TOPIC
 from kairos_fleet.offsite.report import State, offsite_findings, read_state

@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 TOPIC = "fleet-definition"
 
 RELEASE_TOPIC = "fleet-release"
-"""The files of Kubernetes that each machine keeps, if any. See `kairos_fleet.kubernetes.kept_release`."""
+"""The files of Kubernetes that each machine keeps, if any. See `kairos_fleet.definition.kept_release`."""
 
 TRIES = 20
 """How often a new master asks the others for their settings. They may not know yet that it is a master."""

@@ -16,6 +16,7 @@ from kairos_core import EngineError, EngineState, KairosError, Upgrader
 from kairos_core.host.damaged_files import read_intact
 from kairos_core.model import READY_TIMEOUT
 from kairos_fleet.definition.differences import version_remedy
+from kairos_fleet.definition.kept_release import blob_of, find_local_file
 from kairos_fleet.definition.kubernetes_target import (
     KIND,
     Target,
@@ -29,7 +30,6 @@ from kairos_fleet.definition.kubernetes_target import (
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.fleet import Fleet
-from kairos_fleet.kubernetes.kept_release import blob_of, find_local_file
 from kairos_fleet.rollout.health import has_pod_network, wait_until_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order

@@ -32,7 +32,7 @@ from kairos_sdk.transfers.meter import TransferMeter
 from kairos_sdk.transfers.watch import TransferState
 
 if TYPE_CHECKING:
-    from kairos_fleet.kubernetes.kept_release import KeptRelease
+    from kairos_fleet.definition.kept_release import KeptRelease
 
 logger = logging.getLogger(__name__)
 
@@ -166,7 +166,7 @@ class Writer:
             copy = Copy(store, settings, name)
             files = SetupFiles(self._host, store, settings, name)
             if self._release:
-                files.include_release(self._release.files_for(record), self._release.store)
+                files.include_release(self._release.files_for(record.targets or {}), self._release.store)
             is_check = bool(self._report.checked) and self._is_check_due()
             if is_check:  # first, because `add` hides the damage that it repairs
                 self._note(damaged=await copy.check(secrets.choice), checked=int(self._now()))

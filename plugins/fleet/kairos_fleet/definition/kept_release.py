@@ -10,12 +10,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import platform
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from kairos_core import EngineState, JobHost, KairosError, Upgrader
-from kairos_fleet.backup.record import Record
 from kairos_fleet.definition.keeper import RELEASE_TOPIC, Definitions
 from kairos_fleet.definition.kubernetes_target import KIND, Target, architecture_of
 from kairos_fleet.errors import FleetError, disk_errors
@@ -66,11 +66,11 @@ class KeptRelease:
                 if pause == CHECK_INTERVAL:
                     self._stored.clear()
 
-    def files_for(self, backup: Record) -> list[Blob]:
-        """Return the files that the outside copy needs for a rebuild from a backup. Most clusters have none."""
-        if not (self._definitions.kept_releases() and backup.targets and KIND in backup.targets):
+    def files_for(self, targets: Mapping[str, Any]) -> list[Blob]:
+        """Return the files that the outside copy needs for a backup with these targets. Most clusters have none."""
+        if KIND not in targets or not self._definitions.kept_releases():
             return []
-        named = Target.from_json(backup.targets[KIND])
+        named = Target.from_json(targets[KIND])
         current = self._definitions.with_kept_files().kubernetes
         # The metadata of a backup has room for only a few files.
         return (named.completed_by(current) if current else named).blobs
