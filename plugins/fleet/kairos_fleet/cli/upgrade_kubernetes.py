@@ -55,8 +55,8 @@ def kubernetes(
     if problems := cluster_problems(machines, version):
         raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
     has_database = client.api.status().get("has_external_datastore") is True
-    needs = ImageNeeds.read(client.api, machines) if is_implied else ImageNeeds()
-    if needs.needing:
+    needs = ImageNeeds.read(client.api, machines)
+    if is_implied and needs.needing:
         images = True
         click.echo(f"{needs.explain()}.", err=True)
     current = (Definition.from_json(client.definition) or Definition()).kubernetes
@@ -65,6 +65,7 @@ def kubernetes(
         target, files = get_release(source, upgrader, version, architectures_of(machines), images=images)
         if images:
             target = with_further_images(target, current)
+        needs.check(target)
         previous = _previous(client, machines, target)
         if previous and current:  # with the files that the masters keep
             previous = Target.from_json(previous).completed_by(current).to_json()

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 from kairos_app.api.client import ApiClient
 from kairos_fleet.definition.kubernetes_target import Target, is_archive
+from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.system.directories import cache_directory
 
@@ -16,24 +17,24 @@ SHOWN = 3
 
 @dataclass(frozen=True, slots=True)
 class ImageNeeds:
-    """The names of the machines that got their images as a file, and of those whose older agent does not say."""
+    """The names of the machines that got their images as a file, and of those with an `older` agent."""
 
     needing: Sequence[str] = ()
-    unknown: Sequence[str] = ()
+    older: Sequence[str] = ()
 
     @classmethod
     def read(cls, api: ApiClient, machines: Sequence[Machine]) -> ImageNeeds:
         """Ask the agent for the machines' inventories. Raises KairosError."""
         inventories = api.get("inventory")
         needing = []
-        unknown = []
+        older = []
         for each in machines:
             has_copy = inventories.get(str(each.peer), {}).get("has_copied_images")
             if has_copy or (has_copy is None and _has_deploy_brought(each.kubernetes)):
                 needing.append(each.name)
-            elif has_copy is None and each.engine:
-                unknown.append(each.name)
-        return cls(needing, unknown)
+            if has_copy is None and each.engine:
+                older.append(each.name)
+        return cls(needing, older)
 
     def explain(self) -> str:
         """Return why images are sent unasked."""
@@ -42,12 +43,20 @@ class ImageNeeds:
             "reach a registry, add --no-images"
         )
 
+    def check(self, target: Target) -> None:
+        """Raise FleetError if a machine would import only one of several archives, as Kairos 0.6.0 does."""
+        if self.older and any(sum(map(is_archive, blobs)) > 1 for blobs in target.files.values()):
+            raise FleetError(
+                f"nothing was changed, because the older Kairos on {_listed(self.older)} imports only one archive of "
+                "images. First run: kairos upgrade agent --from DIRECTORY"
+            )
+
     def warnings(self, target: Target) -> list[str]:
         """Return a line for the plan if machines may be left without images."""
-        if not self.unknown or any(is_archive(name) for blobs in target.files.values() for name in blobs):
+        if not self.older or any(is_archive(name) for blobs in target.files.values() for name in blobs):
             return []
         return [
-            f"No images are sent, and the older Kairos on {_listed(self.unknown)} does not say whether it needs them. "
+            f"No images are sent, and the older Kairos on {_listed(self.older)} does not say whether it needs them. "
             "If the machines reach no registry, add --images."
         ]
 
