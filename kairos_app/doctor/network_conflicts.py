@@ -25,6 +25,8 @@ from kairos_sdk.kernel.sysctls import has_ipv6
 _SHOWN = 4
 """Maximum number of local networks listed in a message."""
 
+_UNIQUE_LOCAL = ip_network("fc00::/7")  # RFC 4193
+
 _NETWORK_OVERLAP = FindingKind("network-overlap", is_per_machine=True)
 _NODE_IP_MISSING = FindingKind("node-ip-missing", is_per_machine=True)
 
@@ -43,6 +45,12 @@ class HostNetworks:
     def lan(self) -> list[InterfaceAddress]:
         """The addresses of LAN interfaces, except link-local ones."""
         return [each for each in self.cards if is_lan_interface(each.interface) and not each.own.is_link_local]
+
+    @property
+    def internet_versions(self) -> frozenset[int]:
+        """Like `versions`, but empty if the machine routes only IPv6 from local addresses, and so has no internet."""
+        has_public_ipv6 = any(each.own.version == 6 and each.own.ip not in _UNIQUE_LOCAL for each in self.lan)
+        return self.versions if has_public_ipv6 or 4 in self.versions else frozenset()
 
 
 def read_host_networks() -> HostNetworks:
@@ -68,7 +76,7 @@ def examine_host_networks(
     yield from _lan(around, taken)
     yield from _elastic_ip(config, around, roles, taken)
     yield from _node_ip(config, around)
-    yield from examine_pod_ip_versions(config, around.versions, allows_ipv6=around.allows_ipv6)
+    yield from examine_pod_ip_versions(config, around.internet_versions, allows_ipv6=around.allows_ipv6)
 
 
 def _lan(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Finding]:

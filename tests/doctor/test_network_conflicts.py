@@ -58,6 +58,10 @@ def test_pods_that_cannot_use_the_machines_only_ip_version_are_reported(
     assert [said in each.message for each in findings] == [True] * bool(said)
 
 
+def test_a_site_without_internet_is_not_told_that_its_pods_lack_ipv6(found: Found) -> None:
+    assert found("192.168.1.7/24 fd00::7/64", versions=frozenset({6})) == []
+
+
 def test_dual_stack_needs_ipv6_in_the_kernel_and_room_in_the_vpn(found: Found) -> None:
     def codes(text: str, **options: object) -> list[str]:
         return [each.code for each in found("192.168.1.7/24", text, **options)]
