@@ -8,10 +8,12 @@ import hashlib
 import os
 import platform
 import re
+import shutil
 import sys
 import tarfile
 import zlib
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,8 +23,10 @@ from kairos_core import KairosError, __version__
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.processes import DeployError, run_kairos
 from kairos_sdk.engine.release_directory import ReleaseDirectory
+from kairos_sdk.host.files import replacing
 from kairos_sdk.host.releases import Release
 from kairos_sdk.host.tar_reader import TarLimits, open_tar
+from kairos_sdk.system.directories import cache_directory
 
 LIMITS = TarLimits(size=2 << 30, entries=100_000)
 """Over ten times the bytes and the entries of a release."""
@@ -82,11 +86,38 @@ async def find_archive(arch: str, release: Release | Path | None, scratch: Path)
         release = Release(str(release))
     if release is not None:
         path = await asyncio.to_thread(_from_release, release, arch, scratch)
+        await asyncio.to_thread(keep_if_fetched, path, arch)
     elif _runs_from_archive(arch):
         path = await asyncio.to_thread(_repack, Path(sys.prefix), arch, scratch)
     else:
-        path = Path((await run_kairos("build-archive", "--official", arch)).stdout.splitlines()[-1])
+        path = await _build(arch)
     return await asyncio.to_thread(describe_archive, path)
+
+
+async def _build(arch: str) -> Path:
+    try:
+        return Path((await run_kairos("build-archive", "--official", arch)).stdout.splitlines()[-1])
+    except DeployError:
+        kept = _kept_archives(arch) / archive_name(arch)
+        if not kept.is_file():
+            raise
+        click.echo(f"Cannot build Kairos {__version__} here, so the machines get the archive from an earlier --from.")
+        return kept
+
+
+def keep_if_fetched(archive: Path, arch: str) -> None:
+    """Cache an archive from a directory of `kairos fetch`. Without internet, this computer may not build another."""
+    directory = _kept_archives(arch)
+    with suppress(OSError, KairosError):
+        if ReleaseDirectory(archive.parent).is_fetched:
+            with replacing(directory / archive.name) as draft:
+                shutil.copyfile(archive, draft)
+            for other in set(directory.iterdir()) - {directory / archive.name}:
+                other.unlink()
+
+
+def _kept_archives(arch: str) -> Path:
+    return cache_directory() / "fetched-archives" / arch
 
 
 def _runs_from_archive(arch: str) -> bool:

@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from kairos_core import KairosError
+from kairos_deploy.archives import keep_if_fetched
 from kairos_deploy.builder import archive
 from kairos_deploy.builder.wheels import MACHINES
 from kairos_deploy.processes import DeployError
@@ -53,6 +54,8 @@ def for_upgrade(machine: str, given: Path | None, without: tuple[str, ...]) -> t
         raise DeployError(f"there is no archive for the architecture {machine!r}, only for amd64 and arm64.")
     if given is None:
         click.echo(f"Preparing Kairos for {arch}.")
+    else:
+        keep_if_fetched(given, arch)
     shipment = add_plugins(given or _official_archive(arch), arch, skipped=without)
     if shipment.problems and given is None:  # bringing a plugin may be the whole purpose of this upgrade
         advice = "Nothing was changed. Repair the plugin, or uninstall it here; the machines then keep their version."

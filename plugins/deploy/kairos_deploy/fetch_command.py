@@ -115,7 +115,8 @@ def fetch(directory: Path, path: Path | None, **given: Any) -> None:
 
 def _fetch(writer: DirectoryWriter, request: Request) -> None:
     upgrader = _upgrader_for(request)
-    summary = _plan(request, upgrader, writer.summary())
+    earlier = writer.summary()
+    summary = _plan(request, upgrader, earlier)
     kairos_without = distribution_names(request.without)
     # The tag of an image may have moved, but a run that continues another one keeps what that has saved.
     outdated = set(map(full_name, request.images)) if writer.is_complete else set()
@@ -139,7 +140,7 @@ def _fetch(writer: DirectoryWriter, request: Request) -> None:
         size = format_size(writer.finish(summary))
     cpus = " and ".join(summary.architectures)
     click.echo(f"{writer.path} has Kairos and {summary.engine} {summary.version} for {cpus} machines ({size}).")
-    if not request.architectures and len(summary.architectures) == 1:
+    if not request.architectures and earlier is None:
         click.echo("If the machines have another CPU, run this command again with --arch.")
     click.echo(f"At the site: {own_command(f'deploy --from {shlex.quote(str(writer.path))} USER@HOST...')}")
 
