@@ -87,7 +87,7 @@ async def test_a_rented_server_a_machine_at_home_and_one_without_ipv6_form_a_wor
 
         print(deployed.stdout)
         nodes = re.findall(r"^(\w+) +(\w*Ready) ", deployed.stdout, re.MULTILINE)
-        assert nodes == [("hardened", "Ready"), ("home", "Ready"), ("server", "Ready")]
+        assert sorted(nodes) == [("hardened", "Ready"), ("home", "Ready"), ("server", "Ready")]
         assert await ready_dns_pods(site) >= 1
         tested = await site.sh(f"kairos cluster test --image {BUSYBOX} --timeout 4m", check=False)
         print(tested.stdout)
