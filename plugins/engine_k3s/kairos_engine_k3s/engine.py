@@ -72,6 +72,7 @@ from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
 from kairos_sdk.engine.dual_stack import keep_ipv6_default_route
+from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.apply import WantedService, converge_service
@@ -132,6 +133,7 @@ class K3sEngine(Engine):
 
     async def apply(self, plan: NodePlan) -> None:
         launch = await asyncio.to_thread(self._launch_of, plan)  # reject an invalid plan before changing anything
+        await asyncio.to_thread(refuse_foreign, self._root, _intent(plan, launch))
         sysctls = await asyncio.to_thread(self._prepare_ipv6, launch)
         async with self._changing:
             await recover(self._disk, self._supervisor)
@@ -478,7 +480,9 @@ class K3sEngine(Engine):
         )
         if not agents:
             secret = launch.environment.get(AGENT_TOKEN)
-            return SecretStr(f"K10{cluster}::node:{secret.get_secret_value()}") if secret and cluster else secret
+            if secret is None or not secret.get_secret_value():
+                return None
+            return SecretStr(f"K10{cluster}::node:{secret.get_secret_value()}") if cluster else secret
         return SecretStr(agents) if agents != servers else None
 
     def _remove_files(self, state: DiskState) -> None:
@@ -490,6 +494,10 @@ class K3sEngine(Engine):
             if name:
                 self._disk.remove(name)
         self._disk.forget()
+
+
+def _intent(plan: NodePlan, launch: Launch) -> Intent:
+    return Intent("k3s", launch.data_directory, "" if token_of(plan) else launch.service)
 
 
 def _with_flags(server: ServerSettings, flags: Sequence[str]) -> ServerSettings:
