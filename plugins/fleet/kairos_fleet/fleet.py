@@ -87,7 +87,7 @@ class Fleet:
         renews = "certificates" in settings.accepts
         self.renewal = Renewal(host, self.directory, self.inventory, self.turns, is_automatic=renews)
         self.handlers: dict[str, Callable[[Stream, Message], Awaitable[Message | None]]] = {
-            "blob": self.blobs.serve,
+            "blob": self.kept_release.serve,
             "downloads": self._serve_downloads,
             "ping": partial(answer_ping, host),
             "settings-key": self._serve_settings_key,

@@ -134,6 +134,10 @@ class SimulatedMachine(Machine):
         """Let each fsync take that long, as on a slow SD card. This survives a power cut and a new disk."""
         self._computer.fsync_time = seconds
 
+    def set_cpu(self, name: str) -> None:
+        """Let `uname -m` print this name, such as aarch64. Call it before the agent starts."""
+        self._computer.cpu = name
+
     def written_at(self, file: Path) -> float:
         """Return when a file's content was last changed, or 0. Its modification time may have been set since then."""
         return files.disks.written.get(file.stat().st_ino, 0.0)

@@ -10,16 +10,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import platform
+import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from kairos_core import EngineState, JobHost, KairosError, Upgrader
+from kairos_core import EngineState, JobHost, KairosError, Stream, Upgrader
 from kairos_fleet.definition.keeper import RELEASE_TOPIC, Definitions
 from kairos_fleet.definition.kubernetes_target import KIND, Target, architecture_of
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
+from kairos_fleet.messages import Message
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import TOPIC as ROLLOUT_TOPIC
 from kairos_fleet.storage import Blobs
@@ -35,7 +37,10 @@ RETRY = 300.0
 """Seconds until the next attempt, while the disk is full or no online machine has a file."""
 
 CHECK_INTERVAL = 7 * 86400.0
-"""Seconds between two checks of the kept files. Each reads them."""
+"""Seconds between two checks of the kept files while no peer asks for them. Each check reads them."""
+
+CHECK_PAUSE = 300.0
+"""Seconds after a check in which the requests of peers cause no further one."""
 
 
 class KeptRelease:
@@ -48,6 +53,8 @@ class KeptRelease:
         self._rollouts = rollouts
         self._problem = ""
         self._stored: dict[tuple[Path, int, int], Blob] = {}  # by the path, size and mtime of the original
+        self._was_asked = asyncio.Event()
+        self._next_check = 0.0
         self.store = blobs.store
         blobs.store.pins.append(self._pinned)
 
@@ -59,12 +66,16 @@ class KeptRelease:
             pause = None
             if host.engine_state is EngineState.READY and (upgrader := host.engine.upgrader()):
                 pause = await self._try_to_keep(upgrader)
-            try:
-                async with asyncio.timeout(pause):
-                    await host.wait_until(lambda: self._situation() != situation)  # noqa: B023
-            except TimeoutError:
-                if pause == CHECK_INTERVAL:
-                    self._stored.clear()
+            is_timeout = not await self._wait_for_change(situation, pause)
+            if self._was_asked.is_set() or (is_timeout and pause == CHECK_INTERVAL):
+                await self._delete_damaged_files()
+
+    async def serve(self, stream: Stream, request: Message) -> Message | None:
+        """Send any stored file to a peer. Check a kept one afterwards: a peer that finds it damaged only asks again."""
+        reply = await self._blobs.serve(stream, request)
+        if time.monotonic() >= self._next_check and request["digest"] in self._pinned():
+            self._was_asked.set()
+        return reply
 
     def files_for(self, targets: Mapping[str, Any]) -> list[Blob]:
         """Return the files that the outside copy needs for a backup with these targets. Most clusters have none."""
@@ -85,6 +96,26 @@ class KeptRelease:
         progress = host.cluster_entries(ROLLOUT_TOPIC).get(host.me.peer)
         of_others = self._definitions.kept_releases() if self._is_master() else None
         return host.engine_state is EngineState.READY, progress, of_others
+
+    async def _wait_for_change(self, situation: object, seconds: float | None) -> bool:
+        """Wait for another situation, or for a peer's request. Return False if the time has run out."""
+        changed = asyncio.create_task(self._host.wait_until(lambda: self._situation() != situation))
+        asked = asyncio.create_task(self._was_asked.wait())
+        try:
+            done, _ = await asyncio.wait((changed, asked), timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            changed.cancel()
+            asked.cancel()
+        for task in done:
+            task.result()
+        return bool(done)
+
+    async def _delete_damaged_files(self) -> None:
+        """Read the kept files. Those that are deleted here are then stored or fetched again."""
+        for blob in self._kept():
+            await self.store.is_intact(blob)
+        self._next_check = time.monotonic() + CHECK_PAUSE
+        self._was_asked.clear()
 
     async def _try_to_keep(self, upgrader: Upgrader) -> float | None:
         """Return the seconds until the next look, or None if this machine has nothing to keep."""
@@ -119,7 +150,8 @@ class KeptRelease:
             key = path, state.st_size, state.st_mtime_ns
             if key in self._stored and self.store.has(self._stored[key]):
                 return self._stored[key]
-            blob = await blob_of(path)
+            # An original that the disk has damaged since must not become the cluster's release.
+            blob = self._stored.get(key) or await blob_of(path)
             offset = await self._blobs.upload(blob, 0, b"")
             while offset < blob.size:
                 if not (data := await asyncio.to_thread(_read_piece, path, offset)):
@@ -149,9 +181,12 @@ class KeptRelease:
         releases = (self._definitions.with_kept_files().kubernetes, previous)
         return [blob for release in releases if release for blob in release.blobs]
 
-    def _pinned(self) -> Collection[str]:
+    def _kept(self) -> list[Blob]:
         entry = self._host.cluster_entries(RELEASE_TOPIC).get(self._host.me.peer)
-        return {blob.digest for blob in (*Target.from_json(entry).blobs, *self._for_others())} if entry else ()
+        return list(dict.fromkeys((*Target.from_json(entry).blobs, *self._for_others()))) if entry else []
+
+    def _pinned(self) -> Collection[str]:
+        return {blob.digest for blob in self._kept()}
 
 
 async def blob_of(path: Path) -> Blob:

@@ -129,7 +129,7 @@ class KubernetesUpgrade(Action):
         """
         has_kept_files = kept is not None and self._architecture in kept.files
         target = self._without_foreign_files(self._fleet.rollouts.orders().get(KIND), target)
-        if kept and has_kept_files and not target.files:
+        if kept and has_kept_files and self._architecture not in target.files:
             await self._install_kept(kept)
         await self._install_or_refuse(target)
         self._fleet.definitions.observer.refused_version = ""
@@ -174,6 +174,8 @@ class KubernetesUpgrade(Action):
 
     async def _add_images(self, order: Order | None, target: Target) -> None:
         if missing := await self._missing_images(target):
+            if order is None:  # only this one attempt is made before the first start
+                await self._wait_for_files(None, Target(target.engine, target.version, {self._architecture: missing}))
             files = {name: await self._fetch(order, blob) for name, blob in missing.items()}
             await self._upgrader(target).stage(target.version, files)
 

@@ -65,6 +65,7 @@ class Computer:
     blocked: frozenset[str] = frozenset()  # addresses
     full: tuple[str, ...] = ()  # directories without free space
     fsync_time: float = field(default=0.0, kw_only=True)
+    cpu: str = field(default="x86_64", kw_only=True)
     ports: dict[tuple[int, int], Any] = field(default_factory=dict)  # sockets, by their type and port
 
 

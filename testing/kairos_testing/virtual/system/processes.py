@@ -312,7 +312,8 @@ def _fork() -> NoReturn:
 
 def _uname() -> os.uname_result:
     """Describe the same system on every host. Agents publish its release and its architecture."""
-    return os.uname_result(("Linux", kernel.process.computer.name, "6.12.0", "#1 SMP", "x86_64"))
+    computer = kernel.process.computer
+    return os.uname_result(("Linux", computer.name, "6.12.0", "#1 SMP", computer.cpu))
 
 
 def _no_terminal(descriptor: int = 1) -> NoReturn:
