@@ -83,3 +83,7 @@ class Registries(Settings):
     configs: Annotated[Mapping[str, Access], After(_hosts)] = setting(
         default_factory=dict, description="by the host and port of a registry or a mirror"
     )
+
+    def __post_init__(self) -> None:
+        if "*" in self.configs and self.configs["*"].auth != Auth():  # Source: k3s#11352 and k3s#12326
+            raise ValueError("k3s never uses a login below configs.*; put it below the host and port of the endpoint")

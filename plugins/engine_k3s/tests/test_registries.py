@@ -96,6 +96,7 @@ def test_a_mirror_without_an_endpoint_is_kept_because_the_embedded_registry_need
         ("{configs: {a: {auth: {password: [hunter2]}}}}", "password"),
         ("{configs: {a: {auth: hunter2}}}", "auth"),
         ("{configs: {'https://a': {}}}", "is a URL"),
+        ("{configs: {'*': {auth: {username: ann, password: hunter2}}}}", "never uses a login"),
         ("{configs: {a: {tls: {ca: /etc/ca.pem}}}}", "not its path"),
         ("{configs: {a: {tls: {key: hunter2}}}}", "both cert and key"),
         ("{mirrors: {a: {endpoint: ['https://ann:hunter2@b']}}}", "has a login"),
