@@ -22,11 +22,20 @@ from kairos_core.kubernetes.api_requests import (
     request_stream,
 )
 from kairos_core.kubernetes.connections import reconnect
-from kairos_core.kubernetes.credentials import Credentials
+from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
 from kairos_core.kubernetes.objects import JSON, MANAGED_BY, ClusterObjects, Object, kind_of, path_of, resource_of
 from kairos_sdk.kubernetes.tables import Listing, Table, key_of
 
-__all__ = ["MANAGED_BY", "Credentials", "KubernetesClient", "Object", "Watch", "open_request", "reconnect"]
+__all__ = [
+    "MANAGED_BY",
+    "Credentials",
+    "KubernetesClient",
+    "Object",
+    "Watch",
+    "open_request",
+    "read_kubeconfig",
+    "reconnect",
+]
 
 PAGE = 100
 """Objects per request. A higher value needs fewer requests and more memory; an answer may have 8 MiB."""
@@ -99,6 +108,10 @@ class KubernetesClient(ClusterObjects):
         async for page in self._pages(Scope(kind, namespace, selector, fields)):
             for item in () if page.error else page.items:
                 yield item
+
+    async def has_kind(self, kind: str) -> bool:
+        """Return True if this version of Kubernetes serves a kind, such as "batch/v1/CronJob"."""
+        return await self._request("GET", f"{path_of(kind)}?limit=1", accept=NAMES) is not None
 
     async def create(self, wanted: Object) -> Object:
         """Create an object without the owner's label, and return it. It is an error if the object exists."""

@@ -27,7 +27,7 @@ from kairos_sdk.host.files import read_or_empty, replacing
 from kairos_sdk.service.definition import MARK, File, Home, log_file
 from kairos_sdk.service.environment import parse_environment
 
-__all__ = ["Disk", "DiskState"]
+__all__ = ["Disk", "DiskState", "aside_path"]
 
 _ASIDE = ".before-kairos"
 

@@ -15,11 +15,13 @@ from click.core import ParameterSource
 from kairos_app.cli.examples import examples
 from kairos_app.cli.progress import WholeSeconds, yes_option
 from kairos_core import ConfigError
+from kairos_deploy.adoption import Adoption
 from kairos_deploy.archives import checked_release, release_options
 from kairos_deploy.build_command import without_option
 from kairos_deploy.config_file import default_path
 from kairos_deploy.deployment import Deployment, Options
 from kairos_deploy.facts import ARCHITECTURES
+from kairos_deploy.hand_back import HandBack
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import AUTO, Choices, measuring_cluster_options
 from kairos_deploy.processes import DeployError
@@ -28,6 +30,15 @@ from kairos_sdk.engine.release_directory import local_path
 from kairos_sdk.engine.release_source import ReleaseSource
 from kairos_sdk.host.releases import Release
 from kairos_sdk.system.event_loop import on_signals
+
+_Procedure = type[Deployment | Adoption | HandBack]
+
+_WITH_HAND_BACK = ("--cluster", "--config", "--dry-run", "--yes")
+_WITH_ADOPT = (
+    *_WITH_HAND_BACK,
+    *("--dns", "--from", "--k3s-url", "--name", "--open-firewall", "--release", "--release-key", "--timeout"),
+    "--without-plugin",
+)
 
 
 def _checked_hosts(_context: click.Context, _parameter: click.Parameter, hosts: tuple[str, ...]) -> list[str]:
@@ -57,12 +68,32 @@ def _release_for(source: ReleaseSource | None, location: str | None, key: Path |
     return checked_release(location, key)
 
 
+def _procedure(*, adopt: bool, hand_back: bool) -> _Procedure:
+    """Return what the command does. Raises UsageError for an option that would have no effect on that."""
+    context = click.get_current_context()
+    given = {
+        each.opts[0]
+        for each in context.command.params
+        if isinstance(each, click.Option)
+        and context.get_parameter_source(each.name or "") is ParameterSource.COMMANDLINE
+    }
+    if not (adopt or hand_back):
+        if "--dry-run" in given:
+            raise click.UsageError("--dry-run needs --adopt or --hand-back.")
+        return Deployment
+    option, allowed = ("--adopt", _WITH_ADOPT) if adopt else ("--hand-back", _WITH_HAND_BACK)
+    if unused := sorted(given - {option, *allowed}):
+        raise click.UsageError(f"{unused[0]} cannot be used with {option}.")
+    return Adoption if adopt else HandBack
+
+
 _EXAMPLES = examples(
     {
         "kairos deploy pi@10.0.0.11 pi@10.0.0.12 pi@10.0.0.13": "Create a cluster on three machines.",
         "kairos deploy --masters auto node-1 node-2 node-3": "In a script: take three masters if the machines fit.",
         "kairos deploy pi@10.0.0.14": "Add a machine to it later.",
         "kairos deploy --from /media/stick pi@10.0.0.11": "Without internet: use the files of kairos fetch.",
+        "kairos deploy --adopt --dry-run node-1 node-2": "Check whether Kairos can take over a running k3s.",
     }
 )
 
@@ -77,9 +108,12 @@ _EXAMPLES = examples(
 @without_option
 @click.option("--bring-k3s", is_flag=True, help="Copy k3s and its images even to machines that can download them.")
 @click.option("--update", is_flag=True, help="Also replace the file and Kairos on installed machines, one at a time.")
+@click.option("--adopt", is_flag=True, help="Experimental: take over the k3s cluster that runs on these machines.")
+@click.option("--hand-back", is_flag=True, help="Remove Kairos from these machines, and leave a plain k3s cluster.")
+@click.option("--dry-run", is_flag=True, help="With --adopt or --hand-back: only check, and print the plan.")
 @yes_option(
     "Let a blank machine replace its offline namesake, let --update install older versions and replace a changed "
-    "file, and do not ask for the number of masters."
+    "file, and do not ask for the number of masters, or before --adopt and --hand-back."
 )
 @click.option("--open-firewall", is_flag=True, help="Let the cluster through the machines' firewalls, without asking.")
 @click.option(
@@ -105,6 +139,7 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
     none, installs Kairos, waits for Kubernetes, and sets up kubectl on this machine. Running the command again
     continues an interrupted run, and otherwise changes nothing.
     """
+    procedure = _procedure(adopt=given.pop("adopt", False), hand_back=given.pop("hand_back", False))
     if path is None and not default_path().exists() and Path("kairos.yaml").exists():
         raise ConfigError(
             f"this directory has a kairos.yaml. To use it, add --config kairos.yaml; for a new cluster, add --config "
@@ -117,17 +152,18 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
     release = _release_for(given["source"], given.pop("release"), given.pop("release_key"))
     names = ("bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall", "enable_cgroup", "without")
     own = {name: given.pop(name) for name in names}
+    own["dry_run"] = given.pop("dry_run", False)
     if given["masters"] == AUTO:
         given["masters"] = None
         own["has_automatic_masters"] = True
     options = Options(path=path or default_path(), choices=Choices(**given), release=release, **own)
     try:
-        asyncio.run(_run(hosts, options))
+        asyncio.run(_run(hosts, options, procedure))
     except (KeyboardInterrupt, asyncio.CancelledError):
         raise DeployError("interrupted. Run the same command again to continue.") from None
 
 
-async def _run(hosts: Sequence[str], options: Options) -> None:
+async def _run(hosts: Sequence[str], options: Options, procedure: _Procedure = Deployment) -> None:
     task = asyncio.current_task()
     assert task is not None
     on_signals(task.cancel, "SIGTERM")
@@ -138,4 +174,4 @@ async def _run(hosts: Sequence[str], options: Options) -> None:
         machines = [Machine(connection, width) for connection in connections]
         for machine in machines:
             stack.push_async_callback(machine.ssh.close)
-        await Deployment(machines, options, scratch).run()
+        await procedure(machines, options, scratch).run()

@@ -71,6 +71,7 @@ class Options:
     enable_cgroup: bool = False
     has_automatic_masters: bool = False
     without: tuple[str, ...] = ()
+    dry_run: bool = False
 
 
 class Deployment:
@@ -218,11 +219,7 @@ class Deployment:
 
     async def _find_archives(self) -> None:
         needing = [machine for machine in self._machines if self._options.update or not is_installed(machine)]
-        for arch in sorted({machine.facts.arch for machine in needing}):
-            try:
-                await self._kairos.prepare(arch)
-            except DeployError as error:
-                raise_for({machine: error for machine in needing if machine.facts.arch == arch}, UNCHANGED)
+        await self._kairos.prepare_for(needing)
 
     async def _create_config(self, choices: Choices) -> ConfigFile:
         if choices.engine in (None, "k3s"):

@@ -34,6 +34,10 @@ _KAIROS_OS = (
     "from: kairos init --os-bundle IMAGE. If it already has the bundle, use "
     "kairos apply and kairos upgrade agent."
 )
+_ADOPT = (
+    "To take over that cluster with its data, name all its machines, and add --adopt. To delete it with all its local "
+    "volumes, run k3s-uninstall.sh or k3s-agent-uninstall.sh there."
+)
 _TOOLS = ("tar", "gzip", "sha256sum", "sed", "df")
 _ENGINE_PROGRAMS = {"kubeadm": ("kubeadm", "kubelet"), "k0s": ("k0s",)}
 _TOKEN = re.compile(r"^[^#\n]*network_token[\"']?\s*:(?!\s*(\"\"|'')\s*$)", re.MULTILINE)
@@ -112,12 +116,19 @@ class Facts:
                     yield network
 
 
-def find_problems(
-    facts: Facts, engine: str, config: ConfigFile | None, *, is_pi: bool = False, is_changing: bool = True
+def find_problems(  # noqa: PLR0913 - a released signature
+    facts: Facts,
+    engine: str,
+    config: ConfigFile | None,
+    *,
+    is_pi: bool = False,
+    is_changing: bool = True,
+    adopts: bool = False,
 ) -> Iterator[str]:
     """Yield the reasons why a machine cannot join, each with its fix. `config` is None for a new network.
 
     The memory cgroup of a Raspberry Pi is left to `MemoryCgroups`. Without `is_changing`, the machine gets no files.
+    With `adopts`, it may have a Kubernetes already.
     """
     if facts.get("system") != "Linux" or not facts.arch:
         yield f"it runs {facts.get('system')} on {facts.get('machine')}. Install a 64-bit Linux (amd64 or arm64)."
@@ -135,11 +146,10 @@ def find_problems(
         yield conflict
     elif facts.has("left"):
         yield f"it has left its network. To let it join again, run there as root: {facts.kairos} join"
-    elif facts.get("kubernetes") and not facts.all("election"):
-        yield (
-            f"it already has a Kubernetes that Kairos did not set up ({facts.get('kubernetes')}). Uninstall that "
-            "first; for k3s, run k3s-uninstall.sh or k3s-agent-uninstall.sh."
-        )
+    elif facts.get("kubernetes") and not facts.all("election") and not adopts:
+        path = facts.get("kubernetes")
+        advice = _ADOPT if "k3s" in path else "Uninstall that first."
+        yield f"it already has a Kubernetes that Kairos did not set up ({path}). {advice}"
     if not facts.has("service"):
         yield from _system_problems(facts, engine, config)
         yield from _cgroup_problems(facts, is_pi=is_pi)

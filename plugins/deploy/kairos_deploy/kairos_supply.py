@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 import click
 from packaging.utils import canonicalize_name
 
 from kairos_deploy.archives import Archive, describe_archive, find_archive
-from kairos_deploy.machine import Machine, SelfTestError
+from kairos_deploy.machine import Machine, SelfTestError, raise_for
+from kairos_deploy.preflight import UNCHANGED
+from kairos_deploy.processes import DeployError
 from kairos_deploy.shipping.plugins import add_plugins
 from kairos_deploy.shipping.repacking import Contents, read_contents
 from kairos_sdk.host.releases import Release
@@ -41,6 +43,14 @@ class KairosSupply:
         if shipment.path != original.path:
             self._archives[arch] = await asyncio.to_thread(describe_archive, shipment.path)
         self._added[arch] = shipment.added
+
+    async def prepare_for(self, machines: Sequence[Machine]) -> None:
+        """Prepare the archive for each of these machines' architectures. Raises DeployError."""
+        for arch in sorted({machine.facts.arch for machine in machines}):
+            try:
+                await self.prepare(arch)
+            except DeployError as error:
+                raise_for({machine: error for machine in machines if machine.facts.arch == arch}, UNCHANGED)
 
     def archive_for(self, arch: str) -> Archive:
         """Return the archive that `prepare` has made."""

@@ -16,7 +16,7 @@ from kairos_app.cli.output import printable
 from kairos_core import KairosError
 from kairos_deploy.archives import Archive, sha256_of
 from kairos_deploy.facts import Facts
-from kairos_deploy.processes import DeployError, Output
+from kairos_deploy.processes import ConnectionLostError, DeployError, Output
 from kairos_deploy.ssh import Connection
 
 STAGE = "/opt/kairos/.deploy"
@@ -59,6 +59,7 @@ class AgentStatus:
     lacks_pod_network: bool = field(default=False, kw_only=True)
     generation: int = field(default=0, kw_only=True)
     address: str = field(default="", kw_only=True)
+    members: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)  # each node's peer and name
 
     @classmethod
     def parse(cls, text: str) -> AgentStatus:
@@ -85,6 +86,9 @@ class AgentStatus:
                 lacks_pod_network=me.get("lacks_pod_network") is True,
                 generation=int(status.get("generation") or 0),
                 address=str(me.get("address") or ""),
+                members=tuple(
+                    (str(each.get("peer")), str(each.get("name"))) for each in known if each["kind"] == "node"
+                ),
             )
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             return cls()
@@ -190,6 +194,14 @@ class Machine:
             await self.ssh.upload(text.encode(), f"{STAGE}/config/{name}")
         await self.ssh.step("validate")
 
+    async def adoption_step(self, *call: str) -> object:
+        """Run a step of `kairos k3s adoption` with the installed Kairos, and return its result. Raises DeployError."""
+        text = Facts(await self.ssh.step("k3s_adoption", *call)).get("result")
+        try:
+            return json.loads(text or "null")
+        except (ValueError, RecursionError):
+            raise DeployError(f"the answer of {self.name} to the step {call[0]} is invalid") from None
+
     async def commit(self) -> None:
         self.say("installing the service")
         await self.ssh.step("commit")
@@ -220,4 +232,6 @@ def raise_for(errors: Mapping[Machine, object], outcome: str) -> None:
     """If any machine has an error, raise DeployError with a summary and one line for each failed machine."""
     if errors:
         lines = (f"  {machine.name}: {printable(str(error)[:MAX_LINE])}" for machine, error in errors.items())
+        if any(isinstance(error, ConnectionLostError) for error in errors.values()):
+            raise ConnectionLostError("\n".join([outcome, *lines]))
         raise DeployError("\n".join([outcome, *lines]))

@@ -98,6 +98,7 @@ class Choices:
     k3s_url: str | None = None
     k3s_channel_url: str | None = None
     source: ReleaseSource | None = None  # the directory of `kairos deploy --from`
+    adopted: str = ""  # the id of the running k3s cluster, for `kairos deploy --adopt`
 
     def check(self) -> None:
         """Raise ConfigError if the command-line options for a new cluster are invalid or contradict each other."""
@@ -183,9 +184,14 @@ def new_config(
     missing = set() if has_release else _missing_features()
     lines = (
         *_network_lines(base["p2p"], choices, peers, missing),
-        *_engine_lines(base.get("k3s", {}).get("args", ()), choices),
+        *_engine_lines(() if choices.adopted else base.get("k3s", {}).get("args", ()), choices),
     )
     return ConfigFile.parse(path, "\n".join(lines))
+
+
+def adoption_mark(cluster: str) -> str:
+    """Return the comment by which `kairos deploy --adopt` recognizes its own file. It must not change."""
+    return f"# Written by kairos deploy --adopt, for the k3s cluster {cluster}."
 
 
 def _missing_features() -> set[str]:
@@ -200,6 +206,8 @@ def _missing_features() -> set[str]:
 def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str], missing: set[str]) -> Iterator[str]:
     yield "#cloud-config"
     yield "# Every machine gets this file as /etc/kairos/kairos.yaml. After an edit: kairos deploy --update HOST..."
+    if choices.adopted:
+        yield adoption_mark(choices.adopted)
     yield "# To list all settings with their defaults: kairos config --all FILE\n"
     yield "p2p:"
     yield f"  # SECRET: anyone with this token can join. It sets the election's quorum for --nodes {choices.nodes}."
@@ -222,8 +230,12 @@ def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str], 
     yield f"    subnet: {p2p['vpn']['subnet']}"
     yield "    # The VPN's UDP port. Phones connect only if a machine's firewall admits it."
     yield f"    port: {p2p['vpn']['port']}"
-    yield "    # Close Kubernetes' ports to everything but the VPN. Needs nftables."
-    yield f"    firewall: {json.dumps('overlay' not in missing)}"
+    if choices.adopted:
+        yield "    # Kubernetes keeps the addresses that it had before Kairos. Do not change this."
+        yield "    use: false"
+    else:
+        yield "    # Close Kubernetes' ports to everything but the VPN. Needs nftables."
+        yield f"    firewall: {json.dumps('overlay' not in missing)}"
     yield "  # Masters in addition to the first. With 2, the cluster survives the loss of one."
     masters = choices.masters or 1
     lines = ("auto:", "  ha:", f"    master_nodes: {masters - 1 or 2}")

@@ -58,8 +58,14 @@ PREDICTIVE_NOTES = frozenset(
 DOCTOR_TIMEOUT = 300.0
 
 
-async def check_machines(
-    machines: Sequence[Machine], engine: str, config: ConfigFile | None, cgroups: MemoryCgroups, *, update: bool = False
+async def check_machines(  # noqa: PLR0913 - a released signature
+    machines: Sequence[Machine],
+    engine: str,
+    config: ConfigFile | None,
+    cgroups: MemoryCgroups,
+    *,
+    update: bool = False,
+    adopts: bool = False,
 ) -> None:
     """Log in, gather each machine's facts, and ask about reboots. Raises DeployError with a line per unfit machine."""
     errors = await log_in_to_all(machines)
@@ -72,7 +78,9 @@ async def check_machines(
         first = first_names.setdefault(machine.facts.get("boot") or machine.name, machine.name)
         is_pi = machine in obstacles or machine in cgroups.pending
         is_changing = update or not is_installed(machine)
-        problems = list(find_problems(machine.facts, engine, config, is_pi=is_pi, is_changing=is_changing))
+        problems = list(
+            find_problems(machine.facts, engine, config, is_pi=is_pi, is_changing=is_changing, adopts=adopts)
+        )
         if machine in obstacles:
             problems.append(str(obstacles[machine]))
         if first != machine.name:
@@ -193,17 +201,19 @@ async def examine_machines(
     *,
     open_firewall: bool,
     cgroups: MemoryCgroups | None = None,
+    expected: Collection[str] = (),
 ) -> Mapping[Machine, KairosError]:
     """Return an error for each machine that cannot become a node. Those in `staged` are checked with their new files.
 
     Machines are rebooted and firewalls are opened only if no machine has another problem. A firewall needs
-    `open_firewall` or the user's consent.
+    `open_firewall` or the user's consent. Findings with the `expected` codes are ignored.
     """
     problems: dict[Machine, list[Finding]] = {}
     rebooting = list(cgroups.pending) if cgroups else []
 
     async def examine(machine: Machine) -> None:
         found = await _ask_doctor(machine, "examine_staged" if machine in staged else "examine_installed")
+        found = [each for each in found if each.code not in expected]
         if cgroups and machine in cgroups.pending:
             found = [each for each in found if each.check != CGROUPS]
         for each in filter(_is_tolerated, found):

@@ -30,6 +30,10 @@ class DeployError(KairosError):
     """A step of the deployment failed."""
 
 
+class ConnectionLostError(DeployError):
+    """The SSH connection to a machine has ended during a step, so the step's result is unknown."""
+
+
 @dataclass(frozen=True, slots=True)
 class Output:
     """The result of a program. Its output may contain secrets and terminal escape sequences."""

@@ -74,18 +74,19 @@ class _Progress:
         return replace(status, message=without_log_error(status.message))
 
 
-async def wait_until_ready(
+async def wait_until_ready(  # noqa: PLR0913 - a released signature
     machines: Sequence[Machine],
     bridge: Bridge,
     timeout: float,
     *,
     on_failure: Callable[[Collection[Machine]], Awaitable[None]] | None = None,
     awaits_restore: bool = False,
+    outcome: str = "Kairos is installed and keeps trying, but Kubernetes is not ready on:",
 ) -> None:
     """Print each machine's progress until it is ready. Raises DeployError with a line for each one that is not.
 
     `on_failure` gets all failed machines, each time that one more has failed. With `awaits_restore`, a machine has
-    nothing more to do after the first election.
+    nothing more to do after the first election. `outcome` begins the error.
     """
 
     def is_done(status: AgentStatus) -> bool:
@@ -138,7 +139,7 @@ async def wait_until_ready(
         if not waiting or any(machine.status.role.startswith("master") for machine in errors):
             break
         await asyncio.sleep(POLL)
-    raise_for(errors, "Kairos is installed and keeps trying, but Kubernetes is not ready on:")
+    raise_for(errors, outcome)
 
 
 def _obstacle(machine: Machine, bridge: Bridge) -> tuple[str, float, str]:

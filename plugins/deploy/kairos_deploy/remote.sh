@@ -40,10 +40,19 @@ installed_program() {
     echo "${program:-kairos}"
 }
 
+has_kairos() { [ -f "$(installed_program)" ]; }
 installed_kairos() { "$(installed_program)" "$@"; }
 
 staged_kairos() {
     if [ -d "$STAGE/kairos" ]; then "$STAGE/kairos/bin/kairos" "$@"; else "$ROOT/current/bin/kairos" "$@"; fi
+}
+
+# adoption_step KAIROS STEP [ARGUMENT...]
+adoption_step() {
+    trap '' HUP PIPE # finish even if the connection breaks
+    program=$1 && shift
+    result=$("$program" k3s adoption "$@")
+    say result "$result"
 }
 
 service_control() {
@@ -146,6 +155,7 @@ inspect_kubernetes() {
 inspect_kairos() {
     if has_service; then say has service; fi
     say kairos "$(installed_program)"
+    if has_kairos; then say has kairos; fi
     if [ -e /var/lib/kairos/left ]; then say has left; fi
     if [ -e "$STAGE/installing" ]; then say has unfinished; fi
     if [ -d "$ROOT/k3s" ]; then say has brought-k3s; fi
@@ -179,6 +189,13 @@ status() { say status "$(installed_kairos status --json --api unix:///run/kairos
 findings() {
     program=$1 && shift
     say findings "$("$program" doctor --machine-only --json "$@" | tr -d '\n')"
+}
+
+check_hand_back() {
+    if ! installed_kairos k3s adoption --help >/dev/null 2>&1; then
+        fail "its Kairos is too old for this, or lacks the plugin for k3s. First run: kairos upgrade agent"
+    fi
+    installed_kairos k3s adoption check-hand-back
 }
 
 examine_installed() { findings "$(installed_program)"; }
@@ -347,6 +364,12 @@ check_restic_download() {
     installed_kairos volume fetch-restic --check || if [ $? = 1 ]; then say has no-download; fi
 }
 
+# survey_k3s [--wait]: also stages this machine's own settings, which have its secrets.
+survey_k3s() { adoption_step staged_kairos survey "$STAGE/config/kairos_adopted.yaml" "$@"; }
+
+# reach_server HOST PORT
+reach_server() { adoption_step staged_kairos reach "$@"; }
+
 begin_k3s() { mkdir "$STAGE/k3s"; }
 staged_k3s() { chmod u+x "$STAGE/k3s/$1" && say_k3s_version "$STAGE/k3s/$1"; }
 say_k3s_version() { say k3s "$("$1" --version 2>/dev/null | sed -n '1s/.* version \([^ ]*\).*/\1/p')"; }
@@ -424,6 +447,36 @@ try:
 except OSError as error:
     sys.exit(f"its agent does not answer: {error}")')
     say answer "$answer"
+}
+
+# k3s_adoption STEP [ARGUMENT...]
+k3s_adoption() { adoption_step installed_kairos "$@"; }
+
+# The agent would notice the change by itself, but only after it has reported its old refusal once more.
+take_over_k3s() {
+    k3s_adoption take-over /etc/kairos/kairos_adopted.yaml
+    restart
+}
+
+# Also at the next boot, and with the kernel's rules that the agent has added.
+stop_agent() {
+    trap '' HUP PIPE # finish even if the connection breaks
+    installed_kairos uninstall >/dev/null
+}
+
+# erase_kairos: after a hand-back. The program goes last, so that an interrupted call can be repeated.
+erase_kairos() {
+    trap '' HUP PIPE # finish even if the connection breaks
+    if has_kairos; then installed_kairos uninstall --purge --yes >/dev/null; fi
+    for name in kairos kairos_adopted kairos_join kairos_k3s kairos_role; do
+        rm -f "/etc/kairos/$name.yaml" "/etc/kairos/$name.yaml.before-deploy"
+    done
+    if dpkg -S "$ROOT" >/dev/null 2>&1 || rpm -qf "$ROOT" >/dev/null 2>&1; then
+        say has package
+        return
+    fi
+    if [ -x "$ROOT/current/bin/kairos" ]; then "$ROOT/current/bin/kairos" self deactivate >/dev/null; fi
+    delete_trees "$ROOT"
 }
 
 # begin_restic FILE SHA256

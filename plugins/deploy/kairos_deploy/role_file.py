@@ -27,6 +27,14 @@ p2p:
 ANY_ROLE = "# Written by kairos deploy. The role from an earlier cluster does not apply to this one.\np2p: {}\n"
 
 
+def role_until_adopted(role: str) -> str:
+    """Return the file with which the election confirms the role that a machine has in a running k3s cluster."""
+    return (
+        "# Written by kairos deploy --adopt, which deletes it at its end. If it was interrupted, run it again.\n"
+        f"p2p:\n  role: {role}\n"
+    )
+
+
 def has_temporary_role(machine: Machine) -> bool:
     """Return True if the machine had `WORKER_UNTIL_ELECTION` when the deployment began."""
     return machine.facts.files.get(ROLE_PATH) == WORKER_UNTIL_ELECTION

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from kairos_core.host.lan_addresses import routed_versions
 from kairos_core.system import IS_WINDOWS
-from kairos_deploy.processes import DeployError, Output, read_text, run, started
+from kairos_deploy.processes import ConnectionLostError, DeployError, Output, read_text, run, started
 from kairos_deploy.remote_shell import LOST, SERVE, run_in_shell
 
 LOGIN_TIMEOUT = 60.0
@@ -204,7 +204,9 @@ class Connection:
         else:
             output = await self._in_shell(command, stdin, len(self._password) + size, timeout)
         if output.code == LOST:
-            raise DeployError(f"the SSH connection was lost ({output.reason}). Run the command again to continue.")
+            raise ConnectionLostError(
+                f"the SSH connection was lost ({output.reason}). Run the command again to continue."
+            )
         return output
 
     async def _in_shell(self, command: str, stdin: Iterable[bytes], size: int, timeout: float | None) -> Output:

@@ -11,6 +11,7 @@ from kairos_core import EngineError, keep_old_names, sync_to_disk
 from kairos_engine_k3s.release import parse_version
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.host.commands import locate_program
+from kairos_sdk.host.files import replacing
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
 
@@ -96,6 +97,14 @@ def unlink_kubectl(disk: Disk) -> None:
     link = disk.path(KUBECTL)
     if link.is_symlink() and os.readlink(link) == _OUR_LINK:
         disk.remove(KUBECTL)
+
+
+def keep_kubectl(disk: Disk) -> None:
+    """Turn Kairos' kubectl symlink into one that `unlink_kubectl` spares. Raises OSError."""
+    link = disk.path(KUBECTL)
+    if link.is_symlink() and os.readlink(link) == _OUR_LINK:
+        with replacing(link) as draft:
+            draft.symlink_to("k3s")
 
 
 def remove_partial_downloads(directory: Path, but: Path | None = None) -> None:

@@ -15,6 +15,7 @@ from kairos_app.cli.options import json_option
 from kairos_app.cli.output import print_json, printable
 from kairos_core import EngineError
 from kairos_engine_k3s import release
+from kairos_engine_k3s.adoption.commands import adoption
 from kairos_engine_k3s.download import Downloader, Timeouts
 from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
 from kairos_sdk.errors import OperationError
@@ -41,6 +42,9 @@ _mirror = _checked_by(release.checked_mirror_url)
 @click.group(cls=CommandGroup)
 def k3s() -> None:
     """Look up and download k3s releases."""
+
+
+k3s.add_command(adoption)
 
 
 @k3s.command()

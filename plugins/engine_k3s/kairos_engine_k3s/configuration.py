@@ -25,13 +25,18 @@ def read_configuration(disk: Disk, block: ServiceSettings) -> tuple[Argument, ..
 
     `block` may set another path than the default. Raises EngineError for invalid YAML.
     """
+    return merged_flags(map(_mapping, configuration_files(disk, block)))
+
+
+def configuration_files(disk: Disk, block: ServiceSettings) -> list[Path]:
+    """Return k3s' configuration files in the order in which it reads them. The first may not exist."""
     main = disk.path(_file_of(block))
     directory = main.with_name(f"{main.name}.d")
     try:
         parts = sorted(path for path in directory.iterdir() if path.suffix.lower() in (".yaml", ".yml"))
     except OSError:  # no such directory
         parts = []
-    return merged_flags(_mapping(file) for file in (main, *parts))
+    return [main, *parts]
 
 
 def merged_flags(files: Iterable[Mapping[str, Any]]) -> tuple[Argument, ...]:

@@ -72,6 +72,9 @@ ARGUMENTS = f"{HOME.state}/server-arguments.json"
 VERSION_SETTING = f"{HOME.state}/version-setting"
 """The value of `k3s.install.version` that was last applied. It shows whether the operator has changed the setting."""
 
+ADOPTED = f"{HOME.state}/adopted.json"
+"""The record of `kairos deploy --adopt` on this machine."""
+
 ISOLATED_LOG = f"{HOME.state}/datastore.log"
 """The log of the last k3s that ran outside the service, for a final snapshot, a restore or a conversion."""
 

@@ -64,8 +64,10 @@ def next_token(given: str, found: str, memory: TokenState) -> str:
     The token that changed since the last call wins. If both changed, the file wins, because the plan is only as recent
     as the last update from a peer. An unchanged file may be older than the plan, if another server rotated the token.
     """
-    if not given or not memory.written:
+    if not given:
         return given
+    if not memory.written:  # an adopted server opens its data only with its own token, not with a new cluster's
+        return given if authority(given) else found or given
     if found and password(found) not in (password(memory.found), password(memory.written)):
         return found
     return memory.written if given == memory.given else given

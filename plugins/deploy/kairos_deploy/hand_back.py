@@ -1,0 +1,144 @@
+"""One run of `kairos deploy --hand-back`, and the undo of a failed adoption. Both leave a k3s without Kairos.
+
+All agents stop first, so that none reacts to the others' departure. Kairos is erased last, so a run resumes an
+interrupted one.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NoReturn
+
+import click
+
+from kairos_app.cli.output import printable
+from kairos_app.cli.progress import confirm
+from kairos_core import KairosError
+from kairos_deploy.bridge import Bridge
+from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.deployed_files import deployed_mark
+from kairos_deploy.deployment import Options
+from kairos_deploy.facts import Facts
+from kairos_deploy.machine import MAX_LINE, Machine, on_each, raise_for
+from kairos_deploy.preflight import log_in_to_all
+from kairos_deploy.processes import DeployError, interruptible
+
+_REFUSED = "nothing was changed, because Kairos cannot hand back:"
+_UNFINISHED = "the hand-back is not finished. Run kairos deploy --hand-back again, because it has failed on:"
+
+_PLAN = """\
+Kairos leaves a plain k3s on {hosts}. Objects, volumes and containers stay.
+It removes itself from these machines, and its own objects from the cluster. This permanently deletes:
+- its backups of the cluster and of the volumes. To keep one, first run: kairos backup download, kairos volume export;
+- the images from kairos image push, which pods can then no longer pull;
+- the VPN, the .kairos names, and the users from kairos access."""
+
+
+class HandBack:
+    """One run of `kairos deploy --hand-back`, including the SSH logins."""
+
+    def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
+        self._machines = machines
+        self._options = options
+
+    async def run(self) -> None:
+        """Check the machines, ask, and remove Kairos from them. Raises KairosError."""
+        config = ConfigFile.read(self._options.path)
+        errors = await log_in_to_all(self._machines)
+        errors |= await on_each([machine for machine in self._machines if machine not in errors], _check)
+        raise_for(errors, _REFUSED)
+        self._check_all_are_named()
+        click.echo(_PLAN.format(hosts=", ".join(machine.name for machine in self._machines)))
+        if self._options.dry_run:
+            click.echo("Nothing was changed. To hand the cluster back, run the command without --dry-run.")
+            return
+        with interruptible():
+            confirm("Hand this cluster back?", yes=self._options.yes)
+        is_ours = config and any(_has_network(machine, config) for machine in self._machines)
+        await _hand_back(self._machines, config if is_ours else None, is_undo=False)
+        click.echo("The cluster runs without Kairos. Its kubeconfig is /etc/rancher/k3s/k3s.yaml on each server.")
+
+    def _check_all_are_named(self) -> None:
+        """An agent that stayed would go on acting on the cluster, and would take the others for lost."""
+        if len({name for machine in self._machines for name in machine.facts.all("election")}) > 1:
+            raise DeployError("nothing was changed, because these machines belong to different clusters.")
+        members = dict(member for machine in self._machines for member in machine.status.members)
+        answering = {machine.status.peer for machine in self._machines}
+        silent = sum(1 for machine in self._machines if _has_kairos(machine) and not machine.status.peer)
+        others = sorted(name for peer, name in members.items() if peer not in answering)
+        if len(others) > silent:
+            raise DeployError(
+                f"nothing was changed, because the cluster also has {printable(', '.join(others))[:MAX_LINE]}. Name "
+                "all its machines. If one no longer exists, first remove it: kairos node remove NAME"
+            )
+
+
+async def undo_adoption(machines: Sequence[Machine], config: ConfigFile, cause: KairosError) -> NoReturn:
+    """Give each machine its own files again, and remove Kairos. Raises DeployError with the cause and the result."""
+    try:
+        raise_for(await on_each(machines, Machine.inspect), _UNFINISHED)
+        await _hand_back(machines[::-1], config, is_undo=True)  # the one that has failed may be needed for a quorum
+    except KairosError as error:
+        raise DeployError(f"{cause}\nAlso, {error}") from None
+    raise DeployError(f"{cause}\nThe adoption was undone: each machine has its own files again, and no Kairos.")
+
+
+async def _check(machine: Machine) -> None:
+    await machine.inspect()
+    if machine.facts.has("kairos-os"):
+        raise DeployError("it runs the Kairos OS, which installs Kairos again at each boot")
+    if _has_kairos(machine):
+        await machine.ssh.step("check_hand_back")
+
+
+async def _hand_back(machines: Sequence[Machine], config: ConfigFile | None, *, is_undo: bool) -> None:
+    installed = [machine for machine in machines if _has_kairos(machine)]
+
+    async def give_back(machine: Machine) -> None:
+        machine.say(await machine.adoption_step("hand-back", *(["--undo"] if is_undo else [])))
+
+    async def remove_objects(machine: Machine) -> None:
+        if (count := await machine.adoption_step("remove-objects")) is not None:
+            machine.say(f"removed {count} objects of Kairos from the cluster")
+
+    async def erase(machine: Machine) -> None:
+        is_package = Facts(await machine.ssh.step("erase_kairos")).has("package")
+        machine.say("Kairos is stopped and erased. Now remove its package" if is_package else "Kairos is removed")
+
+    raise_for(await on_each(installed, lambda machine: machine.ssh.step("stop_agent")), _UNFINISHED)
+    errors = {}
+    for machine in installed:  # one at a time, because k3s may restart
+        errors |= await on_each([machine], give_back)
+    raise_for(errors, _UNFINISHED)
+    for machine in installed:
+        raise_for(await on_each([machine], remove_objects), _UNFINISHED)
+    if config:
+        await _retire(config)
+    raise_for(await on_each(machines, erase), _UNFINISHED)
+
+
+async def _retire(config: ConfigFile) -> None:
+    """Rename the cluster's file, with which a later deployment would look for the old network. Raises KairosError."""
+    bridge = Bridge(config)
+    await bridge.stop()
+    if bridge.is_service:
+        click.echo(f"To stop the bridge: {' '.join(bridge.systemctl)} disable --now {bridge.unit}")
+    retired = config.path.with_name(f"{config.path.name}.until-{time.strftime('%Y%m%d-%H%M%S')}")
+    try:
+        config.path.rename(retired)
+        deployed_mark(config.path).unlink(missing_ok=True)
+    except OSError as error:
+        click.echo(f"Warning: cannot rename {config.path}: {error.strerror}. Do not use it again.", err=True)
+    else:
+        click.echo(f"Renamed {config.path} to {retired.name}.")
+
+
+def _has_kairos(machine: Machine) -> bool:
+    return machine.facts.has("kairos")
+
+
+def _has_network(machine: Machine, config: ConfigFile) -> bool:
+    has_state = any(name.startswith(config.summary.network[:8]) for name in machine.facts.all("election"))
+    return has_state or config.text in machine.facts.files.values()

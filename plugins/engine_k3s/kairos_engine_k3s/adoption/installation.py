@@ -1,0 +1,125 @@
+"""Finds the k3s that another tool has installed on this machine, with all its flags and files. Changes nothing.
+
+k3s overwrites its own command line and environment in /proc, so they come from its unit.
+"""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import PurePath
+
+from kairos_core import EngineError, SecretStr
+from kairos_engine_k3s.adoption.unit import Unit, read_unit
+from kairos_engine_k3s.arguments import parse_arguments
+from kairos_engine_k3s.configuration import configuration_files, read_configuration
+from kairos_engine_k3s.launch import Launch
+from kairos_engine_k3s.settings import AgentSettings
+from kairos_sdk.service.arguments import Argument, argument_value
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
+
+_PROPERTIES = "Id,ActiveState,ExecStart,FragmentPath,DropInPaths,InvocationID,ExecMainStartTimestampMonotonic"
+_VARIABLES = {"server": "K3S_URL"}
+"""The variables whose names do not follow from those of their flags. Source: k3s-io/k3s, pkg/cli/cmds."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Installation:
+    """A k3s and its settings. `given` are the flags of its command line, and `configured` those of `config_files`."""
+
+    unit: Unit
+    subcommand: str
+    given: tuple[Argument, ...] = field(repr=False)
+    configured: tuple[Argument, ...] = field(repr=False)
+    config_files: tuple[str, ...]
+
+    @classmethod
+    def of(cls, unit: Unit, disk: Disk) -> Installation:
+        """Read the settings of the k3s that a unit starts. Raises EngineError."""
+        words = tuple(map(shlex.quote, unit.command[1:]))
+        arguments = parse_arguments(words)
+        positional = [each.value for each in arguments if not each.name]
+        if positional not in (["server"], ["agent"]):
+            raise EngineError(f"the command of {unit.name}.service is not `k3s server` or `k3s agent` with only flags")
+        block = AgentSettings(args=words, env=_secret(unit.environment))
+        return cls(
+            unit=unit,
+            subcommand=str(positional[0]),
+            given=tuple(each for each in arguments if each.name),
+            configured=read_configuration(disk, block),
+            config_files=tuple(f"/{file.relative_to(disk.root)}" for file in configuration_files(disk, block)),
+        )
+
+    @property
+    def launch(self) -> Launch:
+        """The same settings as the engine describes them. Its `service` is the name that Kairos gives the unit."""
+        return Launch(
+            "k3s" if self.subcommand == "server" else "k3s-agent",
+            (self.subcommand, *map(str, self.given)),
+            _secret(self.unit.environment),
+            configured=tuple(map(str, self.configured)),
+        )
+
+    def value(self, flag: str) -> str:
+        """Return a flag's value, from wherever it is set. A switch has "true" if it is on, and otherwise ""."""
+        launch = self.launch
+        value = "true" if launch.is_on(flag) else argument_value(launch.effective, flag)
+        if value is None:
+            value = self.unit.environment.get(variable_of(flag), "")
+        return "" if value == "false" else value
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Running:
+    """A running service of k3s. `invocation` differs for each start."""
+
+    name: str
+    files: tuple[str, ...]
+    is_active: bool  # False while it starts
+    invocation: str
+    unix_started: float
+
+    def read(self, disk: Disk) -> Installation:
+        """Read this service's files. Raises EngineError."""
+        return Installation.of(read_unit(disk, self.name, self.files), disk)
+
+
+def variable_of(flag: str) -> str:
+    """Return the name of the environment variable that stands for a flag."""
+    return _VARIABLES.get(flag) or f"K3S_{flag.upper().replace('-', '_')}"
+
+
+async def find_running(disk: Disk) -> Running:
+    """Return the systemd service that runs k3s, whatever its name. Raises EngineError unless there is exactly one."""
+    if not disk.path("/run/systemd/system").is_dir():
+        raise EngineError("it does not run systemd, and a k3s in /etc/init.d is not supported")
+    _, text = await run_program("systemctl", "show", "*.service", f"--property={_PROPERTIES}")
+    units = [dict(line.partition("=")[::2] for line in block.splitlines()) for block in text.split("\n\n")]
+    found = [each for each in units if each.get("ActiveState") in ("active", "activating") and _starts_k3s(each)]
+    if not found:
+        raise EngineError("no running service has k3s in its ExecStart=. Start k3s first, without a script around it")
+    if len(found) > 1:
+        raise EngineError(f"several services run k3s: {', '.join(each['Id'] for each in found)}. Keep only one")
+    [unit] = found
+    # A machine without a clock of its own has started k3s at a wrong time of day.
+    uptime = time.monotonic() - int(unit["ExecMainStartTimestampMonotonic"]) / 1e6
+    return Running(
+        name=unit["Id"].removesuffix(".service"),
+        files=(unit["FragmentPath"], *unit["DropInPaths"].split()),
+        is_active=unit["ActiveState"] == "active",
+        invocation=unit["InvocationID"],
+        unix_started=time.time() - uptime,
+    )
+
+
+def _starts_k3s(properties: Mapping[str, str]) -> bool:
+    """systemd prints a command as `{ path=/usr/local/bin/k3s ; argv[]=... }`."""
+    program = properties.get("ExecStart", "").removeprefix("{ path=").partition(" ; ")[0]
+    return PurePath(program).name == "k3s"
+
+
+def _secret(environment: Mapping[str, str]) -> dict[str, SecretStr]:
+    return {name: SecretStr(value) for name, value in environment.items()}

@@ -1,0 +1,123 @@
+"""Turns the service that Kairos has written for k3s into one like that of k3s' installer. Blocks.
+
+The flags go into a configuration file, because the installer replaces the unit and its variables at each upgrade.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Iterable, Mapping
+
+from kairos_engine_k3s.adoption.installation import Installation
+from kairos_engine_k3s.adoption.unit import UNITS, read_unit
+from kairos_engine_k3s.arguments import ADDING, SECRET
+from kairos_engine_k3s.configuration import USUAL
+from kairos_engine_k3s.launch import HOME
+from kairos_sdk.service.arguments import Argument
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+
+_SETTINGS = "zz-from-kairos.yaml"
+"""k3s reads it after the user's files, as it did the command line."""
+
+_MOVED = f"{HOME.settings}/from-kairos"
+"""The directory for the certificates and the registries that k3s has read from Kairos' state directory."""
+
+_FLAGS = {variable: flag for flag, variable in SECRET.items()} | {"K3S_URL": "server"}
+
+_UNIT = """\
+[Unit]
+Description=Lightweight Kubernetes
+Documentation=https://k3s.io
+Wants=network-online.target
+After=network-online.target
+
+[Service]
+Type={type}
+EnvironmentFile=-/etc/default/%N
+EnvironmentFile=-/etc/sysconfig/%N
+EnvironmentFile=-/etc/systemd/system/%n.env
+ExecStartPre=-/sbin/modprobe br_netfilter
+ExecStartPre=-/sbin/modprobe overlay
+ExecStart={command}
+KillMode=process
+Delegate=yes
+LimitNOFILE=1048576
+LimitNPROC=infinity
+LimitCORE=infinity
+TasksMax=infinity
+TimeoutStartSec=0
+Restart=always
+RestartSec=5s
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+_PASSWORDS = """\
+# After a change of the agent token, k3s does not start if this file is newer than its copy in the datastore.
+[Service]
+ExecStartPre=-/bin/touch -c -d @0 {file}
+"""
+
+
+def write_plain_files(service: str, disk: Disk) -> str:
+    """Replace Kairos' files of a service, and return the file that has k3s' settings. Raises EngineError, OSError."""
+    unit = f"{UNITS}/{service}.service"
+    copies = (f"{unit}.d/00-kairos.conf", f"{unit}.d/kairos.env")
+    # The drop-in repeats the unit, and goes last. So it still has the flags if an earlier call was interrupted.
+    installation = Installation.of(read_unit(disk, service, [copies[0] if disk.read(copies[0]) else unit]), disk)
+    config = installation.value("config") or installation.unit.environment.get("K3S_CONFIG_FILE") or USUAL
+    settings = f"{config}.d/{_SETTINGS}"
+    if disk.read(copies[0]) is not None or disk.read(settings) is None:
+        for file in _plain_files(installation, config, settings, disk):
+            disk.write(file)
+    for name in copies:
+        disk.remove(name)
+    return settings
+
+
+def _plain_files(installation: Installation, config: str, settings: str, disk: Disk) -> Iterable[File]:
+    launch = installation.launch
+    unit = f"{UNITS}/{launch.service}.service"
+    for name in disk.state().files:
+        if name.startswith(f"{HOME.state}/") and name.endswith((".pem", ".yaml")):
+            yield File(_moved(name), _moved(disk.read(name) or ""))
+    variables = {name: _moved(value) for name, value in disk.environment().items() if value}
+    # A variable counts only if no file has that flag.
+    secrets = [Argument(_FLAGS[name], variables.pop(name)) for name in sorted(variables.keys() & _FLAGS.keys())]
+    configured = {each.name for each in installation.configured}
+    flags = [each for each in secrets if each.name not in configured]
+    flags += [each for each in installation.given if each.name != "config"]
+    yield File(settings, f"# The settings with which Kairos ran k3s.\n{_moved(_as_yaml(flags))}")
+    if any(each.name == "agent-token" for each in secrets):
+        yield File(f"{unit}.d/10-passwords.conf", _PASSWORDS.format(file=json.dumps(launch.passwords)), 0o644)
+    yield File(f"{unit}.env", _as_variables(variables))
+    words = [
+        installation.unit.command[0],
+        installation.subcommand,
+        *([f"--config={config}"] if config != USUAL else []),
+    ]
+    yield File(unit, _UNIT.format(type="notify" if launch.is_server else "exec", command=shlex.join(words)), 0o644)
+
+
+def _moved(text: str) -> str:
+    return text.replace(f"{HOME.state}/", f"{_MOVED}/")
+
+
+def _as_yaml(flags: Iterable[Argument]) -> str:
+    """A key with a plus adds to the values of earlier files. Source: docs.k3s.io, installation/configuration."""
+    values: dict[str, list[str]] = {}
+    for each in flags:
+        key = f"{each.name}+" if each.name in ADDING else each.name
+        values.setdefault(key, []).append("true" if each.value is None else each.value)
+    document = {key: each if key.endswith("+") or len(each) > 1 else each[0] for key, each in values.items()}
+    # Go's parser and Python's differ on which unquoted words are numbers.
+    return "".join(f"{key}: {json.dumps(value, ensure_ascii=False)}\n" for key, value in document.items())
+
+
+def _as_variables(variables: Mapping[str, str]) -> str:
+    escaped = {name: re.sub(r'([\\"$`])', r"\\\1", value) for name, value in variables.items()}
+    return "".join(f'{name}="{value}"\n' for name, value in escaped.items())

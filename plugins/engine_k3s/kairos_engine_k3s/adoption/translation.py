@@ -1,0 +1,154 @@
+"""Translates a running k3s into Kairos settings for its machine, and removes from its files what Kairos now sets."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import yaml
+
+from kairos_core import EngineError, interface_addresses, load_yaml
+from kairos_core.host.lan_addresses import lan_addresses
+from kairos_engine_k3s.adoption.installation import Installation, variable_of
+from kairos_engine_k3s.adoption.node import Node
+from kairos_engine_k3s.adoption.unit import UNITS, Line
+from kairos_engine_k3s.arguments import SHORT
+from kairos_engine_k3s.launch import AGENT_TOKEN
+from kairos_sdk.service.arguments import Argument
+from kairos_sdk.service.installed_files import Disk
+
+SET_BY_KAIROS = ("cluster-init", "node-ip", "node-name", "server", "token", "token-file", "with-node-id")
+"""The flags that would override those of Kairos, and so break restores, new masters and new tokens."""
+
+VARIABLES_OF_KAIROS = frozenset(map(variable_of, SET_BY_KAIROS))
+
+_REPLACED_SETTINGS = frozenset(
+    ("Delegate", "Description", "Documentation", "Environment", "EnvironmentFile", "ExecStart", "KillMode", "Type")
+)
+"""The settings of a unit that Kairos' own unit replaces. So it does with the section [Install]."""
+
+_USUAL_LINES = re.compile(
+    r"(After|Wants)=network-online\.target|ExecStartPre=-?/(usr/)?sbin/modprobe (br_netfilter|overlay)|"
+    r"LimitNOFILE=1048576|(LimitNPROC|LimitCORE|TasksMax)=infinity|TimeoutStartSec=0|Restart=always|RestartSec=5s"
+)
+"""The lines that k3s' installer and Kairos both write."""
+
+_OF_AGENTS = re.compile(
+    r"node-.*|kubelet-arg|kube-proxy-arg|flannel-(iface|conf|cni-conf)|image-(credential-provider-.*|service-endpoint)|"
+    r"config|container-runtime-endpoint|data-dir|debug|default-runtime|disable-default-registry-endpoint|docker|"
+    r"lb-server-port|nonroot-devices|pause-image|prefer-bundled-bin|private-registry|protect-kernel-defaults|"
+    r"resolv-conf|selinux|snapshotter"
+)
+"""The flags of a server that it needs as a worker too. Source: docs.k3s.io, cli/agent."""
+
+_DROP_IN = "10-adopted.conf"
+
+
+@dataclass(frozen=True, slots=True)
+class Addresses:
+    """This machine's addresses: the interface of each one, and those among which Kairos would choose the node's."""
+
+    interfaces: Mapping[str, str]
+    candidates: Sequence[str]
+
+    @classmethod
+    def read(cls) -> Addresses:
+        interfaces = {str(each.own.ip): each.interface for each in interface_addresses()}
+        return cls(interfaces, [each.host for each in lan_addresses() if ":" not in each.host])
+
+
+def settings_for(installation: Installation, node: Node, addresses: Addresses) -> dict[str, Any]:
+    """Return the settings with which Kairos starts the same node, in either role. They contain secrets."""
+    flags = [each for each in installation.given if each.name not in SET_BY_KAIROS]
+    flags += _pinned(installation, node, addresses)
+    is_server = installation.launch.is_server
+    of_agents = [each for each in flags if not is_server or _OF_AGENTS.fullmatch(each.name)]
+    of_servers = [each for each in flags if each.name != "disable-apiserver-lb"]
+    environment = installation.unit.environment
+    variables = {name: value for name, value in environment.items() if name not in VARIABLES_OF_KAIROS}
+    # Kairos would add a token for workers, which locks out those that were given only the server's password.
+    no_agent_token = {AGENT_TOKEN: ""} if is_server else {}
+    return {
+        "hostname": node.name,
+        "k3s": {"args": _quoted(of_servers), "env": no_agent_token | variables},
+        "k3s-agent": {"args": _quoted(of_agents), "env": variables},
+    }
+
+
+def changed_files(installation: Installation, disk: Disk) -> dict[str, str | None]:
+    """Return the new text of each file that would override Kairos, or None to remove it. Raises EngineError."""
+    changes: dict[str, str | None] = {}
+    for file in installation.config_files:
+        text = disk.read(file) or ""
+        if (edited := without_keys(file, text)) != text:
+            changes[file] = edited
+    changes |= dict.fromkeys(movable_drop_ins(installation))
+    if lines := list(kept_lines(installation)):
+        text = f"# These settings are from {installation.unit.name}.service, as it was before Kairos.\n"
+        text += "".join(f"{line.section}\n{line.key}={line.value}\n" for line in lines)
+        changes |= {f"{UNITS}/{name}.service.d/{_DROP_IN}": text for name in ("k3s", "k3s-agent")}
+    return changes
+
+
+def movable_drop_ins(installation: Installation) -> list[str]:
+    """Return the drop-ins that the administrator has written for only this service."""
+    unit = installation.unit
+    return [file for file in unit.files[1:] if file.startswith(f"{UNITS}/{unit.name}.service.d/")]
+
+
+def own_lines(installation: Installation) -> list[Line]:
+    """Return the unit's settings that end with the adoption, unless they are written again."""
+    files = (installation.unit.files[0], *movable_drop_ins(installation))
+    return [line for line in installation.unit.lines if line.file in files and line.section != "[Install]"]
+
+
+def kept_lines(installation: Installation) -> Iterator[Line]:
+    """Yield the settings that Kairos' unit lacks, such as After=tailscaled.service."""
+    for line in own_lines(installation):
+        if line.key not in _REPLACED_SETTINGS and not _USUAL_LINES.fullmatch(f"{line.key}={line.value}"):
+            yield line
+
+
+def without_keys(file: str, text: str) -> str:
+    """Return a configuration file of k3s with comments in place of the keys that Kairos sets. Raises EngineError."""
+    document = yaml.compose(text, yaml.SafeLoader)
+    lines = text.splitlines(keepends=True)
+    for key, value in reversed(document.value if isinstance(document, yaml.MappingNode) else []):
+        if _is_set_by_kairos(key.value):
+            end = value.value[-1].end_mark if isinstance(value.value, list) and not value.flow_style else value.end_mark
+            comment = f"# Kairos sets {key.value}. Its earlier value is in the copy that ends in .before-kairos.\n"
+            lines[key.start_mark.line : max(end.line + bool(end.column), key.start_mark.line + 1)] = [comment]
+    edited = "".join(lines)
+    wanted = {key: value for key, value in (load_yaml(text) or {}).items() if not _is_set_by_kairos(key)}
+    try:
+        is_right = (load_yaml(edited) or {}) == wanted
+    except yaml.YAMLError:  # it has lost an anchor or a brace
+        is_right = False
+    if not is_right:
+        raise EngineError(f"cannot edit {file}. Write each key on a line of its own, without braces or anchors")
+    return edited
+
+
+def _is_set_by_kairos(key: object) -> bool:
+    name = str(key).removesuffix("+")
+    return SHORT.get(name, name) in SET_BY_KAIROS
+
+
+def _pinned(installation: Installation, node: Node, addresses: Addresses) -> Iterator[Argument]:
+    """Yield the present value of each flag for which Kairos could choose another one than k3s has."""
+    # A machine's only address is left open, so that the node still follows a new lease from DHCP.
+    if installation.value("node-ip") or list(node.addresses) != list(addresses.candidates):
+        yield Argument("node-ip", ",".join(node.addresses))
+    tunnel = addresses.interfaces.get(node.flannel_address)
+    if tunnel not in (None, addresses.interfaces.get(node.addresses[0])) and not installation.value("flannel-iface"):
+        yield Argument("flannel-iface", tunnel)
+    external = installation.value("node-external-ip").partition(",")[0]
+    if external and installation.launch.is_server and not installation.value("advertise-address"):
+        yield Argument("advertise-address", external)
+
+
+def _quoted(flags: Sequence[Argument]) -> list[str]:
+    return [shlex.quote(str(each)) for each in flags]
