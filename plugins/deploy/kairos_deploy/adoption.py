@@ -237,6 +237,7 @@ class Adoption:
         async def remove_role(machine: Machine) -> None:
             temporary = role_until_adopted(role_of(machine.name, self._surveys))
             if machine in self._in_state("", "taken") or machine.facts.files.get(ROLE_PATH) == temporary:
+                machine.say("restarting the agent without its temporary role")
                 await machine.ssh.step("set_role", ROLE_PATH, "")
 
         await bridge.start()

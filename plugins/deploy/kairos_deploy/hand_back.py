@@ -96,6 +96,10 @@ async def _check(machine: Machine) -> None:
 async def _hand_back(machines: Sequence[Machine], config: ConfigFile | None, *, is_undo: bool) -> None:
     installed = [machine for machine in machines if _has_kairos(machine)]
 
+    async def stop(machine: Machine) -> None:
+        machine.say("stopping the agent")
+        await machine.ssh.step("stop_agent")
+
     async def give_back(machine: Machine) -> None:
         machine.say(await machine.adoption_step("hand-back", *(["--undo"] if is_undo else [])))
 
@@ -107,7 +111,7 @@ async def _hand_back(machines: Sequence[Machine], config: ConfigFile | None, *, 
         is_package = Facts(await machine.ssh.step("erase_kairos")).has("package")
         machine.say("Kairos is stopped and erased. Now remove its package" if is_package else "Kairos is removed")
 
-    raise_for(await on_each(installed, lambda machine: machine.ssh.step("stop_agent")), _UNFINISHED)
+    raise_for(await on_each(installed, stop), _UNFINISHED)
     errors = {}
     for machine in installed:  # one at a time, because k3s may restart
         errors |= await on_each([machine], give_back)

@@ -1,8 +1,23 @@
 """`kairos deploy --adopt` and `--hand-back` over SSH, with systemd and the fake k3s."""
 
+import asyncio
+import re
+import secrets
+import signal
+
 import pytest
 
-from tests.system.deploy.own_k3s import TOKEN, files_of, ready_nodes, server_and_agent, sh, starts_of, until_ready
+from kairos_testing.kubernetes.kubectl import eventually
+from tests.system.deploy.own_k3s import (
+    TOKEN,
+    files_of,
+    ready_nodes,
+    server_and_agent,
+    sh,
+    starts_of,
+    three_servers,
+    until_ready,
+)
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -15,7 +30,8 @@ async def has_kairos(machine):
 
 
 async def test_a_cluster_is_adopted_with_one_restart_and_handed_back_with_its_own_files(site):
-    machines = server, agent = await server_and_agent(site)
+    machines = await server_and_agent(site)
+    server = machines[0]
     nodes = await ready_nodes(server)
     files = [await files_of(each) for each in machines]
 
@@ -44,3 +60,115 @@ async def test_a_cluster_is_adopted_with_one_restart_and_handed_back_with_its_ow
         await each.reboot()
     await until_ready(server, 2)
     assert await ready_nodes(server) == nodes
+
+
+@pytest.mark.thorough
+async def test_a_dry_run_and_a_refusal_change_nothing(site):
+    machines = await server_and_agent(site)
+    files = [await files_of(each) for each in machines]
+
+    planned = await site.sh("kairos deploy --adopt --dry-run server agent")
+    partial = await site.sh("kairos deploy --adopt server --yes", check=False)
+    unasked = await site.sh("kairos deploy --adopt server agent", check=False)
+    await sh(machines[1], "touch -d 'now + 1 minute' /etc/systemd/system/k3s-node.service.env")
+    edited = await site.sh("kairos deploy --adopt server agent --yes", check=False)
+
+    assert "server: the server home at" in planned.stdout
+    assert "the cluster also has the Nodes agent-" in partial.stderr
+    assert "use --yes" in unasked.stderr
+    assert "k3s-node.service.env changed after k3s started" in edited.stderr
+    assert [await files_of(each) for each in machines] == files
+    assert [starts_of(each) for each in machines] == [1, 1]
+    assert not any([await has_kairos(each) for each in machines])
+    assert not list(site.file(".config").glob("kairos/*"))
+
+
+@pytest.mark.thorough
+async def test_after_a_failure_every_machine_has_its_own_files_and_the_next_run_succeeds(site):
+    machines = server, agent = await server_and_agent(site)
+    nodes = await ready_nodes(server)
+    files = [await files_of(each) for each in machines]
+    program = agent.path("/usr/local/bin/k3s")
+    working = program.read_text()
+    program.write_text(working.replace("\n", '\ncase "$*" in *--node-name*) echo broken; exit 1 ;; esac\n', 1))
+
+    failed = await site.sh("kairos deploy --adopt server agent --yes", check=False)
+
+    print(failed.stdout, failed.stderr)
+    assert failed.code == 1
+    assert "k3s is not ready under Kairos on:\n  agent" in failed.stderr
+    assert "The adoption was undone" in failed.stderr
+    assert [await files_of(each) for each in machines] == files
+    assert not any([await has_kairos(each) for each in machines])
+    await sh(agent, "systemctl is-active k3s-node && ! systemctl is-active k3s-agent")
+    assert await ready_nodes(server) == nodes
+
+    program.write_text(working)
+    await site.sh("kairos deploy --adopt server agent --yes")
+    assert await ready_nodes(server) == nodes
+
+
+async def run_until(site, command, pattern):
+    """Start a command, and return it a moment after it has printed a line."""
+    process = await site.laptop.start(*site.command(f"exec {command}"), env=site.env, log=secrets.token_hex(4))
+    while not re.search(pattern, process.last_lines(1000)):
+        assert process.is_running, f"{command} has ended before {pattern!r}:\n{process.last_lines(40)}"
+        await asyncio.sleep(0.05)
+    await asyncio.sleep(0.3)
+    return process
+
+
+async def kill_at(site, command, *patterns):
+    for pattern in patterns:
+        process = await run_until(site, command, pattern)
+        await process.kill(signal.SIGKILL)
+        print(f"killed at {pattern!r}:\n{process.last_lines(6)}")
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(2400)
+async def test_both_commands_continue_after_a_kill_at_each_step_and_after_a_power_cut(site):
+    servers = one, _, three = await three_servers(site)
+    await sh(one, "k3s kubectl label node two shop=open")
+    files = [await files_of(each) for each in servers]
+    token = one.path("/var/lib/rancher/k3s/server/token").read_text()
+    adopt = "kairos deploy --adopt one two three --yes"
+
+    await kill_at(site, adopt, "copying Kairos", "Adoption is", "installing the service", "Waiting for the agents")
+    await kill_at(site, adopt, "backing up", "one +restarting k3s", "one +ready")
+    process = await run_until(site, adopt, "three +restarting k3s")
+    await eventually(lambda: sh(three, "grep -q 'Kairos sets' /etc/rancher/k3s/config.yaml"), 120)
+    await three.power_off()
+    assert await process.wait(300) == 1
+    assert "run the same command again" in process.last_lines()
+    await three.power_on()
+    await kill_at(site, adopt, "two +restarting k3s", "without its temporary role")
+    print((await site.sh(adopt)).stdout)
+
+    assert await ready_nodes(one) == ["one", "three", "two"]
+    assert [starts_of(each) for each in servers[:2]] == [2, 2]
+    assert not any(each.path("/etc/kairos/kairos_role.yaml").exists() for each in servers)
+    assert "The cluster is adopted" in (await site.sh(adopt)).stdout
+
+    hand_back = "kairos deploy --hand-back one two three --yes"
+    await kill_at(site, hand_back, "stopping the agent", "one +k3s has its own", "objects of Kairos", "Renamed")
+    print((await site.sh(hand_back)).stdout)
+
+    assert [await files_of(each) for each in servers] == files
+    assert not any([await has_kairos(each) for each in servers])
+    assert [starts_of(each) for each in servers[:2]] == [2, 2]
+    assert one.path("/var/lib/rancher/k3s/server/token").read_text() == token
+    assert '"shop"' in (await sh(one, "k3s kubectl get nodes -o json")).stdout
+
+
+@pytest.mark.thorough
+async def test_a_cluster_in_the_vpn_is_not_handed_back(site):
+    machine = await site.add("node")
+    site.publish_fake_k3s()
+    await site.sh("kairos deploy node")
+
+    refused = await site.sh("kairos deploy --hand-back node --yes", check=False)
+
+    assert refused.code == 1
+    assert "uses the addresses of the VPN" in refused.stderr
+    await sh(machine, "systemctl is-active kairos")

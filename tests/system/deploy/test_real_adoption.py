@@ -1,0 +1,339 @@
+"""`kairos deploy --adopt` and `--hand-back` on a real k3s, which its own installer has set up."""
+
+import asyncio
+import json
+import os
+import shutil
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from itertools import pairwise
+from pathlib import Path
+from secrets import token_hex
+
+import pytest
+import yaml
+
+from kairos_testing.kubernetes import K3sRelease
+from kairos_testing.kubernetes.images import BUSYBOX
+from kairos_testing.kubernetes.kubectl import Kubectl, eventually
+from kairos_testing.kubernetes.selection import selected_distribution
+from kairos_testing.lab import LabError
+from kairos_testing.volumes import fetch_restic
+from tests.system.deploy.own_k3s import sh
+from tests.system.engines import two_versions
+
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.kubernetes,
+    pytest.mark.acceptance,
+    pytest.mark.thorough,
+    pytest.mark.timeout(3000),
+]
+
+INSTALLER = "KAIROS_TEST_K3S_INSTALLER"
+DATA = "/var/lib/rancher/k3s"
+NODE_PORT = 30080
+KINDS = (
+    "nodes,namespaces,persistentvolumes,persistentvolumeclaims,storageclasses,deployments,daemonsets,pods,services,"
+    "configmaps,secrets,serviceaccounts,clusterroles,clusterrolebindings,customresourcedefinitions"
+)
+
+_PROBE = """\
+import socket, sys, time
+
+host, port, request = sys.argv[1], int(sys.argv[2]), sys.argv[3]
+while True:
+    try:
+        with socket.create_connection((host, port), 5) as plain:
+            connection = plain
+            if port == 6443:
+                import ssl
+                context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+                context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+                context.load_cert_chain("/var/lib/client.pem")
+                connection = context.wrap_socket(plain)
+            connection.sendall(f"GET {request} HTTP/1.0\\r\\n\\r\\n".encode())
+            is_good = b" 200 " in connection.recv(100)
+    except OSError:
+        is_good = False
+    print(time.monotonic(), int(is_good), flush=True)
+    time.sleep(0.2)
+"""
+
+
+def with_storage(release):
+    if not isinstance(release, K3sRelease) or "local-storage" not in release.available_addons:
+        pytest.skip("not run: it needs a release of k3s with the images of local-storage")
+    if not os.environ.get(INSTALLER):
+        pytest.skip(f"not run: it needs k3s' install.sh. Name that file in {INSTALLER}")
+    return replace(release, addons=("local-storage",))
+
+
+def flags_of(release, section):
+    return release.sections(installs=False)[section]["args"]
+
+
+async def give_files(machine, release):
+    """Put k3s and its images where its manual has them for a machine without internet."""
+    await machine.run("install", "-m755", str(release.program), "/usr/local/bin/k3s")
+    await release.add_images(machine, "kairos-testing", release.images)
+    for archive in release.directory.glob("k3s-airgap-images-*"):
+        await asyncio.to_thread(shutil.copy, archive, machine.path(f"{DATA}/agent/images"))
+
+
+async def run_installer(machine, *words, **variables):
+    machine.path("/var/lib/install.sh").write_text(Path(os.environ[INSTALLER]).read_text())
+    environment = {"INSTALL_K3S_SKIP_DOWNLOAD": "true", **variables}
+    await machine.run("sh", "/var/lib/install.sh", *words, env=environment, timeout=600)
+
+
+async def owners_kubectl(site, server, release):
+    """Return a kubectl on the laptop, with a kubeconfig that was copied before the adoption."""
+    await site.laptop.run("install", "-m755", str(release.kubectl_program), f"{site.home}/bin/kubectl")
+    text = server.path("/etc/rancher/k3s/k3s.yaml").read_text().replace("127.0.0.1", server.ipv4)
+    keys = [server.path(f"{DATA}/server/tls/client-admin.{end}").read_text() for end in ("crt", "key")]
+    site.laptop.path("/var/lib/client.pem").write_text("".join(keys))
+    return Kubectl.with_kubeconfig(site.laptop, text, (f"{site.home}/bin/kubectl",))
+
+
+async def start_shop(site, kubectl, node):
+    """Run a web server whose page is on a volume."""
+    labels = {"app": "shop"}
+    script = "[ -e /data/index.html ] || echo first >/data/index.html; trap exit TERM; httpd -f -h /data & wait"
+    container = {"name": "shop", "image": BUSYBOX, "command": ["sh", "-c", script]}
+    pod = {
+        "nodeSelector": {"kubernetes.io/hostname": node},
+        "containers": [{**container, "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "shop"}}],
+    }
+    specs = {
+        ("v1", "PersistentVolumeClaim"): {
+            "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": "1Mi"}},
+        },
+        ("v1", "Service"): {"type": "NodePort", "selector": labels, "ports": [{"port": 80, "nodePort": NODE_PORT}]},
+        ("apps/v1", "Deployment"): {
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": pod},
+        },
+    }
+    objects = [
+        {"apiVersion": version, "kind": kind, "metadata": {"name": "shop"}, "spec": spec}
+        for (version, kind), spec in specs.items()
+    ]
+    await eventually(lambda: kubectl.apply(*objects), 120)
+    for name in ("shop", "coredns"):
+        place = "--namespace=kube-system" if name == "coredns" else "--namespace=default"
+        await kubectl.run("rollout", "status", place, f"deployment/{name}", "--timeout=5m", timeout=330)
+    await until_page(site, "first")
+
+
+async def until_page(site, text):
+    """Wait until every machine serves the page."""
+    for machine in site.machines:
+        script = f"curl -sSf -m 5 --noproxy '*' http://{machine.ipv4}:{NODE_PORT}/ | grep -x {text}"
+        await eventually(lambda script=script: site.sh(script), 400)
+
+
+class Probes:
+    """Five requests a second to the shop through each machine, and to each server's API."""
+
+    def __init__(self):
+        self.requests = []  # whether each request to the shop has succeeded
+        self.answers = {}  # when each server's API has answered
+
+    def pause(self, *servers):
+        """Return the longest time in seconds without an answer from any of these servers."""
+        times = sorted(each for server in servers for each in self.answers[server.name])
+        return max(later - earlier for earlier, later in pairwise(times))
+
+
+@asynccontextmanager
+async def probing(site, servers):
+    async def start(machine, port, path):
+        command = (sys.executable, "-c", _PROBE, machine.ipv4, str(port), path)
+        return await site.laptop.start(*command, log=f"probe-{token_hex(4)}")
+
+    def results(process):
+        lines = map(str.split, process.log.read_text().splitlines())
+        return [(float(words[0]), words[1] == "1") for words in lines if len(words) == 2]
+
+    probes = Probes()
+    shops = [await start(each, NODE_PORT, "/") for each in site.machines]
+    apis = {each.name: await start(each, 6443, "/api/v1/namespaces/default") for each in servers}
+    await asyncio.sleep(3)
+    yield probes
+    await asyncio.sleep(3)
+    for process in (*shops, *apis.values()):
+        await process.kill()
+    probes.requests = [is_good for process in shops for _, is_good in results(process)]
+    probes.answers = {name: [at for at, is_good in results(process) if is_good] for name, process in apis.items()}
+
+
+async def objects_of(kubectl):
+    """Return what each object is, without its status and the records of elections."""
+    found = {}
+    for item in (await kubectl.get(KINDS, "--all-namespaces"))["items"]:
+        metadata = item.pop("metadata")
+        status = item.pop("status", {})
+        lasting = {key: status.get(key) for key in ("addresses", "podIP")}
+        found[item["kind"], metadata.get("namespace"), metadata["name"]] = (metadata["uid"], item, lasting)
+    return found
+
+
+async def containers_of(kubectl):
+    statuses = (await kubectl.get("pods", "--all-namespaces"))["items"]
+    containers = (each for pod in statuses for each in pod["status"].get("containerStatuses", ()))
+    return sorted((each["name"], each.get("containerID"), each["restartCount"]) for each in containers)
+
+
+async def secrets_of(machine):
+    """Return the hashes of the keys, tokens and certificates that a plain restart of k3s keeps too."""
+    files = (
+        f"{DATA}/server/token {DATA}/server/cred/passwd {DATA}/server/tls/*.crt {DATA}/server/tls/*.key "
+        f"{DATA}/server/tls/etcd/* {DATA}/agent/*-ca.crt /etc/rancher/node/password /etc/rancher/k3s/k3s.yaml"
+    )
+    return (await sh(machine, f"sha256sum {files}", check=False)).stdout.splitlines()
+
+
+async def adopt(site, kubectl, servers):
+    """Compare an adoption with a plain restart, and check that it changes nothing."""
+    first = servers[0]
+    async with probing(site, servers) as plain:
+        await sh(first, "systemctl restart k3s")
+        await eventually(lambda: kubectl.run("get", "--raw=/readyz"), 120)
+    await asyncio.sleep(30)  # k3s deploys its add-ons again
+    restic = {"p2p": {"volumes": {"restic": str(await asyncio.to_thread(fetch_restic))}}}
+    for machine in site.machines:
+        machine.path("/etc/kairos").mkdir(exist_ok=True)
+        machine.path("/etc/kairos/restic.yaml").write_text(yaml.safe_dump(restic))
+    objects = await objects_of(kubectl)
+    containers = await containers_of(kubectl)
+    secrets = [await secrets_of(each) for each in site.machines]
+
+    async with probing(site, servers) as probes:
+        await run(site, f"kairos deploy --adopt {names(site)} --yes")
+
+    after = await objects_of(kubectl)
+    added = sorted(after.keys() - objects.keys(), key=str)
+    print(f"{sum(probes.requests)} of {len(probes.requests)} requests succeeded. {len(objects)} objects. New: {added}")
+    print(
+        f"Pause of the first server's API: {probes.pause(first):.1f} s; in a plain restart: {plain.pause(first):.1f} s"
+    )
+    print(f"Pause of all servers together: {probes.pause(*servers):.1f} s; before: {plain.pause(*servers):.1f} s")
+    assert len(probes.requests) > 100
+    assert all(probes.requests)
+    assert await containers_of(kubectl) == containers
+    assert {key: after.get(key) for key in objects} == objects
+    assert all(name.startswith("kairos-") for _, _, name in added)
+    assert [await secrets_of(each) for each in site.machines] == secrets
+
+
+def names(site):
+    return " ".join(each.name for each in site.machines)
+
+
+async def run(site, command):
+    print(f"$ {command}", flush=True)
+    done = await site.sh(command, check=False)
+    print(done.stdout, done.stderr, sep="", flush=True)
+    if done.code:
+        print((await site.sh("kairos status; kairos doctor --all", check=False)).stdout)
+    assert done.code == 0
+    return done
+
+
+async def test_a_server_and_an_agent_are_adopted_live_as_any_cluster_and_are_handed_back(site):
+    older, newer = map(with_storage, await two_versions())
+    server = await site.add("server")
+    agent = await site.add("agent")
+    for machine in site.machines:
+        await give_files(machine, older)
+    await run_installer(server, "server", *flags_of(older, "k3s"), "--tls-san", "k3s.example")
+    token = server.path(f"{DATA}/server/node-token").read_text().strip()
+    join = {"K3S_URL": f"https://{server.ipv4}:6443", "K3S_TOKEN": token}
+    await run_installer(agent, *flags_of(older, "k3s-agent"), **join)
+    kubectl = await owners_kubectl(site, server, newer)
+    await kubectl.until_ready(["server", "agent"], 300)
+    await start_shop(site, kubectl, "agent")
+
+    await adopt(site, kubectl, [server])
+
+    for each in (older, newer):
+        await asyncio.to_thread(shutil.copytree, each.directory, site.mirror / each.version)
+    await site.laptop.run("chown", "-R", "admin", f"{site.home}/mirror")
+    new = await site.add("new")
+    await newer.add_images(new, "kairos-testing", newer.images)
+    new.path("/etc/kairos").mkdir(exist_ok=True)
+    own = yaml.safe_load(agent.path("/etc/kairos/restic.yaml").read_text())
+    new.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(own | {"k3s-agent": newer.sections()["k3s-agent"]}))
+    await run(site, "kairos deploy new")
+    await run(site, f"kairos upgrade kubernetes {newer.version} --from mirror/{newer.version} --images --yes")
+    nodes = (await kubectl.get("nodes"))["items"]
+    assert [each["status"]["nodeInfo"]["kubeletVersion"] for each in nodes] == [newer.version] * 3
+    await until_page(site, "first")
+
+    await run(site, "kairos volume enable")
+    await eventually(lambda: site.sh("kairos volume backup default/shop"), 180)
+    await kubectl.run("exec", "deployment/shop", "--", "sh", "-c", "echo second >/data/index.html")
+    await until_page(site, "second")
+    await run(site, "kairos volume restore default/shop --yes")
+    await until_page(site, "first")
+
+    await run(site, "kairos backup create")
+    await kubectl.run("delete", "service", "shop")
+    backups = json.loads((await site.sh("kairos backup list --json")).stdout)
+    await run(site, f"kairos restore {backups[0]['id']} --yes")
+    await until_page(site, "first")
+
+    containers = await containers_of(kubectl)
+    await run(site, f"kairos deploy --hand-back {names(site)} --yes")
+    assert await containers_of(kubectl) == containers
+    assert not [name for _, _, name in await objects_of(kubectl) if name.startswith("kairos")]
+    for machine in site.machines:
+        await machine.reboot()
+    await until_page(site, "first")
+
+    await run_installer(new, "agent", "--node-label", "shop=open")
+    await eventually(lambda: has_flag(kubectl, "new", "shop=open"), 180)
+    await until_page(site, "first")
+    assert sorted(await kubectl.nodes()) == ["agent", "new", "server"]
+
+    await kubectl.run("delete", "deployment", "shop")
+    database = f"{DATA}/server/db/state.db"
+    await sh(server, f"systemctl stop k3s && rm {database}* && cp {DATA}/before-kairos-*/sqlite.db {database}")
+    await sh(server, "systemctl start k3s")
+    await eventually(lambda: kubectl.get("deployment", "shop"), 180)
+
+
+async def has_flag(kubectl, node, flag):
+    if flag not in (await kubectl.get("node", node))["metadata"]["annotations"]["k3s.io/node-args"]:
+        raise LabError(f"k3s on {node} runs without {flag}")
+
+
+async def test_three_servers_with_etcd_are_adopted_and_k3s_alone_restores_the_backup(site):
+    release = with_storage(await asyncio.to_thread(selected_distribution))
+    servers = [await site.add(name) for name in ("one", "two", "three")]
+    flags = {}
+    for name, _, value in (each.removeprefix("--").partition("=") for each in flags_of(release, "k3s")):
+        flags.setdefault(name, []).append(value)
+    for number, machine in enumerate(servers):
+        start = {"server": f"https://{servers[0].ipv4}:6443"} if number else {"cluster-init": True}
+        machine.path("/etc/rancher/k3s").mkdir(parents=True)
+        machine.path("/etc/rancher/k3s/config.yaml").write_text(yaml.safe_dump({"token": "own", **start, **flags}))
+        await give_files(machine, release)
+        await run_installer(machine, "server")
+    kubectl = await owners_kubectl(site, servers[0], release)
+    await kubectl.until_ready(["one", "two", "three"], 300)
+    await start_shop(site, kubectl, "two")
+
+    await adopt(site, kubectl, servers)
+
+    await run(site, f"kairos deploy --hand-back {names(site)} --yes")
+    await kubectl.run("delete", "service", "shop")
+    for machine in servers:
+        await sh(machine, "systemctl stop k3s")
+    restore = f"k3s server --cluster-reset --cluster-reset-restore-path=$(echo {DATA}/before-kairos-*/etcd.db)"
+    await sh(servers[0], f"{restore}; systemctl start k3s")
+    await eventually(lambda: kubectl.get("service", "shop"), 180)
