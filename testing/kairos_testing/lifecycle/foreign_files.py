@@ -11,7 +11,7 @@ _LINK = "/var/lib/rancher/k3s/agent/link-to-nas"
 FILES = (
     "/var/lib/kairos/extensions/wifi.sysext.raw",  # the Kairos OS shares both of our directories
     "/etc/kairos/branding/banner",
-    "/var/lib/rancher/rke2/server/token",
+    "/var/lib/rancher/rke2/agent/images/rke2-images.tar",  # with the data of a started RKE2, no engine would start
     "/etc/rancher/rke2/config.yaml",
     "/var/lib/rancher/k3s/storage/notes.txt",
     "/var/lib/cni/networks/podman/last_reserved_ip.0",
