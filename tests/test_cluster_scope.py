@@ -25,6 +25,7 @@ REASONS = {
     "kairos_fleet/keys/holders.py": "a former master may have joined another cluster",
     "kairos_fleet/inventory/publisher.py": "the cost of an entry grows with the whole network",
     "kairos_fleet/routes.py": "a file with a known hash may come from any member",
+    "kairos_fleet/definition/kept_release.py": "a file with a known hash may come from any member",
     "kairos_fleet/restore/preparation.py": "a file with a known hash may come from any member",
     "kairos_volumes/restic/program.py": "a file with a known hash may come from any member",
 }

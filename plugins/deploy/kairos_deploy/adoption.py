@@ -93,7 +93,7 @@ class Adoption:
 
         async def survey(machine: Machine) -> None:
             await self._kairos.stage(machine, ())
-            report = await machine.ssh.step("survey_k3s", *(["--wait"] if is_resumed else []))
+            report = await machine.ssh.step("survey_k3s", *(["--resumed"] if is_resumed else []))
             self._surveys[machine.name] = Survey.parse(Facts(report).get("result"))
 
         async def reach_servers(machine: Machine) -> None:

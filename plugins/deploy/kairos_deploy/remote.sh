@@ -364,7 +364,7 @@ check_restic_download() {
     installed_kairos volume fetch-restic --check || if [ $? = 1 ]; then say has no-download; fi
 }
 
-# survey_k3s [--wait]: also stages this machine's own settings, which have its secrets.
+# survey_k3s [--resumed]: also stages this machine's own settings, which have its secrets.
 survey_k3s() { adoption_step staged_kairos survey "$STAGE/config/kairos_adopted.yaml" "$@"; }
 
 # reach_server HOST PORT

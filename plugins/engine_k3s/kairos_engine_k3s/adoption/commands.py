@@ -47,8 +47,8 @@ def adoption() -> None:
 
 @adoption.command("survey")
 @click.argument("settings", type=click.Path(path_type=Path))
-@click.option("--wait", is_flag=True, help="Wait for a k3s that is starting.")
-def survey_command(settings: Path, *, wait: bool) -> None:
+@click.option("--resumed", is_flag=True, help="Wait for a k3s that is starting.")
+def survey_command(settings: Path, *, resumed: bool) -> None:
     """Describe this machine's k3s, and write its Kairos settings to a file."""
     disk = Disk(HOME)
     if record := Record.read(disk):
@@ -56,7 +56,7 @@ def survey_command(settings: Path, *, wait: bool) -> None:
         return
     if disk.state().service:
         raise EngineError("Kairos runs its k3s already")
-    found = asyncio.run(_repeated(lambda: _survey(disk), RETURN_TIME if wait else 0))
+    found = asyncio.run(_repeated(lambda: _survey(disk), RETURN_TIME if resumed else 0))
     write_file(settings, (_HEADER + yaml.safe_dump(found.settings, sort_keys=False)).encode())
     _print(found.summary)
 
