@@ -75,7 +75,7 @@ async def test_a_dry_run_and_a_refusal_change_nothing(site):
 
     assert "server: the server home at" in planned.stdout
     assert "the cluster also has the Nodes agent-" in partial.stderr
-    assert "use --yes" in unasked.stderr
+    assert "add --yes" in unasked.stderr
     assert "k3s-node.service.env changed after k3s started" in edited.stderr
     assert [await files_of(each) for each in machines] == files
     assert [starts_of(each) for each in machines] == [1, 1]
