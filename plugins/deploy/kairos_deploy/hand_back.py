@@ -50,6 +50,11 @@ class HandBack:
         errors |= await on_each([machine for machine in self._machines if machine not in errors], _check)
         raise_for(errors, _REFUSED)
         self._check_all_are_named()
+        if busy := [title for machine in self._machines for title in machine.status.activities]:
+            raise DeployError(
+                f"nothing was changed, because this work would stop halfway: {printable(busy[0][:MAX_LINE])}. Wait for "
+                "it, or stop it. See: kairos status"
+            )
         click.echo(_PLAN.format(hosts=", ".join(machine.name for machine in self._machines)))
         if self._options.dry_run:
             click.echo("Nothing was changed. To hand the cluster back, run the command without --dry-run.")
@@ -103,10 +108,6 @@ async def _hand_back(machines: Sequence[Machine], config: ConfigFile | None, *, 
     async def give_back(machine: Machine) -> None:
         machine.say(await machine.adoption_step("hand-back", *(["--undo"] if is_undo else [])))
 
-    async def remove_objects(machine: Machine) -> None:
-        if (count := await machine.adoption_step("remove-objects")) is not None:
-            machine.say(f"removed {count} objects of Kairos from the cluster")
-
     async def erase(machine: Machine) -> None:
         is_package = Facts(await machine.ssh.step("erase_kairos")).has("package")
         machine.say("Kairos is stopped and erased. Now remove its package" if is_package else "Kairos is removed")
@@ -116,11 +117,22 @@ async def _hand_back(machines: Sequence[Machine], config: ConfigFile | None, *, 
     for machine in installed:  # one at a time, because k3s may restart
         errors |= await on_each([machine], give_back)
     raise_for(errors, _UNFINISHED)
-    for machine in installed:
-        raise_for(await on_each([machine], remove_objects), _UNFINISHED)
+    await _remove_objects(installed)
     if config:
         await _retire(config)
     raise_for(await on_each(machines, erase), _UNFINISHED)
+
+
+async def _remove_objects(machines: Sequence[Machine]) -> None:
+    """Let the first server among these machines delete Kairos' objects. Raises DeployError."""
+    for machine in machines:
+        try:
+            count = await machine.adoption_step("remove-objects")
+        except DeployError as error:
+            raise_for({machine: error}, _UNFINISHED)
+        if count is not None:
+            machine.say(f"removed {count} objects of Kairos from the cluster")
+            return
 
 
 async def _retire(config: ConfigFile) -> None:

@@ -60,6 +60,7 @@ class AgentStatus:
     generation: int = field(default=0, kw_only=True)
     address: str = field(default="", kw_only=True)
     members: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)  # each node's peer and name
+    activities: tuple[str, ...] = field(default=(), kw_only=True, compare=False)  # the titles of the work in progress
 
     @classmethod
     def parse(cls, text: str) -> AgentStatus:
@@ -86,6 +87,7 @@ class AgentStatus:
                 lacks_pod_network=me.get("lacks_pod_network") is True,
                 generation=int(status.get("generation") or 0),
                 address=str(me.get("address") or ""),
+                activities=tuple(str(each["title"]) for each in status.get("activities") or ()),
                 members=tuple(
                     (str(each.get("peer")), str(each.get("name"))) for each in known if each["kind"] == "node"
                 ),

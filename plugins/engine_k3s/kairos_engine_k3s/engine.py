@@ -49,6 +49,7 @@ from kairos_engine_k3s.flannel import pod_networks, stale_files
 from kairos_engine_k3s.health import HealthChecker
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import (
+    ADOPTED,
     AGENT_TOKEN,
     ARGUMENTS,
     HAS_DATA,
@@ -490,7 +491,7 @@ class K3sEngine(Engine):
         self._installer.upgrader.remove()
         remove_partial_downloads(self._disk.path(PROGRAM).parent)
         unlink_kubectl(self._disk)
-        for name in (state.program, state.images, HAS_DATA, VERSION_SETTING, ISOLATED_LOG):
+        for name in (state.program, state.images, ADOPTED, HAS_DATA, VERSION_SETTING, ISOLATED_LOG):
             if name:
                 self._disk.remove(name)
         self._disk.forget()
