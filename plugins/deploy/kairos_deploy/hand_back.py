@@ -82,12 +82,16 @@ class HandBack:
 
 async def undo_adoption(machines: Sequence[Machine], config: ConfigFile, cause: KairosError) -> NoReturn:
     """Give each machine its own files again, and remove Kairos. Raises DeployError with the cause and the result."""
+    reason = str(cause)
+    for machine in machines:  # the doctor goes with Kairos
+        logs = machine.ssh.shell_command("journalctl -e -u kairos -u k3s -u k3s-agent", as_root=True)
+        reason = reason.replace(machine.doctor_command, logs)
     try:
         raise_for(await on_each(machines, Machine.inspect), _UNFINISHED)
         await _hand_back(machines[::-1], config, is_undo=True)  # the one that has failed may be needed for a quorum
     except KairosError as error:
-        raise DeployError(f"{cause}\nAlso, {error}") from None
-    raise DeployError(f"{cause}\nThe adoption was undone: each machine has its own files again, and no Kairos.")
+        raise DeployError(f"{reason}\nAlso, {error}") from None
+    raise DeployError(f"{reason}\nThe adoption was undone: each machine has its own files again, and no Kairos.")
 
 
 async def _check(machine: Machine) -> None:

@@ -1,6 +1,7 @@
 """`kairos deploy --adopt` and `--hand-back` over SSH, with systemd and the fake k3s."""
 
 import asyncio
+import json
 import re
 import secrets
 import signal
@@ -20,6 +21,8 @@ from tests.system.deploy.own_k3s import (
 )
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
+
+SHOP = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop", "namespace": "default"}}
 
 
 async def has_kairos(machine):
@@ -98,6 +101,7 @@ async def test_after_a_failure_every_machine_has_its_own_files_and_the_next_run_
     assert failed.code == 1
     assert "k3s is not ready under Kairos on:\n  agent" in failed.stderr
     assert "The adoption was undone" in failed.stderr
+    assert "broken" in (await site.sh(re.search("For details: (.*)", failed.stderr)[1])).stdout
     assert [await files_of(each) for each in machines] == files
     assert not any([await has_kairos(each) for each in machines])
     await sh(agent, "systemctl is-active k3s-node && ! systemctl is-active k3s-agent")
@@ -129,7 +133,8 @@ async def kill_at(site, command, *patterns):
 @pytest.mark.timeout(2400)
 async def test_both_commands_continue_after_a_kill_at_each_step_and_after_a_power_cut(site):
     servers = one, _, three = await three_servers(site)
-    await sh(one, "k3s kubectl label node two shop=open")
+    one.path("/etc/shop.json").write_text(json.dumps(SHOP))
+    await sh(one, "k3s kubectl create -f /etc/shop.json")
     files = [await files_of(each) for each in servers]
     token = one.path("/var/lib/rancher/k3s/server/token").read_text()
     adopt = "kairos deploy --adopt one two three --yes"
@@ -158,7 +163,7 @@ async def test_both_commands_continue_after_a_kill_at_each_step_and_after_a_powe
     assert not any([await has_kairos(each) for each in servers])
     assert [starts_of(each) for each in servers[:2]] == [2, 2]
     assert one.path("/var/lib/rancher/k3s/server/token").read_text() == token
-    assert '"shop"' in (await sh(one, "k3s kubectl get nodes -o json")).stdout
+    await sh(three, "k3s kubectl get configmap shop -o json")
 
 
 @pytest.mark.thorough
