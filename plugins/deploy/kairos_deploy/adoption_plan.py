@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -12,6 +13,8 @@ from kairos_deploy.processes import DeployError
 
 _OF_ONE_SERVER = "--tls-san="
 """Servers often differ in this flag, and a further name in a certificate does no harm."""
+
+_STATES = {name: name for name in ("", "taken", "confirmed")}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +51,7 @@ class Survey:
                 version=str(found["version"]),
                 unit=str(found["unit"]),
                 files=tuple(map(str, found["files"])),
-                state=str(found.get("state", "")),
+                state=_STATES[found.get("state", "")],
                 datastore=str(found.get("datastore", "")),
                 port=int(found.get("port", 0)),
                 is_first=found.get("is_first") is True,
@@ -74,13 +77,22 @@ def find_conflicts(surveys: Mapping[str, Survey]) -> Iterator[str]:
     if not servers:
         yield "none of these machines is a server. Name all machines of the cluster"
         return
+    # Clusters share their certificate authority if their owner has supplied it, or has cloned a server.
+    for host, server in servers.items():
+        strangers = [other for other, each in surveys.items() if each.name not in server.nodes]
+        if strangers and not server.state:
+            yield f"the server {host} has no Node for {', '.join(strangers)}. Adopt one cluster at a time"
+            return
+    if len(servers) > 1 and any(each.datastore != "etcd" for each in servers.values()):
+        yield f"the servers {', '.join(servers)} do not share their data, which needs etcd. Adopt one cluster at a time"
+        return
     names = _grouped({host: each.name for host, each in surveys.items()})
     if len(names) < len(surveys):
         yield f"two machines have the same Node: {'; '.join(f'{hosts}: {name}' for name, hosts in names.items())}"
     if missing := sorted(frozenset().union(*(each.nodes for each in servers.values())) - names.keys()):
         yield (
             f"the cluster also has the Nodes {', '.join(missing)}. Name their machines too. If one no longer exists: "
-            f"kubectl delete node {missing[0]}"
+            f"kubectl delete node {shlex.quote(missing[0])}"
         )
     versions = _grouped({host: each.version for host, each in surveys.items()})
     if len(versions) > 1:
@@ -125,8 +137,9 @@ def describe_plan(surveys: Mapping[str, Survey]) -> Iterator[str]:
         yield f"  {host}: the {role} {each.name} at {each.address}, from {each.unit}.service"
         yield from (f"    changes {file}" for file in each.files)
     yield f"It backs up the cluster on {hosts[0]}, and keeps a copy of each file that it replaces."
-    pause = " The API pauses while a server restarts." if len(servers) < 3 else ""
-    yield f"Then it restarts k3s once on each machine. Containers keep running.{pause}"
+    pause = " The API pauses while a server restarts, so controllers may exit." if len(servers) < 3 else ""
+    yield f"Then it restarts k3s once on each machine. That stops no container.{pause}"
+    yield "It adds its own objects to the cluster, and gives the cluster's join token to each machine of its network."
     yield "Afterwards, do not run k3s' installer, Ansible or k3sup on these machines: they would undo Kairos' settings."
     yield from _warnings(servers)
 

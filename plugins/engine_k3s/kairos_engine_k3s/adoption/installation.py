@@ -5,6 +5,7 @@ k3s overwrites its own command line and environment in /proc, so they come from 
 
 from __future__ import annotations
 
+import re
 import shlex
 import time
 from collections.abc import Mapping
@@ -13,17 +14,36 @@ from pathlib import PurePath
 
 from kairos_core import EngineError, SecretStr
 from kairos_engine_k3s.adoption.unit import Unit, read_unit
-from kairos_engine_k3s.arguments import parse_arguments
+from kairos_engine_k3s.arguments import SWITCHES, parse_arguments
 from kairos_engine_k3s.configuration import configuration_files, read_configuration
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.settings import AgentSettings
-from kairos_sdk.service.arguments import Argument, argument_value
+from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
 
 _PROPERTIES = "Id,ActiveState,ExecStart,FragmentPath,DropInPaths,InvocationID,ExecMainStartTimestampMonotonic"
-_VARIABLES = {"server": "K3S_URL"}
-"""The variables whose names do not follow from those of their flags. Source: k3s-io/k3s, pkg/cli/cmds."""
+_OTHER_COMMANDS = re.compile(r"argv\[\]=\S+ (kubectl|crictl|ctr|etcd-snapshot) ")
+"""A service may also use k3s' binary as a tool, such as for `kubectl port-forward`."""
+
+_WITH_VARIABLE = (
+    *("agent-token", "agent-token-file", "apiserver-bind-address", "apiserver-port", "cluster-init", "cluster-reset"),
+    *("cluster-secret", "data-dir", "datastore-cafile", "datastore-certfile", "datastore-endpoint"),
+    *("datastore-keyfile", "debug", "lb-server-port", "node-name", "resolv-conf", "selinux", "supervisor-port"),
+    *("system-default-registry", "token", "token-file", "vpn-auth", "vpn-auth-file"),
+)
+
+VARIABLES = {flag: f"K3S_{flag.upper().replace('-', '_')}" for flag in _WITH_VARIABLE} | {
+    "config": "K3S_CONFIG_FILE",
+    "server": "K3S_URL",
+    "write-kubeconfig": "K3S_KUBECONFIG_OUTPUT",
+    "write-kubeconfig-group": "K3S_KUBECONFIG_GROUP",
+    "write-kubeconfig-mode": "K3S_KUBECONFIG_MODE",
+}
+"""The variable for each flag that has one. k3s ignores others, like K3S_NODE_IP. Source: k3s-io/k3s, pkg/cli/cmds."""
+
+_OFF = ("", "0", "f", "false")
+"""The values that turn a switch off, in lower case. Source: Go, strconv.ParseBool."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +63,10 @@ class Installation:
         arguments = parse_arguments(words)
         positional = [each.value for each in arguments if not each.name]
         if positional not in (["server"], ["agent"]):
-            raise EngineError(f"the command of {unit.name}.service is not `k3s server` or `k3s agent` with only flags")
+            raise EngineError(  # the words may be secrets
+                f"ExecStart= of {unit.name}.service must have the word server or agent once, and otherwise only flags "
+                "and their values. Write a switch as --debug or --debug=true"
+            )
         block = AgentSettings(args=words, env=_secret(unit.environment))
         return cls(
             unit=unit,
@@ -65,11 +88,17 @@ class Installation:
 
     def value(self, flag: str) -> str:
         """Return a flag's value, from wherever it is set. A switch has "true" if it is on, and otherwise ""."""
-        launch = self.launch
-        value = "true" if launch.is_on(flag) else argument_value(launch.effective, flag)
-        if value is None:
-            value = self.unit.environment.get(variable_of(flag), "")
-        return "" if value == "false" else value
+        value = next(reversed(self.values(flag)), "")
+        if flag in SWITCHES:
+            return "" if value.lower() in _OFF else "true"
+        return value
+
+    def values(self, flag: str) -> list[str]:
+        """Return all values of a flag in k3s' order: of the configuration files and the command, or of its variable."""
+        flags = [each for each in (*self.configured, *self.given) if each.name == flag]
+        if flags:
+            return ["true" if each.value is None else each.value for each in flags]
+        return list(filter(None, [self.unit.environment.get(variable_of(flag))]))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,8 +117,8 @@ class Running:
 
 
 def variable_of(flag: str) -> str:
-    """Return the name of the environment variable that stands for a flag."""
-    return _VARIABLES.get(flag) or f"K3S_{flag.upper().replace('-', '_')}"
+    """Return the name of the environment variable that stands for a flag, or "" if k3s has none."""
+    return VARIABLES.get(flag, "")
 
 
 async def find_running(disk: Disk) -> Running:
@@ -117,8 +146,9 @@ async def find_running(disk: Disk) -> Running:
 
 def _starts_k3s(properties: Mapping[str, str]) -> bool:
     """systemd prints a command as `{ path=/usr/local/bin/k3s ; argv[]=... }`."""
-    program = properties.get("ExecStart", "").removeprefix("{ path=").partition(" ; ")[0]
-    return PurePath(program).name == "k3s"
+    command = properties.get("ExecStart", "")
+    program = command.removeprefix("{ path=").partition(" ; ")[0]
+    return PurePath(program).name == "k3s" and not _OTHER_COMMANDS.search(command)
 
 
 def _secret(environment: Mapping[str, str]) -> dict[str, SecretStr]:

@@ -30,6 +30,8 @@ class Node:
     addresses: tuple[str, ...]
     is_ready: bool = True
     flannel_address: str = ""
+    etcd_address: str = ""
+    has_ipv6_pods: bool = False
     words: tuple[str, ...] = field(default=(), repr=False)
 
 
@@ -63,5 +65,14 @@ def _node(item: Object, cluster: str) -> Node:
         addresses=tuple(each["address"] for each in status.get("addresses") or () if each["type"] == "InternalIP"),
         is_ready=conditions.get("Ready") == "True",
         flannel_address=annotations.get("flannel.alpha.coreos.com/public-ip", ""),
-        words=tuple(json.loads(annotations.get("k3s.io/node-args") or "[]")),
+        etcd_address=annotations.get("etcd.k3s.cattle.io/node-address", ""),
+        has_ipv6_pods=any(":" in each for each in (item.get("spec") or {}).get("podCIDRs") or ()),
+        words=_words(annotations.get("k3s.io/node-args") or "[]"),
     )
+
+
+def _words(annotation: str) -> tuple[str, ...]:
+    try:
+        return tuple(map(str, json.loads(annotation)))
+    except (ValueError, TypeError):
+        raise EngineError("the annotation k3s.io/node-args of its Node is not a list in JSON") from None

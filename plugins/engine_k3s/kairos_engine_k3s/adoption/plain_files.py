@@ -9,14 +9,16 @@ import json
 import re
 import shlex
 from collections.abc import Iterable, Mapping
+from typing import Any
 
-from kairos_engine_k3s.adoption.installation import Installation
+from kairos_core import load_yaml
+from kairos_engine_k3s.adoption.installation import VARIABLES, Installation
 from kairos_engine_k3s.adoption.unit import UNITS, read_unit
 from kairos_engine_k3s.arguments import ADDING, SECRET
 from kairos_engine_k3s.configuration import USUAL
-from kairos_engine_k3s.launch import HOME
+from kairos_engine_k3s.launch import AGENT_TOKEN, HOME
 from kairos_sdk.service.arguments import Argument
-from kairos_sdk.service.definition import File
+from kairos_sdk.service.definition import MARK, File
 from kairos_sdk.service.installed_files import Disk
 
 _SETTINGS = "zz-from-kairos.yaml"
@@ -25,7 +27,11 @@ _SETTINGS = "zz-from-kairos.yaml"
 _MOVED = f"{HOME.settings}/from-kairos"
 """The directory for the certificates and the registries that k3s has read from Kairos' state directory."""
 
-_FLAGS = {variable: flag for flag, variable in SECRET.items()} | {"K3S_URL": "server"}
+_OF_AGENTS = ("data-dir", "debug", "lb-server-port", "resolv-conf", "selinux", "server", "token", "token-file")
+"""The flags with a variable that `k3s agent` has too. It does not start if its configuration has a server's flag."""
+
+_LISTS = ADDING | {"cluster-cidr", "cluster-dns", "node-external-ip", "node-ip", "service-cidr"}
+"""The flags whose values on the command line are added to those in the configuration files."""
 
 _UNIT = """\
 [Unit]
@@ -69,9 +75,9 @@ def write_plain_files(service: str, disk: Disk) -> str:
     copies = (f"{unit}.d/00-kairos.conf", f"{unit}.d/kairos.env")
     # The drop-in repeats the unit, and goes last. So it still has the flags if an earlier call was interrupted.
     installation = Installation.of(read_unit(disk, service, [copies[0] if disk.read(copies[0]) else unit]), disk)
-    config = installation.value("config") or installation.unit.environment.get("K3S_CONFIG_FILE") or USUAL
+    config = installation.config_files[0]
     settings = f"{config}.d/{_SETTINGS}"
-    if disk.read(copies[0]) is not None or disk.read(settings) is None:
+    if disk.read(copies[0]) is not None or MARK in (disk.read(unit) or ""):
         for file in _plain_files(installation, config, settings, disk):
             disk.write(file)
     for name in copies:
@@ -85,35 +91,46 @@ def _plain_files(installation: Installation, config: str, settings: str, disk: D
     for name in disk.state().files:
         if name.startswith(f"{HOME.state}/") and name.endswith((".pem", ".yaml")):
             yield File(_moved(name), _moved(disk.read(name) or ""))
-    variables = {name: _moved(value) for name, value in disk.environment().items() if value}
-    # A variable counts only if no file has that flag.
-    secrets = [Argument(_FLAGS[name], variables.pop(name)) for name in sorted(variables.keys() & _FLAGS.keys())]
-    configured = {each.name for each in installation.configured}
-    flags = [each for each in secrets if each.name not in configured]
+    variables = {name: _moved(value) for name, value in disk.environment().items()}
+    flags = _take_flags(installation, variables)
     flags += [each for each in installation.given if each.name != "config"]
-    yield File(settings, f"# The settings with which Kairos ran k3s.\n{_moved(_as_yaml(flags))}")
-    if any(each.name == "agent-token" for each in secrets):
+    earlier = load_yaml(disk.read(settings) or "") or {}  # of an interrupted call, or of the hand-back before this one
+    yield File(settings, f"# The settings with which Kairos ran k3s.\n{_moved(_as_yaml(flags, earlier))}")
+    if launch.is_server and disk.environment().get(AGENT_TOKEN):
         yield File(f"{unit}.d/10-passwords.conf", _PASSWORDS.format(file=json.dumps(launch.passwords)), 0o644)
     yield File(f"{unit}.env", _as_variables(variables))
-    words = [
-        installation.unit.command[0],
-        installation.subcommand,
-        *([f"--config={config}"] if config != USUAL else []),
-    ]
-    yield File(unit, _UNIT.format(type="notify" if launch.is_server else "exec", command=shlex.join(words)), 0o644)
+    words = [installation.unit.command[0], installation.subcommand]
+    if config != USUAL:
+        words.append(f"--config={config}")
+    command = shlex.join(words).replace("%", "%%").replace("$", "$$")
+    yield File(unit, _UNIT.format(type="notify" if launch.is_server else "exec", command=command), 0o644)
+
+
+def _take_flags(installation: Installation, variables: dict[str, str]) -> list[Argument]:
+    """Remove the variables that stand for flags, and return those flags that are set in no other way."""
+    is_server = installation.launch.is_server
+    found = {flag: variables.pop(name, "") for flag, name in VARIABLES.items() if is_server or flag in _OF_AGENTS}
+    if is_server and installation.value("etcd-s3"):  # other programs may read these too, so they stay
+        found |= {flag: variables.get(name, "") for flag, name in SECRET.items() if flag.startswith("etcd-s3")}
+    is_set = {"config", *(each.name for each in (*installation.configured, *installation.given))}
+    return [Argument(flag, value) for flag, value in found.items() if value and flag not in is_set]
 
 
 def _moved(text: str) -> str:
     return text.replace(f"{HOME.state}/", f"{_MOVED}/")
 
 
-def _as_yaml(flags: Iterable[Argument]) -> str:
-    """A key with a plus adds to the values of earlier files. Source: docs.k3s.io, installation/configuration."""
+def _as_yaml(flags: Iterable[Argument], earlier: Mapping[str, Any]) -> str:
+    """A key with a plus adds to the values of other files. Source: docs.k3s.io, installation/configuration."""
     values: dict[str, list[str]] = {}
     for each in flags:
-        key = f"{each.name}+" if each.name in ADDING else each.name
-        values.setdefault(key, []).append("true" if each.value is None else each.value)
-    document = {key: each if key.endswith("+") or len(each) > 1 else each[0] for key, each in values.items()}
+        values.setdefault(each.name, []).append("true" if each.value is None else each.value)
+    document = dict(earlier)
+    for name, given in values.items():
+        if name in _LISTS:
+            document[f"{name}+"] = [*(each for each in document.get(f"{name}+", ()) if each not in given), *given]
+        else:
+            document[name] = given if len(given) > 1 else given[0]
     # Go's parser and Python's differ on which unquoted words are numbers.
     return "".join(f"{key}: {json.dumps(value, ensure_ascii=False)}\n" for key, value in document.items())
 

@@ -10,7 +10,7 @@ from kairos_core import EngineError
 from kairos_engine_k3s.adoption.installation import Installation
 from kairos_engine_k3s.adoption.node import Node, administrator, read_node
 from kairos_engine_k3s.adoption.refusals import refusals_of_files, refusals_of_node, refusals_of_version
-from kairos_engine_k3s.adoption.translation import Addresses, changed_files, settings_for
+from kairos_engine_k3s.adoption.translation import Addresses, changed_files, node_addresses, settings_for
 from kairos_engine_k3s.binary import program_version
 from kairos_engine_k3s.cluster_settings import K3sClusterSettings
 from kairos_engine_k3s.server_directory import ServerDirectory
@@ -34,8 +34,8 @@ async def survey(installation: Installation, disk: Disk) -> Survey:
     launch = installation.launch
     node = await read_node(launch, disk)
     addresses = Addresses.read()
-    refuse(refusals_of_version(installation, node, await program_version(str(disk.path(installation.unit.command[0])))))
-    refuse(refusals_of_node(installation, node, addresses))
+    version = await program_version(str(disk.path(installation.unit.command[0])))
+    refuse((*refusals_of_version(installation, node, version), *refusals_of_node(installation, node, addresses)))
     settings = settings_for(installation, node, addresses)
     changes = changed_files(installation, disk)
     summary = _summary(installation, node) | {"files": list(changes)}
@@ -53,7 +53,7 @@ def refuse(reasons: Iterable[str]) -> None:
 def _summary(installation: Installation, node: Node) -> dict[str, Any]:
     return {
         "name": node.name,
-        "address": node.addresses[0],
+        "address": node_addresses(installation, node)[0],
         "cluster": node.cluster,
         "version": node.version,
         "unit": installation.unit.name,

@@ -11,7 +11,8 @@ from typing import Any
 import yaml
 
 from kairos_core import EngineError, interface_addresses, load_yaml
-from kairos_core.host.lan_addresses import lan_addresses
+from kairos_core.host.lan_addresses import default_interface, lan_addresses
+from kairos_core.yaml.parsers import yaml_events
 from kairos_engine_k3s.adoption.installation import Installation, variable_of
 from kairos_engine_k3s.adoption.node import Node
 from kairos_engine_k3s.adoption.unit import UNITS, Line
@@ -23,7 +24,7 @@ from kairos_sdk.service.installed_files import Disk
 SET_BY_KAIROS = ("cluster-init", "node-ip", "node-name", "server", "token", "token-file", "with-node-id")
 """The flags that would override those of Kairos, and so break restores, new masters and new tokens."""
 
-VARIABLES_OF_KAIROS = frozenset(map(variable_of, SET_BY_KAIROS))
+VARIABLES_OF_KAIROS = frozenset(filter(None, map(variable_of, SET_BY_KAIROS)))
 
 _REPLACED_SETTINGS = frozenset(
     ("Delegate", "Description", "Documentation", "Environment", "EnvironmentFile", "ExecStart", "KillMode", "Type")
@@ -32,15 +33,16 @@ _REPLACED_SETTINGS = frozenset(
 
 _USUAL_LINES = re.compile(
     r"(After|Wants)=network-online\.target|ExecStartPre=-?/(usr/)?sbin/modprobe (br_netfilter|overlay)|"
-    r"LimitNOFILE=1048576|(LimitNPROC|LimitCORE|TasksMax)=infinity|TimeoutStartSec=0|Restart=always|RestartSec=5s"
+    r"LimitNOFILE=1048576|(LimitNPROC|LimitCORE|TasksMax)=infinity|TimeoutStartSec=0|Restart=always|RestartSec=5s|"
+    r"(User|Group)=root"
 )
-"""The lines that k3s' installer and Kairos both write."""
+"""The lines that k3s' installer writes, and that Kairos' unit has or implies."""
 
 _OF_AGENTS = re.compile(
     r"node-.*|kubelet-arg|kube-proxy-arg|flannel-(iface|conf|cni-conf)|image-(credential-provider-.*|service-endpoint)|"
     r"config|container-runtime-endpoint|data-dir|debug|default-runtime|disable-default-registry-endpoint|docker|"
     r"lb-server-port|nonroot-devices|pause-image|prefer-bundled-bin|private-registry|protect-kernel-defaults|"
-    r"resolv-conf|selinux|snapshotter"
+    r"resolv-conf|selinux|snapshotter|airgap-extra-registry|alsologtostderr|log|v|vmodule"
 )
 """The flags of a server that it needs as a worker too. Source: docs.k3s.io, cli/agent."""
 
@@ -49,15 +51,19 @@ _DROP_IN = "10-adopted.conf"
 
 @dataclass(frozen=True, slots=True)
 class Addresses:
-    """This machine's addresses: the interface of each one, and those among which Kairos would choose the node's."""
+    """This machine's addresses: the interface of each one, and those among which Kairos would choose the node's.
+
+    `default_interface` has the default route.
+    """
 
     interfaces: Mapping[str, str]
     candidates: Sequence[str]
+    default_interface: str | None = None
 
     @classmethod
     def read(cls) -> Addresses:
         interfaces = {str(each.own.ip): each.interface for each in interface_addresses()}
-        return cls(interfaces, [each.host for each in lan_addresses() if ":" not in each.host])
+        return cls(interfaces, [each.host for each in lan_addresses() if ":" not in each.host], default_interface())
 
 
 def settings_for(installation: Installation, node: Node, addresses: Addresses) -> dict[str, Any]:
@@ -76,6 +82,16 @@ def settings_for(installation: Installation, node: Node, addresses: Addresses) -
         "k3s": {"args": _quoted(of_servers), "env": no_agent_token | variables},
         "k3s-agent": {"args": _quoted(of_agents), "env": variables},
     }
+
+
+def node_addresses(installation: Installation, node: Node) -> list[str]:
+    """Return the value of --node-ip that keeps the node, and its member of etcd, where they are."""
+    # etcd uses the first one, while the Node lists them in the order of the pods' networks.
+    if given := [each.strip() for value in installation.values("node-ip") for each in value.split(",") if each.strip()]:
+        return given
+    # k3s also lists an IPv6 address that no pod uses. It would not survive the provider's next change of the prefix.
+    ipv4 = [each for each in node.addresses if ":" not in each]
+    return ipv4 if ipv4 and not node.has_ipv6_pods else list(node.addresses)
 
 
 def changed_files(installation: Installation, disk: Disk) -> dict[str, str | None]:
@@ -107,29 +123,51 @@ def own_lines(installation: Installation) -> list[Line]:
 
 def kept_lines(installation: Installation) -> Iterator[Line]:
     """Yield the settings that Kairos' unit lacks, such as After=tailscaled.service."""
+    kept: list[Line] = []
     for line in own_lines(installation):
-        if line.key not in _REPLACED_SETTINGS and not _USUAL_LINES.fullmatch(f"{line.key}={line.value}"):
-            yield line
+        is_usual = _USUAL_LINES.fullmatch(f"{line.key}={line.value}")
+        overrides = is_usual and line.key not in ("After", "Wants", "ExecStartPre")
+        resets = line.key.startswith("Exec") and not line.value  # in the new drop-in, it would drop Kairos' commands
+        if overrides or resets:
+            kept = [each for each in kept if each.key != line.key]
+        elif not is_usual and line.key not in _REPLACED_SETTINGS:
+            kept.append(line)
+    yield from kept
 
 
 def without_keys(file: str, text: str) -> str:
     """Return a configuration file of k3s with comments in place of the keys that Kairos sets. Raises EngineError."""
-    document = yaml.compose(text, yaml.SafeLoader)
     lines = text.splitlines(keepends=True)
-    for key, value in reversed(document.value if isinstance(document, yaml.MappingNode) else []):
-        if _is_set_by_kairos(key.value):
-            end = value.value[-1].end_mark if isinstance(value.value, list) and not value.flow_style else value.end_mark
-            comment = f"# Kairos sets {key.value}. Its earlier value is in the copy that ends in .before-kairos.\n"
-            lines[key.start_mark.line : max(end.line + bool(end.column), key.start_mark.line + 1)] = [comment]
-    edited = "".join(lines)
-    wanted = {key: value for key, value in (load_yaml(text) or {}).items() if not _is_set_by_kairos(key)}
     try:
-        is_right = (load_yaml(edited) or {}) == wanted
-    except yaml.YAMLError:  # it has lost an anchor or a brace
+        for key, span in reversed(list(_keys(text))):
+            if _is_set_by_kairos(key):
+                lines[span] = [f"# Kairos sets {key}. Its earlier value is in the copy that ends in .before-kairos.\n"]
+        edited = "".join(lines)
+        wanted = {key: value for key, value in (load_yaml(text) or {}).items() if not _is_set_by_kairos(key)}
+        is_right = edited == text or (load_yaml(edited) or {}) == wanted
+    except yaml.YAMLError:  # it has lost an anchor or a brace. The parser's message may quote a secret
         is_right = False
     if not is_right:
         raise EngineError(f"cannot edit {file}. Write each key on a line of its own, without braces or anchors")
     return edited
+
+
+def _keys(text: str) -> Iterator[tuple[str, slice]]:
+    """Yield each key of a YAML mapping, and the lines that it takes with its value. Raises yaml.YAMLError."""
+    items: list[list[Any]] = []  # the events of each key and each value
+    depth = 0
+    for event in yaml_events(text):
+        if depth == 1 and isinstance(event, yaml.NodeEvent):
+            items.append([event])
+        elif depth > 1:
+            items[-1].append(event)
+        depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
+    for (key, *_), value in zip(items[::2], items[1::2], strict=False):
+        # The end of a block has no text, and its place is that of the next key.
+        marks = [each.end_mark for each in (key, *value) if each.end_mark.index > each.start_mark.index] or [
+            key.end_mark
+        ]
+        yield getattr(key, "value", ""), slice(key.start_mark.line, marks[-1].line + bool(marks[-1].column))
 
 
 def _is_set_by_kairos(key: object) -> bool:
@@ -140,12 +178,14 @@ def _is_set_by_kairos(key: object) -> bool:
 def _pinned(installation: Installation, node: Node, addresses: Addresses) -> Iterator[Argument]:
     """Yield the present value of each flag for which Kairos could choose another one than k3s has."""
     # A machine's only address is left open, so that the node still follows a new lease from DHCP.
-    if installation.value("node-ip") or list(node.addresses) != list(addresses.candidates):
-        yield Argument("node-ip", ",".join(node.addresses))
-    tunnel = addresses.interfaces.get(node.flannel_address)
-    if tunnel not in (None, addresses.interfaces.get(node.addresses[0])) and not installation.value("flannel-iface"):
+    own = node_addresses(installation, node)
+    if installation.value("node-ip") or own != list(addresses.candidates):
+        yield Argument("node-ip", ",".join(own))
+    # Kairos gives flannel the interface of the node's address. By itself, it takes that of the default route.
+    tunnel = addresses.interfaces.get(node.flannel_address) or addresses.default_interface
+    if tunnel not in (None, addresses.interfaces.get(own[0])) and not installation.value("flannel-iface"):
         yield Argument("flannel-iface", tunnel)
-    external = installation.value("node-external-ip").partition(",")[0]
+    external = ",".join(installation.values("node-external-ip")).partition(",")[0]
     if external and installation.launch.is_server and not installation.value("advertise-address"):
         yield Argument("advertise-address", external)
 

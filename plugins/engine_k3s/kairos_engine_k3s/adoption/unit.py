@@ -14,12 +14,23 @@ from kairos_sdk.service.installed_files import Disk
 
 UNITS = "/etc/systemd/system"
 
-_PIECE = re.compile(r"""'((?:[^'\\]|\\.)*)'|"((?:[^"\\]|\\.)*)"|([^\s'"\\]|\\.)""")
+_PIECE = re.compile(r"""'((?:[^'\\]|\\.)*)'|"((?:[^"\\]|\\.)*)"|([^ \t\n'"\\]|\\.)""")
 """A part of a word: a text in single or double quotes, or one character outside of them."""
 
 _WORD = re.compile(f"(?:{_PIECE.pattern})+")
 _ESCAPES = {"\\": "\\", '"': '"', "'": "'", "n": "\n", "s": " ", "t": "\t"}
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_SPACE = " \t\n"
+"""systemd does not count a no-break space, which a line from a web page may have."""
+
+_QUOTED = re.compile(r"""[ \t]*(?:'([^']*)'|"((?:[^"\\]|\\.)*)")""", re.DOTALL)
+_ENTRY = re.compile(
+    r"[ \t\n]*(?:[#;][^\n]*|"
+    rf"(?P<name>[^=\n]*)=(?P<quoted>(?:{_QUOTED.pattern})*)[ \t]*(?P<rest>(?:[^\\\n]|\\.)*)|"
+    r"[^\n]*)",
+    re.DOTALL,
+)
+"""A comment, an assignment, or another line of an environment file. Quotes count only at the start of a value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,8 +55,8 @@ class Unit:
     variable_files: Mapping[str, frozenset[str]]
 
     def value(self, key: str) -> str:
-        """Return the last value of a setting, or ""."""
-        return next((line.value for line in reversed(self.lines) if line.key == key), "")
+        """Return the last value of a setting in the section [Service], or ""."""
+        return next((line.value for line in reversed(_of_service(self.lines, key))), "")
 
 
 def read_unit(disk: Disk, name: str, files: Sequence[str]) -> Unit:
@@ -54,12 +65,13 @@ def read_unit(disk: Disk, name: str, files: Sequence[str]) -> Unit:
     environment = {}
     for line in _listed(lines, "Environment"):
         for word in _words(line, _without_specifiers(line)):
-            variable, _, value = word.partition("=")
-            environment[variable] = value
+            variable, equals, value = word.partition("=")
+            if equals and _VARIABLE.fullmatch(variable):
+                environment[variable] = value
     variable_files = {}
     for line in _listed(lines, "EnvironmentFile"):  # these override Environment=, wherever they stand
         pattern = _without_specifiers(line).removeprefix("-").lstrip("/")
-        for path in sorted(disk.root.glob(pattern)):
+        for path in sorted(disk.root.glob(pattern)) if pattern else ():
             file = f"/{path.relative_to(disk.root)}"
             variables = parse_variables(file, disk.read(file) or "")
             variable_files[file] = frozenset(variables)
@@ -84,34 +96,36 @@ def parse_lines(file: str, text: str, name: str) -> Iterator[Line]:
     for line in _joined(text):
         if line.startswith("["):
             section = line
-        elif "=" in line:
+        elif section and "=" in line:  # a drop-in whose author forgot [Service] has no effect
             key, _, value = line.partition("=")
             value = re.sub("%.", lambda found: names.get(found[0], found[0]), value)
-            yield Line(file, section, key.strip(), value.strip())
+            yield Line(file, section, key.strip(_SPACE), value.strip(_SPACE))
 
 
 def parse_variables(file: str, text: str) -> dict[str, str]:
-    """Return the variables in an environment file. Raises EngineError for a value of several lines."""
+    """Return the variables in an environment file. Raises EngineError if a quote is not closed."""
     variables = {}
-    for line in text.split("\n"):
-        name, equals, value = (part.strip() for part in line.partition("="))
-        if not (equals and _VARIABLE.fullmatch(name)):  # a comment, or `export NAME=`, which systemd ignores too
+    for entry in _ENTRY.finditer(text):
+        name = (entry["name"] or "").rstrip(_SPACE)
+        if not _VARIABLE.fullmatch(name):  # a comment, or `export NAME=`, which systemd ignores too
             continue
-        if found := re.fullmatch(r"'([^']*)'", value):
-            variables[name] = found[1]
-        elif found := re.fullmatch(r'"((?:[^"\\]|\\.)*)"', value):
-            variables[name] = re.sub(r'\\(["\\`$])', r"\1", found[1])
-        elif re.fullmatch(r"""(?!['"])(?:[^\\]|\\.)*""", value):
-            variables[name] = re.sub(r"\\(.)", r"\1", value)
-        else:
-            raise EngineError(f"cannot read {name} in {file}. Write its value on one line, in one pair of quotes")
+        if entry["rest"].startswith(("'", '"')):
+            raise EngineError(f"cannot read {name} in {file}: a quote is not closed")
+        quoted = (single or _unquoted(double, r'["\\`$\n]') for single, double in _QUOTED.findall(entry["quoted"]))
+        rest = re.sub(r"(\\.)|[ \t]+\Z", lambda found: found[1] or "", entry["rest"], flags=re.DOTALL)
+        variables[name] = "".join(quoted) + _unquoted(rest, ".")
     return variables
+
+
+def _unquoted(text: str, escaped: str) -> str:
+    """Remove each backslash before a character that matches `escaped`. A line break goes with it."""
+    return re.sub(rf"\\({escaped})", lambda found: found[1].strip("\n"), text, flags=re.DOTALL)
 
 
 def split_words(text: str) -> list[str]:
     """Split a value at its spaces, and remove quotes and escapes. Raises ValueError."""
-    if _WORD.sub("", text).strip():
-        raise ValueError("a quote is not closed")
+    if _WORD.sub("", text).strip(_SPACE):
+        raise ValueError("a quote is not closed, or a space follows the backslash at the end of a line")
     words = (found[0] for found in _WORD.finditer(text))
     return ["".join(_unescaped("".join(piece)) for piece in _PIECE.findall(word)) for word in words]
 
@@ -126,23 +140,26 @@ def _unescaped(text: str) -> str:
 def _joined(text: str) -> Iterator[str]:
     """Yield the lines without comments. A backslash at the end continues a line, also across a comment."""
     pending = ""
-    for line in map(str.strip, f"{text}\n".removeprefix("\ufeff").split("\n")):
-        if line.startswith(("#", ";")):
+    for line in f"{text}\n".removeprefix("\ufeff").split("\n"):
+        if line.lstrip(_SPACE).startswith(("#", ";")):
             continue
         backslashes = len(line) - len(line.rstrip("\\"))
         if backslashes % 2:
             pending += f"{line[:-1]} "
         else:
-            yield pending + line
+            yield (pending + line).strip(_SPACE)
             pending = ""
+
+
+def _of_service(lines: Sequence[Line], key: str) -> list[Line]:
+    return [line for line in lines if (line.section, line.key) == ("[Service]", key)]
 
 
 def _listed(lines: Sequence[Line], key: str) -> list[Line]:
     """Return the lines of a setting that may be repeated. An empty value drops the earlier ones."""
     found: list[Line] = []
-    for line in lines:
-        if line.key == key:
-            found = [*found, line] if line.value else []
+    for line in _of_service(lines, key):
+        found = [*found, line] if line.value else []
     return found
 
 
@@ -162,7 +179,7 @@ def _words(line: Line, text: str) -> list[str]:
 def _command(line: Line, environment: Mapping[str, str]) -> tuple[str, ...]:
     command = []
     for word in _words(line, _without_specifiers(line)):
-        if re.fullmatch(r"\$\w+", word):
+        if re.match(r"\$[^{$]", word):
             command += _words(line, environment.get(word[1:], ""))
         else:
             command.append(re.sub(r"\$\$|\$\{(\w+)\}", lambda m: environment.get(m[1], "") if m[1] else "$", word))
