@@ -117,7 +117,7 @@ async def _hand_back(machines: Sequence[Machine], config: ConfigFile | None, *, 
         machine.say("Kairos is stopped and erased. Now remove its package" if is_package else "Kairos is removed")
 
     raise_for(await on_each(installed, stop), _UNFINISHED)
-    errors = {}
+    errors: dict[Machine, KairosError] = {}
     for machine in installed:  # one at a time, because k3s may restart
         errors |= await on_each([machine], give_back)
     raise_for(errors, _UNFINISHED)

@@ -126,8 +126,11 @@ def _refusal_of_addresses(installation: Installation, node: Node, addresses: Add
             return f"none of its interfaces has the address {address} of its Node (--node-ip)"
     if installation.launch.is_server and node.etcd_address not in ("", _canonical(own[0])):
         return f"etcd knows it as {node.etcd_address}, and would not accept it at {own[0]} (--node-ip)"
-    if installation.value("node-ip"):
-        return ""
+    return "" if installation.value("node-ip") else _refusal_of_chosen_addresses(installation, own, addresses)
+
+
+def _refusal_of_chosen_addresses(installation: Installation, own: Sequence[str], addresses: Addresses) -> str:
+    """Return a reason if the addresses that k3s has chosen by itself must not be written into --node-ip."""
     advice = f"Set --node-ip to the machine's own address. {_restart(installation)}"
     if ":" in own[0] and any(":" not in each for each in own):  # k3s has given etcd the second one
         return f"its pods prefer IPv6, but k3s has chosen its addresses with IPv4 first. {advice}"
