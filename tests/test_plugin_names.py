@@ -28,6 +28,7 @@ SAME_WORD = {
     "cli/bridge.py": {"dht", "vpn"},  # EdgeVPN's flags, written as a Kairos file
     "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
     "cli/local_agent.py": {"vpn"},  # a section of the configuration
+    "doctor/pod_ip_versions.py": {"vpn"},
     "cli/run_node.py": {"failover"},  # the agent's choice of a live API server
     "control/agent_control.py": {"failover"},
     "cli/version.py": {"sqlite"},  # the library
@@ -45,6 +46,8 @@ SAME_WORD = {
     "kubernetes/workloads.py": {"volumes"},
     "service/systemd.py": {"notify"},  # a type of service
     "kubernetes/applications.py": {"images"},
+    "engine/release_directory.py": {"images"},  # the container images of a release
+    "engine/release_source.py": {"images"},
 }
 """The words of other formats that are spelled like a plugin."""
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
 from kairos_core.config import Config
 from kairos_core.config.cidr_overlap import KubernetesRange, has_ipv6_pods, kubernetes_ranges
+from kairos_core.config.flannel import flannel_backend, masquerades_ipv6
 from kairos_core.model import Finding, FindingKind, Severity
 from kairos_core.net.vpn_settings import IPV6_PODS_MTU, MIN_MTU
 
@@ -23,7 +23,7 @@ def examine_pod_ip_versions(config: Config, versions: frozenset[int], *, allows_
     if has_ipv6_pods(config):
         if not allows_ipv6:
             yield _disabled_ipv6()
-        if pods[0].engine == "k3s" and _flannel_backend(config) == "vxlan":
+        if flannel_backend(config) == "vxlan":
             yield from _small_mtu(config)
     if pods and len(versions) == 1:
         yield from _offline_pods(config, pods, min(versions))
@@ -50,8 +50,8 @@ def _small_mtu(config: Config) -> Iterator[Finding]:
 def _offline_pods(config: Config, pods: list[KubernetesRange], version: int) -> Iterator[Finding]:
     """Report pods that cannot use `version`, the only one in which this machine reaches the internet."""
     usable = next((each.network for each in pods if each.network.version == version), None)
-    has_flannel = pods[0].engine == "k3s" and _flannel_backend(config) != "none"
-    is_masqueraded = version == 4 or re.search(r"--flannel-ipv6-masq(?!=false)", " ".join(config.k3s.args))
+    has_flannel = flannel_backend(config) != "none"
+    is_masqueraded = version == 4 or masquerades_ipv6(config)
     if usable is None:
         missing = pods[0].network.version
         cause = f"the pods have only IPv{missing}"
@@ -68,8 +68,3 @@ def _offline_pods(config: Config, pods: list[KubernetesRange], version: int) -> 
         return
     message = f"this machine has only IPv{version}, and {cause}, so its pods cannot reach the internet"
     yield Finding("IP version", Severity.NOTE, message, remedy, kind=_PODS_OFFLINE)
-
-
-def _flannel_backend(config: Config) -> str:
-    given: list[str] = re.findall(r"--flannel-backend[= ]+[\"']?([\w-]+)", " ".join(config.k3s.args))
-    return given[-1] if given else "vxlan"
