@@ -25,8 +25,8 @@ _SPACE = " \t\n"
 
 _QUOTED = re.compile(r"""[ \t]*(?:'([^']*)'|"((?:[^"\\]|\\.)*)")""", re.DOTALL)
 _ENTRY = re.compile(
-    r"[ \t\n]*(?:[#;][^\n]*|"
-    rf"(?P<name>[^=\n]*)=(?P<quoted>(?:{_QUOTED.pattern})*)[ \t]*(?P<rest>(?:[^\\\n]|\\.)*)|"
+    r"[ \t\n]*(?:(?P<comment>[#;][^\n]*)|"
+    rf"(?P<name>[^\n][^=\n]*)=(?P<quoted>(?:{_QUOTED.pattern})*)[ \t]*(?P<rest>(?:[^\\\n]|\\.)*)|"
     r"[^\n]*)",
     re.DOTALL,
 )
@@ -103,14 +103,16 @@ def parse_lines(file: str, text: str, name: str) -> Iterator[Line]:
 
 
 def parse_variables(file: str, text: str) -> dict[str, str]:
-    """Return the variables in an environment file. Raises EngineError if a quote is not closed."""
+    """Return the variables in an environment file. Raises EngineError if their ends are unclear."""
     variables = {}
-    for entry in _ENTRY.finditer(text):
+    for entry in _ENTRY.finditer(f"{text}\n"):
+        if (entry["comment"] or "").endswith("\\"):  # it continues in the next line, but only before systemd 254
+            raise EngineError(f"cannot read {file}: a comment ends with a backslash")
+        if (entry["rest"] or "").startswith(("'", '"')):
+            raise EngineError(f"cannot read {file}: a quote is not closed")
         name = (entry["name"] or "").rstrip(_SPACE)
         if not _VARIABLE.fullmatch(name):  # a comment, or `export NAME=`, which systemd ignores too
             continue
-        if entry["rest"].startswith(("'", '"')):
-            raise EngineError(f"cannot read {name} in {file}: a quote is not closed")
         quoted = (single or _unquoted(double, r'["\\`$\n]') for single, double in _QUOTED.findall(entry["quoted"]))
         rest = re.sub(r"(\\.)|[ \t]+\Z", lambda found: found[1] or "", entry["rest"], flags=re.DOTALL)
         variables[name] = "".join(quoted) + _unquoted(rest, ".")

@@ -118,6 +118,12 @@ def test_an_environment_file_is_read_as_by_systemd(text, variables):
     assert parse_variables("file", text) == variables
 
 
+@pytest.mark.parametrize("text", ["A='b\nC=d\n", "export A='b\nC=d\n", "# A=b \\\nC=d\n"])
+def test_an_environment_file_is_refused_if_a_line_may_swallow_the_next(text):
+    with pytest.raises(EngineError, match="cannot read file"):
+        parse_variables("file", text)
+
+
 @pytest.mark.parametrize(
     ("text", "rest"),
     [
