@@ -445,7 +445,8 @@ class EngineStatus:
     `worker_token` is the join token of workers where they have one of their own; it grants less than `join_token`.
     `pods` is None while the engine does not know them: the last reported ones stay in effect. An empty `PodNetworks`
     withdraws them. `lacks_pod_network` qualifies the state `ready`: Kubernetes runs, but the Node is not Ready until
-    the pod network that the user installs runs here.
+    the pod network that the user installs runs here. `finding` qualifies the state `failed`: the doctor shows it
+    instead of its advice to read the log.
     """
 
     state: EngineState
@@ -457,6 +458,7 @@ class EngineStatus:
     port: int = API_PORT  # of the API server, as in `kubeconfig`; kubectl and `Join.server` use it
     pods: PodNetworks | None = None
     lacks_pod_network: bool = field(default=False, kw_only=True)
+    finding: Finding | None = field(default=None, kw_only=True)
 
 
 class Reachability(StrEnum):

@@ -164,5 +164,6 @@ def _local_service(
     with asyncio.Runner() as runner:
         service = runner.run(found.service())
         if service is None:
-            raise ControlError(NO_SERVICE)
+            foreign = runner.run(found.foreign_kubernetes())
+            raise ControlError(f"{foreign.message}; {foreign.remedy}" if foreign else NO_SERVICE)
         yield runner.run, found, service

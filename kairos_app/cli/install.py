@@ -13,7 +13,7 @@ from kairos_app.cli.options import PLACES, config_option, state_option
 from kairos_app.cli.plugin_commands import find_plugin_command
 from kairos_app.cli.run_node import Listening
 from kairos_app.doctor.file_permissions import public_documents, secrecy
-from kairos_app.doctor.host_checks import examine_service, possible_previews
+from kairos_app.doctor.host_checks import examine_foreign_kubernetes, examine_service, possible_previews
 from kairos_app.doctor.kairos_image import examine_image, lasting_directory
 from kairos_app.doctor.plugin_settings import as_the_agent, plugin_problems
 from kairos_app.install.definition import AgentService, RelayService
@@ -134,6 +134,8 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
     services = examine_service(possible_previews(config, plugins), root)
     for found in (*examine_image((Path(name) for name, _ in documents), root), *services):
         _warn(f"{found.message}. To fix it: {found.remedy}")
+    for found in examine_foreign_kubernetes(config, plugins) if root == HERE else ():
+        _warn(f"{found.message}; {found.remedy}")
 
 
 def _report(outcome: Outcome, init: Init, *, is_running: bool) -> None:

@@ -25,18 +25,34 @@ from kairos_app.install.init_system import installed_init, running_init
 from kairos_app.install.installer import Installation
 from kairos_app.install.purge import Leftovers, remove_all
 from kairos_core.agent.assembly import make_engine, make_networks, remove_jobs
+from kairos_core.agent.plan_preview import preview_attachment
+from kairos_core.agent.standalone import with_network
 from kairos_core.agent.state_directory import DEFAULT_STATE
+from kairos_core.config import Config
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.model import Role
+from kairos_core.registry.registry import PluginRegistry
+from kairos_sdk.engine.distributions import K3S
+from kairos_sdk.engine.foreign import ADOPTED
 from kairos_sdk.firewall.port_filter import remove_port_filter
+from kairos_sdk.service.systemd import Unit
 
 WHAT_IT_DOES = """\
 This permanently removes from this machine:
 - the agent's service, and the agent's identity, election state and ledger in {state};
 - the backups and the pushed images that it holds for the cluster. `kairos leave` first copies them to other machines;
-- the relay's service, if there is one;
-- Kubernetes, its containers and its data. If this is the cluster's only master, the cluster is lost.
+- the relay's service, if there is one{kubernetes}
 It keeps your configuration, which holds the network token, the pods' local volumes, and the Kairos installation."""
+
+REMOVES_KUBERNETES = """;
+- Kubernetes, its containers and its data. If this is the cluster's only master, the cluster is lost."""
+
+SPARES_KUBERNETES = """.
+This machine has a Kubernetes that Kairos did not set up. It stays as it is, with its data."""
+
+DELETES_ADOPTED = """\
+Warning: this deletes the k3s cluster that was here before Kairos from this machine, with its data and keys.
+To remove only Kairos, and keep that cluster, run instead: kairos deploy --hand-back HOST..."""
 
 KEEPS_DATABASE = """\
 The cluster's objects stay in its external database, which Kubernetes opens only with the keys that the masters and the
@@ -66,8 +82,9 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
 ) -> None:
     """Remove the agent's service from this machine.
 
-    Kubernetes keeps running, and the identity and ledger are kept, so a reinstalled agent is the same node. --purge
-    deletes them too. Running the command again changes nothing.
+    Kubernetes, the identity and the ledger are kept, so a reinstalled agent is the same node. Until then, a Kubernetes
+    that uses the VPN cannot start again. --purge deletes them too, but never a Kubernetes that Kairos has neither set
+    up nor adopted. Running the command again changes nothing.
     """
     check_selected_cluster(is_disruptive=root == HERE and not relay)
     if purge and root != HERE:
@@ -87,8 +104,8 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
     agent = installation.installed() if installation else None
     agents_state = Path(agent.state if agent else "/var/lib/kairos").absolute()
     state = (state or agents_state).absolute()
-    if purge and not yes:
-        click.echo(WHAT_IT_DOES.format(state=state), err=True)
+    if purge:
+        _announce_purge(agent, state, asks=not yes)
     if purge and state == agents_state:
         _check_losses(force=force)
     if purge:
@@ -102,11 +119,64 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
     done += _remove_jobs(agent, state) if root == HERE else []
     click.echo("\n".join(done) if done else "nothing to remove")
     if done and not purge and root == HERE:
-        stop = _stop_without_kairos(agent) if context.get("removes_command") else "kairos engine stop"
-        advice = f" To stop Kubernetes: {stop}" if stop else ""
-        click.echo(f"Kubernetes and the agent's state were not removed.{advice}")
+        _report_what_stays(agent, removes_command=bool(context.get("removes_command")))
     if relays and relays.is_installed():
         click.echo("The relay service was not removed. To remove it: kairos uninstall --relay")
+
+
+def _announce_purge(agent: AgentService | None, state: Path, *, asks: bool) -> None:
+    is_foreign = False
+    with contextlib.suppress(KairosError):  # the purge reports an engine that cannot be loaded
+        engine = configured_engine(agent.configs if agent else ())
+        is_foreign = engine is not None and asyncio.run(engine.foreign_kubernetes()) is not None
+    if asks:
+        kubernetes = SPARES_KUBERNETES if is_foreign else REMOVES_KUBERNETES
+        click.echo(WHAT_IT_DOES.format(state=state, kubernetes=kubernetes), err=True)
+    if os.path.exists(ADOPTED) and not is_foreign:
+        click.echo(DELETES_ADOPTED, err=True)
+
+
+def _report_what_stays(agent: AgentService | None, *, removes_command: bool) -> None:
+    """Say what becomes of Kubernetes without the agent."""
+    config, plugins = configuration(agent.configs if agent else ())
+    service = _kubernetes_service(config, plugins)
+    if not service:
+        click.echo("Kubernetes, if there is one, and the agent's state were not removed.")
+        return
+    stop = _stop_without_kairos(service) if removes_command else "kairos engine stop"
+    click.echo(f"Kubernetes and the agent's state were not removed. To stop Kubernetes: {stop}")
+    uses_vpn = _uses_vpn(config, plugins)
+    if uses_vpn is not False:
+        subject = "Kubernetes uses Kairos' VPN, so it" if uses_vpn else "if Kubernetes uses Kairos' VPN, it"
+        click.echo(
+            f"Warning: {subject} fails at its next start, as after a reboot, until you install the agent again.",
+            err=True,
+        )
+    unit = Unit(service)
+    if not uses_vpn and os.path.exists(unit.drop_in):
+        is_k3s = service in K3S.services
+        installer = "k3s' installer" if is_k3s else "an installer"
+        click.echo(f"Kairos' unit {unit.file} stays. So does {unit.drop_in}, which overrides what {installer} writes.")
+        if is_k3s:
+            click.echo("For a plain k3s, install the agent again, and run: kairos deploy --hand-back HOST...")
+
+
+def _uses_vpn(config: Config | None, plugins: PluginRegistry) -> bool | None:
+    """Return whether Kubernetes has its address in the VPN, or None if the configuration does not tell."""
+    with contextlib.suppress(KairosError):
+        if config is not None:
+            return preview_attachment(with_network(config, plugins), plugins).carries_pods
+    return None
+
+
+def _kubernetes_service(config: Config | None, plugins: PluginRegistry) -> str:
+    """Return the name of the service that the engine has installed, or ""."""
+    try:
+        engine = make_engine(config, plugins)
+        service = asyncio.run(engine.service()) if engine else None
+    except KairosError:
+        return ""  # this must not stop the removal of a package
+    return service.name if service else ""
 
 
 def _check_losses(*, force: bool) -> None:
@@ -134,19 +204,12 @@ def _check_losses(*, force: bool) -> None:
         warn_of_losses(api, peer)
 
 
-def _stop_without_kairos(agent: AgentService | None) -> str:
-    """Return the init system's command that stops and disables Kubernetes, or "" if there is no Kubernetes."""
-    try:
-        engine = configured_engine(agent.configs if agent else ())
-        service = asyncio.run(engine.service()) if engine else None
-    except KairosError:
-        return ""  # this must not stop the removal of a package
-    if service is None:
-        return ""
+def _stop_without_kairos(service: str) -> str:
+    """Return the init system's command that stops and disables Kubernetes."""
     sudo = "sudo " if "SUDO_USER" in os.environ else ""
     if shutil.which("systemctl"):
-        return f"{sudo}systemctl disable --now {service.name}"
-    return f"{sudo}rc-service {service.name} stop; {sudo}rc-update delete {service.name} default"
+        return f"{sudo}systemctl disable --now {service}"
+    return f"{sudo}rc-service {service} stop; {sudo}rc-update delete {service} default"
 
 
 def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:

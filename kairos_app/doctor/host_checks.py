@@ -139,6 +139,7 @@ def examine_host(
     yield examine_peer_ports(config)
     yield from examine_plugins(config, plugins)
     yield from examine_service(previews)
+    yield from examine_foreign_kubernetes(config, plugins)
     if not has_agent:
         yield from examine_health(config, plugins)
     elif previews:
@@ -310,6 +311,15 @@ def examine_service(previews: Iterable[tuple[NodePlan, Preview]], root: Path = P
     """Yield a finding if systemd drop-in files change the Kubernetes service."""
     finding = examine_drop_ins(dict.fromkeys(preview.service for _, preview in previews), root)
     yield from [finding] if finding else []
+
+
+def examine_foreign_kubernetes(config: Config, plugins: PluginRegistry) -> list[Finding]:
+    """Return a finding if this machine is to run Kubernetes, but has one that Kairos did not set up."""
+    with suppress(KairosError):  # other checks report an engine that cannot be loaded
+        if (plans := _plans(config, plugins)) and (engine := make_engine(config, plugins)):
+            finding = asyncio.run(engine.foreign_kubernetes(plans))
+            return [finding] if finding else []
+    return []
 
 
 def examine_health(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:

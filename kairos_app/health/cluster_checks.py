@@ -356,6 +356,8 @@ def _engine(it: ClusterFacts) -> Finding | None:
         )
     if it.actions.phase != Phase.FAILED:
         return None
+    if finding := it.actions.local.engine.finding:
+        return finding
     remedy = Command("kairos engine logs")
     name = it.name_of(it.view.me)
     return Finding("Kubernetes", Severity.WRONG, it.actions.message, remedy, kind=_KUBERNETES_FAILED, subject=name)

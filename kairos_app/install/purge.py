@@ -47,7 +47,9 @@ async def remove_all(remains: Leftovers) -> list[str]:
             done += await asyncio.to_thread(remains.remove_jobs)
         if remains.engine is not None:
             has_run = await remains.engine.service() is not None
+            is_foreign = await remains.engine.foreign_kubernetes() is not None
             await remains.engine.remove()
+            done += ["kept the Kubernetes that Kairos did not set up, and its data"] if is_foreign else []
             done += ["removed Kubernetes and its data"] if has_run else []
         if remains.state.is_dir():
             done += await remove_port_filter(remains.state)

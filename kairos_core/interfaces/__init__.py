@@ -426,6 +426,14 @@ class Engine(ABC):
         """
         return ()
 
+    async def foreign_kubernetes(self, plans: Sequence[NodePlan] = ()) -> Finding | None:
+        """Return a finding if this machine has a Kubernetes that Kairos did not set up, and that must stay as it is.
+
+        The node then neither prepares nor applies a plan, and asks again later. `plans` are as for `examine`. Changes
+        nothing, and must be cheap once the engine has its own Kubernetes.
+        """
+        return None
+
     def preview(self, plan: NodePlan) -> Preview:
         """Return what `apply` would run and why, changing nothing. Raises EngineError for an invalid configuration."""
         raise EngineError(

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from kairos_core.cluster.local_state import Restore
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
-from kairos_core.model import Address, EngineState, EngineStatus, NodePlan, PodNetworks, Role
+from kairos_core.model import Address, EngineState, EngineStatus, Finding, NodePlan, PodNetworks, Role
 from kairos_core.runtime.clock import wait_until_set
 
 if TYPE_CHECKING:
@@ -46,6 +46,12 @@ class _Maintenance:
     begun: asyncio.Event = field(default_factory=asyncio.Event)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     applied: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class _ForeignKubernetesError(EngineError):
+    def __init__(self, finding: Finding) -> None:
+        super().__init__(f"{finding.message}; {finding.remedy}")
+        self.finding = finding
 
 
 class EngineRunner:
@@ -237,8 +243,7 @@ class EngineRunner:
         return await self._attempt(self._restored(request))
 
     async def _restored(self, request: Restore) -> None:
-        for prepare in self.preparations:  # a restore may already start Kubernetes
-            await prepare(request.plan)
+        await self._prepare(request.plan)  # a restore may already start Kubernetes
         plan = await self._datastore().restore(*self._snapshots[request.origin], request.plan)
         if self._restore is not None and self._restore.origin == request.origin:
             self.restored = Restore(request.origin, plan)
@@ -293,6 +298,8 @@ class EngineRunner:
         """Await an engine operation and return whether it succeeded. A failure is stored as the engine's status."""
         try:
             await work
+        except _ForeignKubernetesError as error:
+            return self._failed(str(error), error.finding)
         except EngineError as error:
             return self._failed(str(error))
         except Exception as error:  # a plugin bug must not stop the node
@@ -300,10 +307,16 @@ class EngineRunner:
             return self._failed(f"the engine failed with {error!r}; see the agent's log")
         return True
 
-    async def _applied(self, plan: NodePlan) -> None:
-        """Apply a Kubernetes configuration and report its progress, such as a download. Raises the engine's errors."""
+    async def _prepare(self, plan: NodePlan) -> None:
+        """Let the jobs prepare the machine, unless it has a foreign Kubernetes. They may replace its binary."""
+        if finding := await self._engine.foreign_kubernetes([plan]):
+            raise _ForeignKubernetesError(finding)
         for prepare in self.preparations:
             await prepare(plan)
+
+    async def _applied(self, plan: NodePlan) -> None:
+        """Apply a Kubernetes configuration and report its progress, such as a download. Raises the engine's errors."""
+        await self._prepare(plan)
         watching = asyncio.create_task(self._watch())
         try:
             await (self.restarts or self._engine).apply(plan)
@@ -323,8 +336,8 @@ class EngineRunner:
                 if status.state is EngineState.STARTING:
                     self._set(status)
 
-    def _failed(self, reason: str) -> bool:
-        failure = EngineStatus(EngineState.FAILED, reason)
+    def _failed(self, reason: str, finding: Finding | None = None) -> bool:
+        failure = EngineStatus(EngineState.FAILED, reason, finding=finding)
         if failure != self.status:
             logger.error("%s", reason)
         self._set(failure)

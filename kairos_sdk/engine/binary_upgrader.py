@@ -21,6 +21,7 @@ from kairos_core.errors import EngineError
 from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.upgrade import Upgrader
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
 from kairos_sdk.engine.release_names import release_name
 from kairos_sdk.host.files import replacing
@@ -150,6 +151,7 @@ class BinaryUpgrader(Upgrader):
         return _CGROUP_V1.format(self.cgroup_v1_fix) if is_refused else ""
 
     async def stage(self, version: str, files: Mapping[str, Path]) -> None:
+        await self._refuse_foreign()
         with datastore_errors(f"store {self.engine} {version}"):
             await self._check_cgroups(version)
             await finish_in_thread(self._copy, version, files, await self._working_version())
@@ -174,7 +176,11 @@ class BinaryUpgrader(Upgrader):
             if found != version:
                 raise EngineError(f"the new {name} has the version {found[:40]}, not {version}.")
 
+    async def _refuse_foreign(self) -> None:
+        await asyncio.to_thread(refuse_foreign, self.disk.root, Intent(self.engine))
+
     async def switch(self, version: str) -> None:
+        await self._refuse_foreign()
         with datastore_errors(f"install {self.engine} {version}"):
             replaced = [old for name in self.programs if (old := await self._keep(name)) not in ("", version)]
             await finish_in_thread(self._install, version, replaced[0] if replaced else "")

@@ -20,7 +20,7 @@ class Distribution:
     master_data: tuple[str, ...] = ()
     node_data: tuple[str, ...] = ()
     settings: str = ""  # the directory of its configuration, and of the variables that Kairos gives it
-    removal: str
+    removal: str = ""  # the command that removes it
     engine: str = ""  # the engine that sets it up, if Kairos has one
     services: tuple[str, ...] = ()  # the services of that engine, a master's first
 
@@ -36,7 +36,6 @@ K3S = Distribution(
     master_data=_RANCHER_MASTER,
     node_data=_RANCHER_NODE,
     settings="/etc/rancher/k3s",
-    removal="k3s-uninstall.sh",
     engine="k3s",
     services=("k3s", "k3s-agent"),
 )
@@ -55,7 +54,7 @@ K0S = Distribution(
 )
 
 RKE2 = Distribution(
-    name="Kubernetes of RKE2",
+    name="RKE2",
     program="rke2",
     subcommands=("server", "agent"),
     data_directories=("/var/lib/rancher/rke2",),
@@ -74,13 +73,13 @@ MICROK8S = Distribution(
 )
 
 KUBELET = Distribution(
-    name="Kubernetes",
+    name="kubelet",
     program="kubelet",
     data_directories=("/etc/kubernetes",),
     master_data=("manifests/kube-apiserver.yaml",),
     node_data=("kubelet.conf",),
     settings="/etc/kairos-kubeadm",
-    removal="kubeadm reset, or the tool that installed it",
+    removal="kubeadm reset",
     engine="kubeadm",
     services=("kubelet",),
 )

@@ -93,6 +93,11 @@ class Unit:
         return f"/etc/systemd/system/{self}"
 
     @property
+    def drop_in(self) -> str:
+        """The drop-in with which Kairos repeats an engine's unit."""
+        return f"{self.file}.d/{_OUR_DROP_IN}"
+
+    @property
     def boot_link(self) -> str:
         """The link that enables the unit, as `systemctl enable` creates it. Source: systemd.unit(5), [Install]."""
         return f"/etc/systemd/system/multi-user.target.wants/{self}"
@@ -132,7 +137,7 @@ class Systemd(Supervisor):
             File(unit, format_unit(service, program), 0o644),
             self.environment_file(service, f"{unit}.env"),
             replace(copy, restarts=False, is_copy=True),
-            File(f"{unit}.d/{_OUR_DROP_IN}", drop_in, 0o644, restarts=False, is_copy=True),
+            File(Unit(service.name).drop_in, drop_in, 0o644, restarts=False, is_copy=True),
             *self.proxy_files(service),
         )
 

@@ -6,7 +6,6 @@ import json
 import os
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner, Result
@@ -274,10 +273,6 @@ def test_purge_lists_what_it_deletes_and_asks_for_confirmation(tmp_path: Path) -
 def test_the_advice_at_a_package_removal_needs_no_kairos(
     init: str, command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def service() -> SimpleNamespace:
-        return SimpleNamespace(name="k3s")
-
     monkeypatch.delenv("SUDO_USER", raising=False)
-    monkeypatch.setattr("kairos_app.cli.uninstall.configured_engine", lambda _: SimpleNamespace(service=service))
     monkeypatch.setattr("shutil.which", lambda _: init)
-    assert _stop_without_kairos(None).partition(";")[0] == command
+    assert _stop_without_kairos("k3s").partition(";")[0] == command

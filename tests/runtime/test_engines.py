@@ -3,7 +3,7 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core import SecretStr
+from kairos_core import Finding, SecretStr, Severity
 from kairos_core.cluster.local_state import Restore
 from kairos_core.errors import EngineError
 from kairos_core.model import Address, EngineState, EngineStatus, Join, NodePlan, PodNetworks, Role
@@ -318,3 +318,26 @@ async def test_the_engine_is_pending_until_it_has_tried_the_latest_plan(run):
     await asyncio.sleep(0.02)  # it waits for the snapshot
     assert runner.status.state is EngineState.STARTING
     assert runner.is_pending
+
+
+async def test_no_job_prepares_a_machine_while_it_has_a_foreign_kubernetes(run):
+    class Waiting(FakeEngine):
+        finding = Finding("Kubernetes", Severity.WRONG, "it is foreign", "adopt it", code="foreign-kubernetes")
+
+        async def foreign_kubernetes(self, plans=()):
+            return self.finding
+
+    async def prepare(plan):
+        prepared.append(plan)
+
+    prepared = []
+    engine = Waiting()
+    runner, _, until = run(engine)
+    runner.preparations = [prepare]
+    runner.follow(PLAN)
+    await until(EngineState.FAILED)
+    assert (runner.status.message, runner.status.finding) == ("it is foreign; adopt it", engine.finding)
+    assert (prepared, engine.plans) == ([], [])
+    engine.finding = None
+    await until(EngineState.READY)
+    assert (prepared, runner.status.finding) == ([PLAN], None)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from kairos_core import Finding, Job, JobHost, NetworkError, Role
 from kairos_core.host.lan_addresses import default_interface, lan_addresses
+from kairos_sdk.engine.foreign import wait_while_foreign
 from kairos_sdk.firewall.open_tunnels import OpenTunnels
 from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, MARKER, check_interval, remove_port_filter, with_interfaces
 from kairos_sdk.firewall.rules import INSTALL_NFT, TABLE, PortFilter, examine_bindings
@@ -71,6 +72,9 @@ class PortFilterJob(Job):
         while True:
             role = host.me.role
             wanted = PortFilter.of(await host.closed_ports())
+            if wanted.is_effective and host.engine and await host.engine.foreign_kubernetes():
+                await self._unload(host.state_directory)  # its nodes and its users are outside the VPN
+                await wait_while_foreign(host)
             while host.me.role == role:
                 interval = TUNNEL_INTERVAL if wanted.inbound.has_custom_cni else check_interval(wanted)
                 await self._ensure(wanted, host.state_directory)
@@ -78,9 +82,7 @@ class PortFilterJob(Job):
 
     async def _ensure(self, wanted: PortFilter, state: Path) -> None:
         if not wanted.is_effective:
-            self._kernel.want("firewall", DesiredState())
-            await self._kernel.load_tables()
-            await remove_port_filter(state)
+            await self._unload(state)
             return
         wanted = with_interfaces(wanted)
         if wanted.inbound.has_custom_cni:
@@ -89,6 +91,11 @@ class PortFilterJob(Job):
         if await self._load(wanted.script(lan_addresses(), default_interface()), state):
             logger.info("firewall: %s", wanted)
         self._loaded = wanted
+
+    async def _unload(self, state: Path) -> None:
+        self._kernel.want("firewall", DesiredState())
+        await self._kernel.load_tables()
+        await remove_port_filter(state)
 
     async def _load(self, script: str, state: Path) -> bool:
         """Keep the firewall's nftables table loaded. Return True if that changed the table. Raises KairosError."""

@@ -28,7 +28,9 @@ class ReservedPortsJob(Job):
             return
         await host.wait_until(lambda: host.engine_state is not EngineState.ABSENT)
         from kairos_app.builtin.reserved_ports.table import keep_ports_reserved
+        from kairos_sdk.engine.foreign import wait_while_foreign
 
+        await wait_while_foreign(host)  # its Services may have these ports
         await keep_ports_reserved(host, self._kernel)
 
     def remove(self) -> Sequence[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -54,6 +54,13 @@ from kairos_engine_k0s.upgrade import K0sUpgrader
 from kairos_engine_k0s.users import create_users, examine_users
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.engine.dual_stack import keep_ipv6_default_route
+from kairos_sdk.engine.foreign import (
+    Intent,
+    examine_foreign,
+    is_self_contained,
+    refuse_foreign,
+    refuse_running_neighbor,
+)
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
@@ -161,8 +168,12 @@ class K0sEngine(Engine):
             return EngineStatus(EngineState.FAILED, str(error))
 
     async def remove(self) -> None:
+        if await self.foreign_kubernetes():
+            return
         async with self._changing:
             state = await asyncio.to_thread(self._disk.state)
+            if state.data_directory:
+                await asyncio.to_thread(refuse_running_neighbor, self._root, "k0s")
             program = await asyncio.to_thread(find_program, self._root)
             if state.service:
                 await self._supervisor.stop(state.service)
@@ -231,6 +242,19 @@ class K0sEngine(Engine):
         memory = self._examine_reserve(launches)
         return found, *users, *check_kernel(self._root, {}), *memory, examine_launches(self._disk, launches)
 
+    async def foreign_kubernetes(self, plans: Sequence[NodePlan] = ()) -> Finding | None:
+        return await asyncio.to_thread(examine_foreign, self._root, "k0s", self._intents(plans))
+
+    def _intents(self, plans: Sequence[NodePlan]) -> Iterator[Intent]:
+        for plan in plans:
+            with suppress(EngineError):  # `apply` reports an invalid plan
+                yield self._intent(plan, self._launch_of(showable(plan)))
+
+    def _intent(self, plan: NodePlan, launch: Launch) -> Intent:
+        block = self._controller if plan.role.is_master else self._worker
+        is_users = is_self_contained(plan) and block.enabled
+        return Intent("k0s", launch.data_directory, launch.service if is_users else "")
+
     def _examine_reserve(self, launches: Sequence[Launch]) -> Sequence[Finding]:
         installed = self._disk.installed_service()
         launch = next((each for each in launches if each.service == installed), None)
@@ -295,8 +319,10 @@ class K0sEngine(Engine):
         from kairos_engine_k0s.datastore import K0sDatastore  # noqa: PLC0415 - keeps the agent's start fast
 
         def prepare(plan: NodePlan) -> Launch:
+            launch = self._launch_of(plan)
+            refuse_foreign(self._root, Intent("k0s", launch.data_directory))
             self._find_or_install()
-            return self._launch_of(plan)
+            return launch
 
         return K0sDatastore(self._disk, self._supervisor, self._changing, prepare)
 
@@ -343,6 +369,7 @@ class K0sEngine(Engine):
         The two are equal if there is no such token. Raises EngineError.
         """
         lasting = self._launch_of(plan)
+        refuse_foreign(self._root, self._intent(plan, lasting))
         check_cluster(self._disk, lasting)
         may_add = lasting.is_first and not self._controller.in_force.replace_args
         token = rejoin_token(self._disk, lasting, plan) if may_add else None

@@ -41,6 +41,7 @@ from kairos_engine_k3s.tokens import TokenState, password, shared_token
 from kairos_sdk.datastore.compatibility import check_datastore, check_restorable, version_numbers
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.installed_files import Disk
@@ -117,6 +118,7 @@ class K3sDatastore(Datastore):
 
     async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
         launch = self._parts.launch_of(plan)
+        await asyncio.to_thread(refuse_foreign, self._disk.root, Intent("k3s", launch.data_directory))
         if not snapshot.is_external:  # the setting of an external database may come with the backup
             check_datastore(snapshot, has_external_database=launch.has_external_database)
         program = find_program(self._disk.root)

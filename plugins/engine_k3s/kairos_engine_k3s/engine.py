@@ -8,7 +8,7 @@ import json
 import logging
 import shlex
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -73,7 +73,7 @@ from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
 from kairos_sdk.engine.dual_stack import keep_ipv6_default_route
-from kairos_sdk.engine.foreign import Intent, refuse_foreign
+from kairos_sdk.engine.foreign import Intent, examine_foreign, is_self_contained, refuse_foreign
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.apply import WantedService, converge_service
@@ -134,7 +134,7 @@ class K3sEngine(Engine):
 
     async def apply(self, plan: NodePlan) -> None:
         launch = await asyncio.to_thread(self._launch_of, plan)  # reject an invalid plan before changing anything
-        await asyncio.to_thread(refuse_foreign, self._root, _intent(plan, launch))
+        await asyncio.to_thread(refuse_foreign, self._root, self._intent(plan, launch))
         sysctls = await asyncio.to_thread(self._prepare_ipv6, launch)
         async with self._changing:
             await recover(self._disk, self._supervisor)
@@ -191,6 +191,8 @@ class K3sEngine(Engine):
     async def remove(self) -> None:
         from kairos_engine_k3s.teardown import tear_down  # noqa: PLC0415 - rarely needed
 
+        if await self.foreign_kubernetes():
+            return
         async with self._changing:
             state = await asyncio.to_thread(self._disk.state)
             if state.service:
@@ -246,6 +248,18 @@ class K3sEngine(Engine):
         )
         memory = self._examine_reserve(launches[0]) if launches else ()
         return *found, *advice, *memory, examine_launches(self._root, launches)
+
+    async def foreign_kubernetes(self, plans: Sequence[NodePlan] = ()) -> Finding | None:
+        return await asyncio.to_thread(examine_foreign, self._root, "k3s", self._intents(plans))
+
+    def _intents(self, plans: Sequence[NodePlan]) -> Iterator[Intent]:
+        for plan in plans:
+            with contextlib.suppress(EngineError, ValueError):  # `apply` reports an invalid plan
+                yield self._intent(plan, self._launch_of(plan, is_preview=True))
+
+    def _intent(self, plan: NodePlan, launch: Launch) -> Intent:
+        is_users = is_self_contained(plan) and block_of(plan, self._server, self._agent).enabled
+        return Intent("k3s", launch.data_directory, launch.service if is_users else "")
 
     def _examine_reserve(self, launch: Launch) -> Sequence[Finding]:
         block = self._server if launch.is_server else self._agent
@@ -495,10 +509,6 @@ class K3sEngine(Engine):
             if name:
                 self._disk.remove(name)
         self._disk.forget()
-
-
-def _intent(plan: NodePlan, launch: Launch) -> Intent:
-    return Intent("k3s", launch.data_directory, "" if token_of(plan) else launch.service)
 
 
 def _with_flags(server: ServerSettings, flags: Sequence[str]) -> ServerSettings:

@@ -17,6 +17,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from kairos_engine_k3s.launch import DATA_DIRECTORY, IMPORT_CACHE
+from kairos_sdk.engine.foreign import find_neighbor
 from kairos_sdk.engine.teardown import delete_data, unmount_below, unmount_volumes
 from kairos_sdk.errors import OperationError
 from kairos_sdk.firewall.iptables_programs import delete_chains
@@ -79,6 +80,11 @@ def has_unpacked(data: Path) -> bool:
 async def _remove_pods(root: Path, data: Path) -> None:
     """Remove the pods' containers, mounts, interfaces and chains, and their directories outside k3s' data directory."""
     _kill_containers(data)
+    if neighbor := await asyncio.to_thread(find_neighbor, root, "k3s"):
+        _log.warning("the kubelet's files and the pod network stay, because this machine also has %s", neighbor)
+        await unmount_volumes(data / "agent/kubelet")
+        await unmount_below(data / "agent/containerd/tmpmounts")
+        return
     for kubelet in (root / "var/lib/kubelet", data / "agent/kubelet"):
         await unmount_volumes(kubelet)
     await unmount_below(root / "run/k3s")

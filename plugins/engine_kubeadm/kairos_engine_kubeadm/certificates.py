@@ -19,6 +19,7 @@ from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.control_plane import restart_control_plane
 from kairos_engine_kubeadm.kubelet import SERVICE
 from kairos_engine_kubeadm.programs import run_kubeadm
+from kairos_sdk.engine.foreign import Intent, find_foreign, refuse_foreign
 from kairos_sdk.engine.manifests import format_manifest
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.certificates import read_certificates
@@ -46,9 +47,12 @@ class KubeadmCertificates(Certificates):
         self._supervisor = supervisor
 
     async def read(self) -> Sequence[Certificate]:
+        if await asyncio.to_thread(find_foreign, self._disk.root, Intent("kubeadm")):
+            return ()
         return await asyncio.to_thread(read_certificates, self._disk, _FILES)
 
     async def renew(self) -> None:
+        await asyncio.to_thread(refuse_foreign, self._disk.root, Intent("kubeadm"))
         if await self._supervisor.is_stopped(SERVICE):  # nothing would start the control plane again
             raise EngineError("the kubelet is not running on this machine. To start it: kairos engine start")
         await run_kubeadm(self._disk, "certs", "renew", "all")

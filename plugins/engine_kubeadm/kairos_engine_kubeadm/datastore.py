@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -21,6 +22,7 @@ from kairos_engine_kubeadm.upgrade import api_server_version
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors
+from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.engine.memory_reserve import MemoryReserve
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.installed_files import Disk
@@ -76,6 +78,7 @@ class KubeadmDatastore(Datastore):
             await stop_control_plane(self._disk, self._supervisor)
 
     async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
+        await asyncio.to_thread(refuse_foreign, self._disk.root, Intent("kubeadm"))
         if plan.datastore is not None:
             raise ExternalDatastoreError
         if plan.attachment.node_ip is None or ":" in plan.attachment.node_ip:

@@ -46,6 +46,7 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_engine_kubeadm.upgrade import KubeadmUpgrader
 from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.engine.foreign import Intent, examine_foreign, refuse_foreign, refuse_running_neighbor
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import remove_if_empty
@@ -95,6 +96,7 @@ class KubeadmEngine(Engine):
 
     async def apply(self, plan: NodePlan) -> None:
         secrets = self._secrets(plan)
+        await asyncio.to_thread(refuse_foreign, self._disk.root, Intent("kubeadm"))
         for name in PROGRAMS:
             require(name, self._disk.root)
         work = self._work
@@ -140,6 +142,7 @@ class KubeadmEngine(Engine):
         state = self._disk.state()
         if not state.service:
             return
+        await asyncio.to_thread(refuse_running_neighbor, self._disk.root, "kubeadm")
         await self._supervisor.stop(SERVICE)
         await self._bootstrap.erase(state.data_directory)
         await ApiEndpoint(self._disk).remove()
@@ -152,7 +155,11 @@ class KubeadmEngine(Engine):
         self.upgrader().remove()
         self._disk.forget()
 
+    async def foreign_kubernetes(self, plans: Sequence[NodePlan] = ()) -> Finding | None:
+        return await asyncio.to_thread(examine_foreign, self._disk.root, "kubeadm")
+
     async def drainer(self) -> Kubectl:
+        await asyncio.to_thread(refuse_foreign, self._disk.root, Intent("kubeadm"))
         return Kubectl(kubectl_command(self._disk))
 
     async def expel(self, node_name: str) -> None:
@@ -201,7 +208,7 @@ class KubeadmEngine(Engine):
 
     def etcd_credentials(self) -> Sequence[Path] | None:
         files = [self._disk.path(name) for name in ETCD_CLIENT]
-        return files if files[1].exists() else None
+        return files if files[1].exists() and self._disk.installed_service() else None
 
     def kubelet_settings(self) -> tuple[dict[str, object], Sequence[str]]:
         ours = (f"--config={self._disk.path(KUBELET_CONFIG)}", f"--config-dir={self._disk.path(KUBELET_DROP_INS)}")

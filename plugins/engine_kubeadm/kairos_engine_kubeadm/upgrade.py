@@ -98,6 +98,7 @@ class KubeadmUpgrader(BinaryUpgrader):
 
     async def migrate(self, version: str) -> None:
         """Run `kubeadm upgrade apply` on the first master to upgrade, and `kubeadm upgrade node` on other nodes."""
+        await self._refuse_foreign()
         query = (
             "--namespace=kube-system",
             "configmap/kubeadm-config",
@@ -118,6 +119,7 @@ class KubeadmUpgrader(BinaryUpgrader):
             self.disk.remove(paths.UPGRADE_CONFIG)
 
     async def switch(self, version: str) -> None:
+        await self._refuse_foreign()
         kubelet = self.find("kubelet")
         with suppress(EngineError):  # a kubelet that does not run has left no files
             if kubelet and _minor(version) < _minor(await self.version_of("kubelet", kubelet)):
