@@ -166,6 +166,7 @@ async def test_inheriting_what_already_runs_restarts_nothing(tmp_path: Path) -> 
 
 async def test_a_master_with_an_external_database_needs_no_local_data(tmp_path: Path) -> None:
     disk, supervisor = Disk(HOME, tmp_path), FakeSupervisor()
+    disk.remember(data_directory=DATA_DIRECTORY)
     disk.write(File(f"{DATA_DIRECTORY}/server/token", "the-token"))
     await engine(tmp_path, DATABASE, supervisor=supervisor).apply(PLAN)
     assert supervisor.orders() == ["restart k3s"]
