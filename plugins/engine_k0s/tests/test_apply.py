@@ -172,6 +172,7 @@ async def test_a_first_master_without_saved_state_rejoins_with_a_provided_token(
 
 
 async def test_k0s_is_not_started_on_a_master_that_lost_only_its_ca_key(machine: Machine, make_token: Make) -> None:
+    await machine.engine().apply(FIRST)
     _served(machine, make_token, "etcd/member/snap/db")
     with pytest.raises(EngineError, match=r"ca\.key is missing"):
         await machine.engine().apply(REJOINING)

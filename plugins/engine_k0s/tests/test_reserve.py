@@ -63,6 +63,7 @@ async def test_the_reserve_is_merged_with_the_kubelet_arguments_of_the_user(mach
 
 
 async def test_an_existing_node_gets_only_a_note(machine):
+    machine.write("var/lib/kairos/engine_k0s/state.json", '{"files": [], "service": "k0scontroller"}')
     machine.write("var/lib/k0s/kubelet.conf", "")
     await machine.engine().apply(MASTER)
     assert machine.reserves() == []

@@ -50,6 +50,7 @@ async def test_a_worker_keeps_its_reserve_without_a_restart_and_gets_more_as_a_m
 
 
 async def test_an_existing_worker_has_a_note_and_gets_no_reserve_as_a_master(machine):
+    machine.write("var/lib/kairos/engine_k3s/state.json", '{"files": [], "service": "k3s-agent"}')
     machine.write("var/lib/rancher/k3s/agent/kubelet.kubeconfig", "")
     assert await machine.reserves(WORKER) == []
     assert "memory-not-reserved" in [each.code for each in machine.engine().examine([MASTER, WORKER])]

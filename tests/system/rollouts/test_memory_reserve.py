@@ -1,7 +1,9 @@
 """The memory reserve with real agents and the fake k3s."""
 
 import pytest
+from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME
 
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.fleets import LabFleet
 from kairos_testing.lab.limits import show_memory
 from tests.system.doctor.test_doctor_advice import advice, cleared
@@ -20,6 +22,7 @@ async def test_the_command_of_the_doctor_gives_an_existing_node_a_reserve_and_ke
     has_run = master.machine.path("/var/lib/rancher/k3s/agent/kubelet.kubeconfig")
     has_run.parent.mkdir(parents=True)
     has_run.touch()
+    Disk(HOME, master.machine.path("/")).remember(data_directory=DATA_DIRECTORY)  # an older Kairos has set it up
     await master.start()
     await fleet.wait_until_ready()
     await fleet.apply("k3s: {args: [--kubelet-arg=max-pods=200]}")
