@@ -48,7 +48,7 @@ SIGNS = {
         keys="apps zones",
     ),
     "cluster_test": Signs(commands="test", words="cluster-test"),
-    "deploy": Signs(commands="deploy build-archive init", words="build-archive install.sh", keys="deploy"),
+    "deploy": Signs(commands="deploy build-archive init fetch", words="build-archive install.sh", keys="deploy"),
     "discovery_dht": Signs(
         commands="relay", words="dht p2p.bootstrap KAIROS_PUBLIC_DHT", keys="bootstrap metered nat_probing"
     ),
