@@ -18,7 +18,7 @@ from kairos_engine_k3s.arguments import ADDING, SECRET
 from kairos_engine_k3s.configuration import USUAL
 from kairos_engine_k3s.launch import AGENT_TOKEN, HOME
 from kairos_sdk.service.arguments import Argument
-from kairos_sdk.service.definition import MARK, File
+from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
 _SETTINGS = "zz-from-kairos.yaml"
@@ -77,7 +77,7 @@ def write_plain_files(service: str, disk: Disk) -> str:
     installation = Installation.of(read_unit(disk, service, [copies[0] if disk.read(copies[0]) else unit]), disk)
     config = installation.config_files[0]
     settings = f"{config}.d/{_SETTINGS}"
-    if disk.read(copies[0]) is not None or MARK in (disk.read(unit) or ""):
+    if disk.read(copies[0]) is not None or disk.read(settings) is None:
         for file in _plain_files(installation, config, settings, disk):
             disk.write(file)
     for name in copies:
