@@ -5,7 +5,7 @@ import time
 
 import pytest
 from kairos_fleet.backup import archive
-from kairos_fleet.client.backups import _as_ssh_key
+from kairos_fleet.client.backups import as_ssh_key
 from kairos_fleet.errors import FleetError
 from kairos_fleet.keys import set_aside
 from kairos_fleet.restore_requests import Request, Task
@@ -78,7 +78,7 @@ async def test_set_aside_data_is_kept_whole_and_opens_only_with_the_operator_key
         await set_aside.encrypt_directory(str(old), OPERATOR.peer_id, "boss")
     [file] = old.iterdir()
     with pytest.raises(FleetError, match="another key"):
-        archive.read(file, [_as_ssh_key(Identity(b"w" * 32))])
-    archive.read(file, [_as_ssh_key(OPERATOR)], tmp_path / "opened")
+        archive.read(file, [as_ssh_key(Identity(b"w" * 32))])
+    archive.read(file, [as_ssh_key(OPERATOR)], tmp_path / "opened")
     with tarfile.open(tmp_path / "opened/data.tar") as tar:
         assert tar.extractfile("tls/ca.key").read() == b"secret"

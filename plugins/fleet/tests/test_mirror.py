@@ -5,7 +5,7 @@ import shutil
 import pytest
 from kairos_fleet.backup import archive, mirror, mirror_directory
 from kairos_fleet.backup.policy import RECENT
-from kairos_fleet.client.backups import _as_ssh_key
+from kairos_fleet.client.backups import as_ssh_key
 from kairos_fleet.errors import FleetError
 
 
@@ -20,7 +20,7 @@ async def test_a_mirror_reports_a_missing_directory_and_then_catches_up(network,
     nas.mkdir()
     await network.until(lambda: not mirror.mirror_findings(boss))
     [file] = nas.glob(f"kairos-*/*-{record.id}.age")
-    assert archive.read(file, [_as_ssh_key(network.operator)])["time"] == record.time
+    assert archive.read(file, [as_ssh_key(network.operator)])["time"] == record.time
     assert file.stat().st_mode & 0o777 == 0o600
 
 
