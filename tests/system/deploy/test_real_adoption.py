@@ -251,7 +251,7 @@ async def test_a_server_and_an_agent_are_adopted_live_as_any_cluster_and_are_han
     for machine in site.machines:
         await give_files(machine, older)
     await run_installer(server, "server", *flags_of(older, "k3s"), "--tls-san", "k3s.example")
-    token = server.path(f"{DATA}/server/node-token").read_text().strip()
+    token = server.path(f"{DATA}/server/token").read_text().strip()
     join = {"K3S_URL": f"https://{server.ipv4}:6443", "K3S_TOKEN": token}
     await run_installer(agent, *flags_of(older, "k3s-agent"), **join)
     kubectl = await owners_kubectl(site, server, newer)
