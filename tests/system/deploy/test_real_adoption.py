@@ -183,9 +183,11 @@ async def objects_of(kubectl):
 
 
 async def containers_of(kubectl):
+    """Leave out the provisioner, which exits when it loses its lease. It does so in a plain restart of k3s too."""
     statuses = (await kubectl.get("pods", "--all-namespaces"))["items"]
     containers = (each for pod in statuses for each in pod["status"].get("containerStatuses", ()))
-    return sorted((each["name"], each.get("containerID"), each["restartCount"]) for each in containers)
+    lasting = (each for each in containers if each["name"] != "local-path-provisioner")
+    return sorted((each["name"], each.get("containerID"), each["restartCount"]) for each in lasting)
 
 
 async def secrets_of(machine):
