@@ -50,6 +50,7 @@ from kairos_engine_k3s.health import HealthChecker
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import (
     ADOPTED,
+    ADOPTION_BACKUP,
     AGENT_TOKEN,
     ARGUMENTS,
     HAS_DATA,
@@ -150,6 +151,8 @@ class K3sEngine(Engine):
             was_server = state.service == "k3s" or ServerDirectory(self._disk, state.data_directory).kind
             if state.data_directory and was_server and not launch.is_server:
                 await finish_in_thread(self._retire_server, state.data_directory)
+            if not launch.is_server:
+                await finish_in_thread(self._retire_adoption_backups, launch.data_directory)
             self._launch = launch
             self._host = plan.attachment.endpoint or plan.attachment.node_ip
             emptied = emptied_files(state.files, launch.manifests, launch.data_directory) if launch.is_server else ()
@@ -416,6 +419,12 @@ class K3sEngine(Engine):
         retired = self._disk.retire(f"{data_directory}/server")
         if retired is not None:
             _log.warning("this machine is a worker now; the data of its control plane is kept in %s", retired)
+
+    def _retire_adoption_backups(self, data_directory: str) -> None:
+        """Set these aside on a worker, so that their keys get encrypted. They also outlast a removal of k3s."""
+        for backup in sorted(self._disk.path(data_directory).glob(f"{ADOPTION_BACKUP}*")):
+            if backup.is_dir() and ".until-" not in backup.name:
+                self._disk.retire(f"{data_directory}/{backup.name}")
 
     def _check_data(self, plan: NodePlan, launch: Launch) -> None:
         """Refuse to start a first master that lost its data, because k3s would create a new, empty cluster."""

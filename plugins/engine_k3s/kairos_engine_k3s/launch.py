@@ -75,6 +75,9 @@ VERSION_SETTING = f"{HOME.state}/version-setting"
 ADOPTED = f"{HOME.state}/adopted.json"
 """The record of `kairos deploy --adopt` on this machine."""
 
+ADOPTION_BACKUP = "before-kairos-"
+"""How the backup of `kairos deploy --adopt` is named in the data directory. The time follows."""
+
 ISOLATED_LOG = f"{HOME.state}/datastore.log"
 """The log of the last k3s that ran outside the service, for a final snapshot, a restore or a conversion."""
 

@@ -239,6 +239,22 @@ async def test_a_former_k3s_server_can_rejoin_as_a_server(machine: Make) -> None
     await reached(engine, EngineState.READY)
 
 
+async def test_a_worker_sets_the_backup_of_an_adoption_aside_once_and_a_master_keeps_it(machine: Make) -> None:
+    master, worker = machine("master"), machine("worker")
+    backup = "var/lib/rancher/k3s/before-kairos-20270101-120000"
+    for each in (master, worker):
+        (each.root / backup).mkdir(parents=True)
+    _, join = await begun(master)
+    engine = await joined(worker, Role.WORKER, join)
+    service = await engine.service()
+    assert service is not None
+    [kept] = service.set_aside_data()
+    assert kept.startswith(f"{worker.root / backup}.until-")
+    await engine.apply(worker.plan(Role.WORKER, join))
+    assert service.set_aside_data() == [kept]
+    assert (master.root / backup).exists()
+
+
 async def test_removing_the_engine_deletes_only_files_that_kairos_created(machine: Make) -> None:
     before = {"etc/rancher/k3s/k3s.env": "FROM_BEFORE=1\n"}
     meanwhile = {"etc/rancher/k3s/registries.yaml": "mirrors: {}\n"}

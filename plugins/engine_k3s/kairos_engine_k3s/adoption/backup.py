@@ -7,6 +7,7 @@ import time
 
 from kairos_core import EngineError
 from kairos_engine_k3s.adoption.installation import Installation
+from kairos_engine_k3s.launch import ADOPTION_BACKUP
 from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory
 from kairos_engine_k3s.snapshots import OPTIONAL, REQUIRED, save_etcd
 from kairos_sdk.datastore.files import SnapshotFiles
@@ -27,7 +28,7 @@ async def back_up(installation: Installation, disk: Disk) -> str:
     launch = installation.launch
     server = ServerDirectory(disk, launch.data_directory)
     draft = disk.path(f"{launch.data_directory}/.before-kairos")
-    target = f"{launch.data_directory}/before-kairos-{time.strftime('%Y%m%d-%H%M%S')}"
+    target = f"{launch.data_directory}/{ADOPTION_BACKUP}{time.strftime('%Y%m%d-%H%M%S')}"
     with datastore_errors("back up the cluster"):
         await finish_in_thread(delete_tree, draft, ignore_errors=True)
         needed = (server.path / (ETCD if server.kind == "etcd" else SQLITE)).stat().st_size + _SPARE_SPACE
