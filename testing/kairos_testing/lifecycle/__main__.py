@@ -20,7 +20,7 @@ from kairos_testing.agents import fork_server
 from kairos_testing.lab import LabError
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.ageing import age
-from kairos_testing.lifecycle.conditions import CONDITIONS, draw_conditions
+from kairos_testing.lifecycle.conditions import CONDITIONS, draw_conditions, obstacle
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.lasting_faults import OVERLAPPING
 from kairos_testing.lifecycle.runner import Result, play, shrink
@@ -48,6 +48,7 @@ class _Player(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Options:
+    is_virtual: bool
     jobs: int
     shrinks: bool
     verbose: bool
@@ -59,8 +60,9 @@ class _Options:
     draws_conditions: bool
 
     def conditions_of(self, seed: int) -> list[str]:
-        drawn = draw_conditions(seed) if self.draws_conditions else ()
-        return [name for name in CONDITIONS if name in self.conditions or name in drawn]
+        if self.draws_conditions:
+            return draw_conditions(seed, self.conditions, is_virtual=self.is_virtual)
+        return [name for name in CONDITIONS if name in self.conditions]
 
 
 def _seeds(context: click.Context, parameter: click.Parameter, text: str) -> list[int]:
@@ -123,7 +125,7 @@ def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: boo
 
     This needs root, except with --virtual.
     """
-    is_virtual = given.pop("is_virtual")
+    is_virtual = given["is_virtual"]
     engine = given.pop("engine")
     impossible = NEEDS_A_KERNEL if is_virtual else (*NEEDS_VIRTUAL_TIME, *OVERLAPPING)
     left_out = [*given.pop("left_out"), *impossible]
@@ -140,6 +142,8 @@ def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: boo
         raise click.UsageError("--years needs --virtual, and has its own moves. Leave out --play, --list and --shrink")
     if options.years and (options.conditions or options.draws_conditions):
         raise click.UsageError("--years has no conditions. Leave out --condition and --draw-conditions")
+    if reason := obstacle(options.conditions, is_virtual=is_virtual):
+        raise click.UsageError(reason)
     plans = {seed: without(generate(seed, steps) if moves is None else moves, left_out) for seed in seeds}
     if only_lists:
         for seed, plan in plans.items():

@@ -28,6 +28,9 @@ class FakeK3s(EngineAdapter):
         _write_program(machine.path("/usr/local/bin"), version)
         allow_cgroup_v1(machine)
 
+    def install_as_owner(self, machine: Machine) -> None:
+        """Complete `install` with the first version, so that k3s can start without Kairos."""
+
     def next_version(self, version: str, *, is_minor: bool) -> str:
         patch = int(version.partition("+")[0].split(".")[2])
         return f"v1.{minor_of(version) + 1}.2+k3s1" if is_minor else f"v1.{minor_of(version)}.{patch + 1}+k3s1"

@@ -73,6 +73,7 @@ class Host:
         self.machine = machine
         self.name = machine.name
         self._command = command
+        self.config = CONFIG  # the file or directory that the agent reads
         self.is_on = False
         self.outages = Outages()  # it was off, frozen or cut off
         self.agent_stops = Outages()
@@ -225,7 +226,7 @@ class Host:
 
     async def _serve(self) -> None:
         while True:
-            command = ("kairos", self._command, "--config", CONFIG)
+            command = ("kairos", self._command, "--config", self.config)
             self._agent.process = await self.machine.start(*command, env=ENVIRONMENT, log="agent")
             await self._agent.process.wait()
             await asyncio.sleep(RESTART_DELAY)

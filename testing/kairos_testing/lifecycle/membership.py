@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from typing import Any
 
 from kairos_testing.fleets import KEY_FILE
+from kairos_testing.lifecycle.adapter import Sections
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.hosts import CLUSTER_FILE, Host, ServiceHost
@@ -21,6 +23,9 @@ async def form_cluster(world: World) -> None:
     """Set up the laptop, a master and a worker. In half of the runs, only the master's file has shared settings."""
     world.model.has_shared_settings = world.random.random() < 0.5
     await set_up_laptop(world)
+    if world.adoption is not None:
+        await world.adoption()
+        return
     await install(world, await new_host(world), is_first=True)
     await world.until("there is a master", world.masters)
     await install(world, await new_host(world))
@@ -78,14 +83,9 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
     shared = " and shared settings" if sections != engine.own_settings(with_shared=False) else ""
     as_master = ", the role master" if role else ""
     world.terminal.note(f"  {host.name} is installed with {version or 'no Kubernetes'}{as_master}{shared}")
-    await host.boot_blank()
-    for prepare in world.preparations:
-        await prepare(host)
-    await host.add_foreign_files(with_mount=not world.lab.is_virtual)
-    await engine.install(host.machine, version)
-    volumes = {"volumes": {"restic": world.restic}} if world.restic else {}
-    cloud_config = world.cloud_config(sections=sections, plugins={"engine": engine.name}, **role, **volumes)
-    await host.install(cloud_config, world.model.build)
+    await prepare(world, host, version)
+    name = {"hostname": host.name} if host.name != host.machine.name else {}  # that of an adopted Node
+    await host.install(file_of(world, {**sections, **name}, **role), world.model.build)
     world.hosts[host.name] = host
     is_approved = False
 
@@ -99,6 +99,21 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
         return any(each["peer"] == status["me"]["peer"] and each["alive"] for each in await world.members())
 
     await world.until(f"{host.name} is a member", is_member)
+
+
+async def prepare(world: World, host: Host, version: str) -> None:
+    """Boot a machine with a new disk, and give it all but Kairos."""
+    await host.boot_blank()
+    for preparation in world.preparations:
+        await preparation(host)
+    await host.add_foreign_files(with_mount=not world.lab.is_virtual)
+    await world.engine.install(host.machine, version)
+
+
+def file_of(world: World, sections: Sections, **p2p: Any) -> str:
+    """Return a machine's configuration file."""
+    volumes = {"volumes": {"restic": world.restic}} if world.restic else {}
+    return world.cloud_config(sections=sections, plugins={"engine": world.engine.name}, **p2p, **volumes)
 
 
 async def ensure_workers(world: World, count: int) -> list[Host]:

@@ -84,6 +84,7 @@ class World:
         self.master_settings: dict[str, Any] = {}  # the same, only in the file of a cluster's first master
         self.numbers = count(1)
         self.preparations: list[Callable[[Host], Awaitable[None]]] = []  # for each blank machine, before its install
+        self.adoption: Callable[[], Awaitable[None]] | None = None  # brings the first machines, in place of installs
         self.slowdown = 1.0
 
     def slow_down(self, factor: float) -> None:

@@ -36,13 +36,20 @@ def test_a_seed_gives_the_same_trace_in_another_interpreter_and_another_timing_d
 @pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(3, 13))])
 def test_a_life_keeps_the_invariants(runner, seed):
     life = without(generate(seed, 12), NEEDS_A_KERNEL)
-    conditions = [name for name in draw_conditions(seed) if seed > 2 or name != "offline"]  # it has a short life below
+    with_short_lives = ("offline", "adopted")  # below
+    conditions = [name for name in draw_conditions(seed) if seed > 2 or name not in with_short_lives]
     result = play_virtual(runner, seed, life, has_neighbour=seed > 2, conditions=conditions)
     assert not result.failure, result.describe()
 
 
 def test_a_cluster_without_internet_is_upgraded_grows_and_is_rebuilt(runner):
     result = play_virtual(runner, 1, moves("upgrade-kubernetes:1 add:2 drill:1"), conditions=["offline"])
+    assert not result.failure, result.describe()
+
+
+def test_an_adopted_cluster_is_upgraded_is_restored_on_its_worker_and_gets_a_machine(runner):
+    life = moves("upgrade-kubernetes:1 restore-elsewhere:1 add:1")
+    result = play_virtual(runner, 2, life, conditions=["adopted"])
     assert not result.failure, result.describe()
 
 

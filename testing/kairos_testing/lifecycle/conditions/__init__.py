@@ -6,10 +6,11 @@ such as its `settings` or its `preparations`, and yields a `Watcher` with its ow
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import AbstractAsyncContextManager
 from random import Random
 
+from kairos_testing.lifecycle.conditions.adopted import adopted
 from kairos_testing.lifecycle.conditions.database import database
 from kairos_testing.lifecycle.conditions.offline import offline
 from kairos_testing.lifecycle.conditions.small import small
@@ -22,12 +23,34 @@ Watcher = Callable[[Move], AbstractAsyncContextManager[None]]
 
 Condition = Callable[[World], AbstractAsyncContextManager[Watcher]]
 
-CONDITIONS: dict[str, Condition] = {"small": small, "database": database, "team": team, "offline": offline}
+CONDITIONS: dict[str, Condition] = {
+    "small": small,
+    "database": database,
+    "team": team,
+    "offline": offline,
+    "adopted": adopted,
+}
 
 SHARE = 1 / 3
 """The share of seeds that draw each condition."""
 
 
-def draw_conditions(seed: int) -> list[str]:
-    """Return the names of a seed's conditions. Each is drawn separately, so a new one leaves the others as they are."""
-    return [name for name in CONDITIONS if Random(f"{name} {seed}").random() < SHARE]
+def draw_conditions(seed: int, given: Collection[str] = (), *, is_virtual: bool = True) -> list[str]:
+    """Return the names of a seed's conditions, with the `given` ones.
+
+    Each is drawn separately, so a new one leaves the others as they are. One that is impossible after that is left out.
+    """
+    names = list(given)
+    for name in CONDITIONS:
+        if Random(f"{name} {seed}").random() < SHARE and not obstacle([*names, name], is_virtual=is_virtual):
+            names.append(name)
+    return [name for name in CONDITIONS if name in names]
+
+
+def obstacle(names: Collection[str], *, is_virtual: bool) -> str:
+    """Return why no life can have these conditions, or ""."""
+    if "adopted" in names and "database" in names:
+        return "Kairos adopts no cluster with an external database. Leave out the condition adopted or database"
+    if "adopted" in names and not is_virtual:
+        return "the condition adopted needs virtual time. Play it with --virtual"
+    return ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import shutil
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
@@ -33,6 +34,11 @@ class OfflineK3s(FakeK3s):
         machine.path(SOURCE).mkdir(parents=True)
         if version:
             self.release(version, machine.path(SOURCE))
+
+    def install_as_owner(self, machine: Machine) -> None:
+        machine.path(IMPORTS).mkdir(parents=True)
+        shutil.copy(machine.path(f"{SOURCE}/k3s"), machine.path("/usr/local/bin"))
+        shutil.copy(machine.path(f"{SOURCE}/k3s-airgap-images-amd64.tar.zst"), machine.path(IMPORTS))
 
     def release(self, version: str, directory: Path) -> Path:
         super().release(version, directory)
