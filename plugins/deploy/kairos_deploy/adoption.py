@@ -251,7 +251,8 @@ class Adoption:
             click.echo(f"To back up the volumes too: {bridge.shell_command('volume enable')}")
         apply = bridge.shell_command("apply failover.yaml")
         click.echo(f"To turn on failover: echo 'p2p: {{failover: {{enable: true}}}}' > failover.yaml && {apply}")
-        click.echo(f"To see which ports your firewall should close: {self._machines[0].doctor_command}")
+        doctor = self._machines[0].doctor_command
+        click.echo(f"p2p.vpn.firewall needs nodes in the VPN, so keep your own firewall. To check it: {doctor}")
 
     async def _discard(self, machines: Sequence[Machine]) -> None:
         await on_each(machines, lambda machine: machine.ssh.step("discard"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,7 +18,7 @@ from kairos_engine_k3s.adoption.installation import Installation, variable_of
 from kairos_engine_k3s.adoption.node import Node
 from kairos_engine_k3s.adoption.unit import UNITS, Line
 from kairos_engine_k3s.arguments import SHORT
-from kairos_engine_k3s.launch import AGENT_TOKEN
+from kairos_engine_k3s.launch import AGENT_TOKEN, HOME
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
 
@@ -48,6 +49,9 @@ _OF_AGENTS = re.compile(
 
 _DROP_IN = "10-adopted.conf"
 
+_WORKER_CONFIG = f"{HOME.settings}/as-worker.yaml"
+"""Replaces a server's configuration files if it becomes a worker: `k3s agent` does not start with a server's keys."""
+
 
 @dataclass(frozen=True, slots=True)
 class Addresses:
@@ -77,10 +81,14 @@ def settings_for(installation: Installation, node: Node, addresses: Addresses) -
     variables = {name: value for name, value in environment.items() if name not in VARIABLES_OF_KAIROS}
     # Kairos would add a token for workers, which locks out those that were given only the server's password.
     no_agent_token = {AGENT_TOKEN: ""} if is_server else {}
+    agents_variables = dict(variables)
+    if _has_keys_of_servers(installation):
+        of_agents = [*(each for each in of_agents if each.name != "config"), Argument("config", _WORKER_CONFIG)]
+        agents_variables.pop("K3S_CONFIG_FILE", None)
     return {
         "hostname": node.name,
         "k3s": {"args": _quoted(of_servers), "env": no_agent_token | variables},
-        "k3s-agent": {"args": _quoted(of_agents), "env": variables},
+        "k3s-agent": {"args": _quoted(of_agents), "env": agents_variables},
     }
 
 
@@ -101,6 +109,8 @@ def changed_files(installation: Installation, disk: Disk) -> dict[str, str | Non
         text = disk.read(file) or ""
         if (edited := without_keys(file, text)) != text:
             changes[file] = edited
+    if _has_keys_of_servers(installation):
+        changes[_WORKER_CONFIG] = _worker_config(installation)
     changes |= dict.fromkeys(movable_drop_ins(installation))
     if lines := list(kept_lines(installation)):
         text = f"# These settings are from {installation.unit.name}.service, as it was before Kairos.\n"
@@ -168,6 +178,20 @@ def _keys(text: str) -> Iterator[tuple[str, slice]]:
             key.end_mark
         ]
         yield getattr(key, "value", ""), slice(key.start_mark.line, marks[-1].line + bool(marks[-1].column))
+
+
+def _has_keys_of_servers(installation: Installation) -> bool:
+    names = (each.name for each in installation.configured if each.name not in SET_BY_KAIROS)
+    return installation.launch.is_server and not all(map(_OF_AGENTS.fullmatch, names))
+
+
+def _worker_config(installation: Installation) -> str:
+    values: dict[str, list[str | None]] = {}
+    for each in installation.configured:
+        if _OF_AGENTS.fullmatch(each.name) and each.name not in SET_BY_KAIROS:
+            values.setdefault(each.name, []).append(each.value)
+    lines = (f"{name}: {json.dumps(each if len(each) > 1 else each[0])}\n" for name, each in values.items())
+    return "".join(["# If this machine becomes a worker, k3s reads this file in place of config.yaml.\n", *lines])
 
 
 def _is_set_by_kairos(key: object) -> bool:

@@ -80,6 +80,14 @@ async def test_the_keys_that_k3s_ansible_writes_no_longer_override_kairos(owned,
     assert owned.disk.read(f"{CONFIG}.before-kairos") == config
 
 
+async def test_a_server_that_becomes_a_worker_keeps_its_own_keys_and_gets_none_of_a_server(owned):
+    config = "disable: [traefik]\nnode-label: [a=1, b=2]\ndata-dir: /ssd\nwrite-kubeconfig-mode: '0644'\ntoken: own\n"
+    owned.install("server --node-label c=3", config=config)
+    flags = (await owned.adopt(Role.WORKER)).flags
+    assert (flags["node-label"], flags["data-dir"]) == (["a=1", "b=2", "c=3"], "/ssd")
+    assert not flags.keys() & {"disable", "write-kubeconfig-mode"}
+
+
 async def test_a_worker_with_another_unit_a_short_token_and_a_proxy_in_a_drop_in_is_adopted(owned):
     drop_in = f"{UNITS}/k3s-node.service.d/http_proxy.conf"
     owned.write(drop_in, "[Service]\nEnvironment=HTTPS_PROXY=http://proxy:3128\nEnvironment=NO_PROXY=a.example\n")
