@@ -95,6 +95,7 @@ async def undo_adoption(machines: Sequence[Machine], config: ConfigFile, cause: 
 
 
 async def _check(machine: Machine) -> None:
+    await machine.ssh.step("take_turn")
     await machine.inspect()
     if machine.facts.has("kairos-os"):
         raise DeployError("it runs the Kairos OS, which installs Kairos again at each boot")

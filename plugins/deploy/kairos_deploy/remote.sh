@@ -7,6 +7,7 @@ export LC_ALL=C PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 
 ROOT=/opt/kairos
 STAGE=$ROOT/.deploy # everything is copied here first, and installed only when all machines have it
+LOCK=/run/kairos-deploy.lock
 
 say() { printf 'kairos:%s=%s\n' "$1" "$2"; }
 has() { command -v "$1" >/dev/null 2>&1; }
@@ -47,9 +48,15 @@ staged_kairos() {
     if [ -d "$STAGE/kairos" ]; then "$STAGE/kairos/bin/kairos" "$@"; else "$ROOT/current/bin/kairos" "$@"; fi
 }
 
+# Lets this step finish even if the connection breaks. So it first waits for such a step of an interrupted run.
+take_turn() {
+    trap '' HUP PIPE
+    if has flock; then (umask 077 && : >>"$LOCK") && exec 9>>"$LOCK" && flock 9; fi
+}
+
 # adoption_step KAIROS STEP [ARGUMENT...]
 adoption_step() {
-    trap '' HUP PIPE # finish even if the connection breaks
+    take_turn
     program=$1 && shift
     result=$("$program" k3s adoption "$@")
     say result "$result"
@@ -460,13 +467,13 @@ take_over_k3s() {
 
 # Also at the next boot, and with the kernel's rules that the agent has added.
 stop_agent() {
-    trap '' HUP PIPE # finish even if the connection breaks
+    take_turn
     installed_kairos uninstall >/dev/null
 }
 
 # erase_kairos: after a hand-back. The program goes last, so that an interrupted call can be repeated.
 erase_kairos() {
-    trap '' HUP PIPE # finish even if the connection breaks
+    take_turn
     if has_kairos; then installed_kairos uninstall --purge --yes >/dev/null; fi
     for name in kairos kairos_adopted kairos_join kairos_k3s kairos_role; do
         rm -f "/etc/kairos/$name.yaml" "/etc/kairos/$name.yaml.before-deploy"
