@@ -53,6 +53,11 @@ def test_an_adopted_cluster_is_upgraded_is_restored_on_its_worker_and_gets_a_mac
     assert not result.failure, result.describe()
 
 
+def test_volume_backups_that_were_turned_on_after_an_adoption_stay_on_if_the_ledger_is_lost(runner):
+    result = play_virtual(runner, 11603, moves("volume-backup:1 restore-on-new:594"), conditions=["adopted"])
+    assert not result.failure, result.describe()
+
+
 @pytest.mark.parametrize(
     ("seed", "life"),
     [

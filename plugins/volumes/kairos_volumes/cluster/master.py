@@ -15,7 +15,7 @@ from kairos_sdk.kubernetes.new_clusters import is_cluster_new, on_by_default
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.peers.messages import Message
 from kairos_volumes.cluster import outlines
-from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
+from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled, keep_mark
 from kairos_volumes.restore.restores import Restores
 from kairos_volumes.settings import NAME
 from kairos_volumes.shared_parts import SharedParts
@@ -62,6 +62,7 @@ class Master:
                 self._tables = (volumes,)
                 await self._until(lambda: volumes.is_synced)
                 tasks.create_task(on_by_default(self._host, NAME, self._parts.started, self._parts.unix_started))
+                tasks.create_task(keep_mark(self._host, self.connect))
                 if self._parts.settings.storage_class and self._host.engine and self._host.engine.needs_storage_class:
                     self._parts.start("storage_class")
                 while True:

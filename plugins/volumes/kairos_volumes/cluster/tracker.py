@@ -21,7 +21,7 @@ from kairos_sdk.text import clean
 from kairos_volumes import finding_kinds
 from kairos_volumes.claims import MACHINES, Object, annotations_of, is_shared
 from kairos_volumes.cluster.discovery import LOST_AFTER, Inventory, Sources
-from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
+from kairos_volumes.cluster.enabling import MARK, is_enabled
 from kairos_volumes.cluster.entries import MAX_FINDINGS
 from kairos_volumes.cluster.outlines import CLAIMS, SAVED, VOLUMES
 from kairos_volumes.cluster.summary import Summary
@@ -29,8 +29,6 @@ from kairos_volumes.shared_parts import SharedParts
 
 RETRY = 1.0
 """Seconds until an annotation that is still missing is written again."""
-
-_ON_BY_DEFAULT = Query("ConfigMap", bool, namespace=NAMESPACE, fields=f"metadata.name={ON_BY_DEFAULT}")
 
 
 class Tracker:
@@ -156,7 +154,7 @@ async def track(parts: SharedParts, changed: Callable[[], None]) -> AsyncIterato
             tables[query] = await stack.enter_async_context(cache.follow(query, partial(on_objects, query)))
         applications = await stack.enter_async_context(follow_applications(cache, on_claims))
         nodes = await stack.enter_async_context(follow_nodes(cache, changed))
-        on_by_default = await stack.enter_async_context(cache.follow(_ON_BY_DEFAULT, lambda _: changed()))
+        on_by_default = await stack.enter_async_context(cache.follow(MARK, lambda _: changed()))
         sources = Sources(
             volumes=tables[VOLUMES], saved=tables[SAVED], claims=tables[CLAIMS], applications=applications
         )
