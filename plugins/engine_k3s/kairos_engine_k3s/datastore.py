@@ -236,7 +236,9 @@ class K3sDatastore(Datastore):
         token = self._current_token(files.read("token").decode())
         files.write("token", f"{token}\n".encode())
         files.add_keys(self._disk.root, (), [_NODE_PASSWORD])
-        if agents := launch.environment.get(AGENT_TOKEN):
+        if configured := argument_value(launch.configured, "agent-token"):  # it overrides the variable
+            files.write(_AGENT_PASSWORD, password(configured).encode())
+        elif agents := launch.environment.get(AGENT_TOKEN):
             files.write(_AGENT_PASSWORD, password(agents.get_secret_value()).encode())
         return await files.finish("k3s", await program_version(self._program()), _node_name(launch))
 
