@@ -241,8 +241,12 @@ class Adoption:
                 await machine.ssh.step("set_role", ROLE_PATH, "")
 
         await bridge.start()
-        raise_for(await on_each(self._machines, remove_role), "run the command again, because it has not finished on:")
-        await self._wait_until_ready(self._machines, bridge)
+        # A worker whose agent starts while that of the first master is away would join another, and restart k3s.
+        servers = [machine for machine in self._machines if self._surveys[machine.name].is_server]
+        workers = [machine for machine in self._machines if machine not in servers]
+        for group in filter(None, (servers, workers)):
+            raise_for(await on_each(group, remove_role), "run the command again, because it has not finished on:")
+            await self._wait_until_ready(group, bridge)
         config.mark_deployed()
         await bring_restic(self._machines, config, always=False, source=self._options.choices.source)
         await Observation(self._machines, bridge).wait(self._options.timeout)

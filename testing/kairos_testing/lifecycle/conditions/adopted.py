@@ -129,9 +129,12 @@ class _Adoption:
         for at, each in enumerate(machines):
             self._require_starts(machines[at:], 1)
             await self._take_over(each)
-        for each in machines:
-            each.host.machine.path(_ROLE).unlink()
-        await asyncio.gather(*(each.host.restart_agent() for each in machines))
+        for group in (servers, machines[len(servers) :]):
+            for each in group:
+                each.host.machine.path(_ROLE).unlink()
+            await asyncio.gather(*(each.host.restart_agent() for each in group))
+            for each in group:
+                await world.until(f"{each.host.name} is ready without its role", partial(_is_ready, each.host))
 
     async def _install(self, host: Host, role: str, *, servers: int) -> None:
         """Start the agent with the settings that `kairos deploy --adopt` writes."""
