@@ -13,7 +13,7 @@ _OWN = "labelSelector=app.kubernetes.io/managed-by=kairos-cluster-test"
 
 
 async def check_cluster(world: World) -> None:
-    """The test passes, or names every node if the engine runs no pods. It leaves no namespace and no pod."""
+    """The test passes, or names the nodes that are off or run no pods. It leaves no namespace and no pod."""
     runs_pods = world.engine.runs_pods
     timeout = world.patience if runs_pods else 10
     outcome = await world.terminal.attempt("cluster", "test", "--json", f"--image={BUSYBOX}", f"--timeout={timeout:g}")
@@ -23,7 +23,9 @@ async def check_cluster(world: World) -> None:
     report = json.loads(brace + rest)
     found = {node: results["pod"] for node, results in report["nodes"].items()}
     expected = {await world.node_of(host): "passed" if runs_pods else "failed" for host in world.live}
-    if found != expected or (outcome.code == 0) != runs_pods:
+    off = {host.name for host in world.hosts.values() if not host.is_on}  # a restore may have left one without a Node
+    expected |= {node: "failed" for node in found if world.machine_of(node) in off}
+    if found != expected or (outcome.code == 0) != ("failed" not in expected.values()):
         raise Violation(f"`{outcome.line}` should report the pods {expected}, but exits with {outcome.code}: {report}")
     for resource in ("namespaces", "pods"):
         try:
