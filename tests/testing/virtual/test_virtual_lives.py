@@ -53,6 +53,18 @@ def test_an_adopted_cluster_is_upgraded_is_restored_on_its_worker_and_gets_a_mac
     assert not result.failure, result.describe()
 
 
+@pytest.mark.parametrize(
+    ("seed", "life"),
+    [
+        pytest.param(6, "move-master:1", id="an agent token in config.yaml"),
+        pytest.param(11605, "long-absence:391 cluster-test:248", id="three servers, and a worker that has just gone"),
+    ],
+)
+def test_an_adopted_life_that_once_failed_keeps_the_invariants(runner, seed, life):
+    result = play_virtual(runner, seed, moves(life), conditions=["adopted"])
+    assert not result.failure, result.describe()
+
+
 def test_volume_backups_that_were_turned_on_after_an_adoption_stay_on_if_the_ledger_is_lost(runner):
     result = play_virtual(runner, 11603, moves("volume-backup:1 restore-on-new:594"), conditions=["adopted"])
     assert not result.failure, result.describe()
