@@ -229,7 +229,9 @@ class Adoption:
     async def _wait_until_ready(self, machines: Sequence[Machine], bridge: Bridge) -> None:
         for machine in machines:
             machine.status = AgentStatus()
-        await wait_until_ready(machines, bridge, self._options.timeout, outcome="k3s is not ready under Kairos on:")
+        # The cluster's worst problem is that the next machines are not adopted yet.
+        outcome = "k3s is not ready under Kairos on:"
+        await wait_until_ready(machines, bridge, self._options.timeout, outcome=outcome, quotes_cluster=False)
 
     async def _finish(self, config: ConfigFile, bridge: Bridge) -> None:
         """Remove the roles, which would keep the machines from getting others later. Nothing is undone from here on."""

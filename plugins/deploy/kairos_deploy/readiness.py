@@ -82,11 +82,13 @@ async def wait_until_ready(  # noqa: PLR0913 - a released signature
     on_failure: Callable[[Collection[Machine]], Awaitable[None]] | None = None,
     awaits_restore: bool = False,
     outcome: str = "Kairos is installed and keeps trying, but Kubernetes is not ready on:",
+    quotes_cluster: bool = True,
 ) -> None:
     """Print each machine's progress until it is ready. Raises DeployError with a line for each one that is not.
 
     `on_failure` gets all failed machines, each time that one more has failed. With `awaits_restore`, a machine has
-    nothing more to do after the first election. `outcome` begins the error.
+    nothing more to do after the first election. `outcome` begins the error. With `quotes_cluster`, the lines of a
+    machine that stalls also have the cluster's worst problem.
     """
 
     def is_done(status: AgentStatus) -> bool:
@@ -105,7 +107,8 @@ async def wait_until_ready(  # noqa: PLR0913 - a released signature
             await machine.refresh_status()
         status = machine.status
         now = time.monotonic()
-        finding = f" ({status.problem})" if status.problem and status.message not in status.problem else ""
+        has_news = quotes_cluster and status.problem and status.message not in status.problem
+        finding = f" ({status.problem})" if has_news else ""
         progress[machine].note(status, now)
         line = str(progress[machine].shown(status, now))
         if line != shown[machine]:
