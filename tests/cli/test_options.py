@@ -50,6 +50,10 @@ WITHOUT_JSON = {
         https certificate, credential, logs, engine logs, help, completion, self test
     """,
     "writes its JSON to a file": "demo",
+    "is a step of kairos deploy, which reads its result": """
+        k3s adoption survey, k3s adoption reach, k3s adoption back-up, k3s adoption take-over, k3s adoption confirm,
+        k3s adoption check-hand-back, k3s adoption hand-back, k3s adoption remove-objects
+    """,
     "makes a change, and prints only progress": """
         install, uninstall, deploy, join, revoke, rotate, restore, restart, upgrade agent, upgrade kubernetes,
         role spare, cluster confirm, cluster grow, cluster move-master, operator adopt, operator recover,
@@ -58,7 +62,7 @@ WITHOUT_JSON = {
         engine restart, ledger delete, self activate, self deactivate, plugins install, plugins new, plugins remove,
         name add, name remove, rollout abort, rollout pause, rollout resume, rollout undo, vpn approve-routes,
         vpn peer remove, volume backup, volume disable, volume enable, volume export, volume fetch, volume forget,
-        volume cancel, volume move, volume restore, backup mirror
+        volume cancel, volume move, volume restore, backup mirror, fetch
     """,
 }
 """The commands that print no data, by reason. Every other command needs `json_option`."""
