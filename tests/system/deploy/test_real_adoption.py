@@ -276,7 +276,7 @@ async def test_a_server_and_an_agent_are_adopted_live_as_any_cluster_and_are_han
     assert [each["status"]["nodeInfo"]["kubeletVersion"] for each in nodes] == [newer.version] * 3
     await until_page(site, "first")
 
-    await run(site, "kairos volume enable")
+    await run(site, "kairos volume enable --yes")
     await eventually(lambda: site.sh("kairos volume backup default/shop"), 180)
     await kubectl.run("exec", "deployment/shop", "--", "sh", "-c", "echo second >/data/index.html")
     await until_page(site, "second")
@@ -287,8 +287,9 @@ async def test_a_server_and_an_agent_are_adopted_live_as_any_cluster_and_are_han
     await kubectl.run("delete", "service", "shop")
     backups = json.loads((await site.sh("kairos backup list --json")).stdout)
     await run(site, f"kairos restore {backups[0]['id']} --yes")
-    await until_page(site, "first")
 
+    await asyncio.sleep(45)  # the restore has replaced all pods
+    await until_page(site, "first")
     containers = await containers_of(kubectl)
     await run(site, f"kairos deploy --hand-back {names(site)} --yes")
     assert await containers_of(kubectl) == containers
