@@ -280,7 +280,7 @@ async def test_a_server_and_an_agent_are_adopted_live_as_any_cluster_and_are_han
     await eventually(lambda: site.sh("kairos volume backup default/shop"), 180)
     await kubectl.run("exec", "deployment/shop", "--", "sh", "-c", "echo second >/data/index.html")
     await until_page(site, "second")
-    await run(site, "kairos volume restore default/shop --yes")
+    await run(site, "kairos volume restore default/shop --replace-existing --yes")
     await until_page(site, "first")
 
     await run(site, "kairos backup create")
