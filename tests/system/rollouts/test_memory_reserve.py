@@ -22,7 +22,8 @@ async def test_the_command_of_the_doctor_gives_an_existing_node_a_reserve_and_ke
     has_run = master.machine.path("/var/lib/rancher/k3s/agent/kubelet.kubeconfig")
     has_run.parent.mkdir(parents=True)
     has_run.touch()
-    Disk(HOME, master.machine.path("/")).remember(data_directory=DATA_DIRECTORY)  # an older Kairos has set it up
+    disk = Disk(HOME, master.machine.path("/"))
+    disk.remember(service="k3s", data_directory=DATA_DIRECTORY)  # an older Kairos has set it up
     await master.start()
     await fleet.wait_until_ready()
     await fleet.apply("k3s: {args: [--kubelet-arg=max-pods=200]}")
