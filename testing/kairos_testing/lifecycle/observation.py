@@ -67,6 +67,7 @@ class OutsideCopyView:
 
     newest_backup: str  # the id of the cluster's
     backups: Sequence[str] = ()  # the ids in the copy, newest first
+    destroyed: Sequence[str] = ()  # the files that power cuts have erased, except those of the cluster's backups
     volume_backups: frozenset[StoredBackup] = frozenset()
     damage: Sequence[str] = ()  # at any moment so far
     intrusions: Sequence[str] = ()  # changes by a cluster that does not own the directory

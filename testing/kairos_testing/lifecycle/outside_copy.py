@@ -18,7 +18,9 @@ def outside_copy_is_current(model: Model, seen: Observation) -> Iterator[str]:
     copy = seen.outside_copy
     if copy is None or model.definition.mirror is None:
         return
-    if copy.newest_backup not in copy.backups[:1]:
+    # The copy rightly keeps a later backup whose records a power cut has erased on all machines.
+    known = [each for each in copy.backups if not any(name.startswith(each) for name in copy.destroyed)]
+    if copy.newest_backup not in known[:1]:
         yield f"the copy lacks the newest backup {copy.newest_backup}, and has: {', '.join(copy.backups) or 'none'}"
     live = {name for name, machine in seen.machines.items() if machine.is_on}
     for claim, view in sorted(seen.volumes.items()):

@@ -84,6 +84,7 @@ class World:
         self.master_settings: dict[str, Any] = {}  # the same, only in the file of a cluster's first master
         self.numbers = count(1)
         self.preparations: list[Callable[[Host], Awaitable[None]]] = []  # for each blank machine, before its install
+        self.zeroed_files: list[str] = []  # the names of the state files that power cuts have filled with NUL bytes
         self.adoption: Callable[[], Awaitable[None]] | None = None  # brings the first machines, in place of installs
         self.slowdown = 1.0
 
@@ -316,6 +317,9 @@ class World:
         bucket.update()
         view = OutsideCopyView(
             newest_backup=next((each["id"] for each in listing["backups"] if each["copies"]), ""),
+            destroyed=[
+                name for name in self.zeroed_files if not any(each["id"] in name for each in listing["backups"])
+            ],
             damage=bucket.damage,
             intrusions=bucket.intrusions,
             key_files={host.name: files_with(bucket.secret_keys, host.machine) for host in self.live},

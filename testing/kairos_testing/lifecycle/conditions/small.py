@@ -125,6 +125,7 @@ async def _damage_a_recent_file(world: World, host: Host, random: Random, machin
     if recent := [each for each in sorted(state.rglob("*")) if _holds_state(each) and written_at(each) >= since]:
         file = random.choice(recent)
         file.write_bytes(bytes(file.stat().st_size))
+        world.zeroed_files.append(file.name)
         world.terminal.note(f"  {host.name}: {file.relative_to(state)} has only NUL bytes")
 
 
