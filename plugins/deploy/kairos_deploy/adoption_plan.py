@@ -79,9 +79,9 @@ def find_conflicts(surveys: Mapping[str, Survey]) -> Iterator[str]:
         return
     # Clusters share their certificate authority if their owner has supplied it, or has cloned a server.
     for host, server in servers.items():
-        strangers = [other for other, each in surveys.items() if each.name not in server.nodes]
-        if strangers and not server.state:
-            yield f"the server {host} has no Node for {', '.join(strangers)}. Adopt one cluster at a time"
+        unknown = [other for other, each in surveys.items() if each.name not in server.nodes]
+        if unknown and not server.state:
+            yield f"the server {host} has no Node for {', '.join(unknown)}. Adopt one cluster at a time"
             return
     if len(servers) > 1 and any(each.datastore != "etcd" for each in servers.values()):
         yield f"the servers {', '.join(servers)} do not share their data, which needs etcd. Adopt one cluster at a time"
