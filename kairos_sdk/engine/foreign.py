@@ -24,6 +24,7 @@ from kairos_sdk.service.definition import MARK, Home
 from kairos_sdk.service.installed_files import Disk, under_root
 
 __all__ = [
+    "ADOPTED",
     "ForeignKubernetes",
     "Intent",
     "examine_foreign",

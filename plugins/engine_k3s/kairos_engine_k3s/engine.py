@@ -7,7 +7,6 @@ import contextlib
 import json
 import logging
 import shlex
-import threading
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -23,10 +22,8 @@ from kairos_core import (
     Finding,
     NodePlan,
     Preview,
-    Role,
     SecretStr,
     Upgrader,
-    ask_kubelet,
     with_server,
 )
 from kairos_core.interfaces.backup_test import BackupTest
@@ -49,9 +46,7 @@ from kairos_engine_k3s.flannel import pod_networks, stale_files
 from kairos_engine_k3s.health import HealthChecker
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import (
-    ADOPTED,
     ADOPTION_BACKUP,
-    AGENT_TOKEN,
     ARGUMENTS,
     HAS_DATA,
     HOME,
@@ -63,7 +58,6 @@ from kairos_engine_k3s.launch import (
     launch_of,
     launch_on,
     token_of,
-    with_token,
 )
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.manifests import emptied_files
@@ -72,9 +66,10 @@ from kairos_engine_k3s.registries import with_registries
 from kairos_engine_k3s.reserve import examine_reserve, kubelet_kubeconfig, with_reserve
 from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
-from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
+from kairos_engine_k3s.token_store import TokenStore
+from kairos_engine_k3s.tokens import TokenState, authority
 from kairos_sdk.engine.dual_stack import keep_ipv6_default_route
-from kairos_sdk.engine.foreign import Intent, examine_foreign, is_self_contained, refuse_foreign
+from kairos_sdk.engine.foreign import ADOPTED, Intent, examine_foreign, is_self_contained, refuse_foreign
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.apply import WantedService, converge_service
@@ -125,8 +120,7 @@ class K3sEngine(Engine):
         self._changing = asyncio.Lock()
         self._launch: Launch | None = None
         self._host: str | None = None
-        self._tokens = TokenState()
-        self._saving_tokens = threading.Lock()
+        self._tokens = TokenStore(self._disk)
         self._cluster = K3sClusterSettings(self._disk, lambda: self._server)
 
     async def installed(self) -> str | None:
@@ -141,10 +135,10 @@ class K3sEngine(Engine):
             await recover(self._disk, self._supervisor)
             program = await self._installer.provide_program()
             await asyncio.to_thread(link_kubectl, self._disk)
-            launch, tokens = await asyncio.to_thread(self._resolve_token, plan)
+            launch, tokens = await asyncio.to_thread(self._tokens.choose, plan, self._launch_of)
             await asyncio.to_thread(self._check_data, plan, launch)
             await self._installer.provide_images(launch.data_directory)
-            has_news = await self._needs_restart(launch, tokens)
+            has_news = await self._tokens.needs_restart(launch, tokens)
             state = await asyncio.to_thread(self._disk.state)
             if state.service and state.service != launch.service:
                 await self._supervisor.stop(state.service)
@@ -169,11 +163,11 @@ class K3sEngine(Engine):
                 kubeconfig=launch.kubeconfig if launch.is_server else "",
                 health_port=launch.health_port,
             )
-            self._tokens = tokens
+            self._tokens.current = tokens
             await converge_service(self._supervisor, self._disk, wanted)
             if (await asyncio.to_thread(self._disk.state)).running != state.running:
                 self._health.forget_exits()
-            await finish_in_thread(self._save_tokens, tokens)
+            await finish_in_thread(self._tokens.save, tokens)
 
     async def status(self) -> EngineStatus:
         if self._installer.progress is not None:
@@ -207,7 +201,7 @@ class K3sEngine(Engine):
                 await tear_down(self._root, state.data_directory)
             await asyncio.to_thread(self._remove_files, state)
             self._launch = None
-            self._tokens = TokenState()
+            self._tokens.current = TokenState()
 
     async def expel(self, node_name: str) -> None:
         """Drain and delete the node, which also removes its etcd member.
@@ -393,22 +387,6 @@ class K3sEngine(Engine):
     def upgrader(self) -> Upgrader:
         return self._installer.upgrader
 
-    def _resolve_token(self, plan: NodePlan) -> tuple[Launch, TokenState]:
-        """Return the k3s start settings with the current join token, and the token state that must be saved."""
-        before = TokenState.decode(self._disk.read(MEMORY))
-        given = token_of(plan)
-        if plan.role is Role.CLUSTER_INIT and plan.rejoin is None and before.server and given == before.given:
-            plan = replace(plan, rejoin=before.server)  # an agent that has just started may see no peer yet
-        launch = self._launch_of(plan)
-        found = (self._disk.read(f"{launch.data_directory}/server/token") or "").strip() if launch.is_server else ""
-        token = next_token(given, found, before)
-        if plan.rejoin and password(token) == password(found):
-            token = found  # the full token, so that k3s never sends it to another cluster when it rejoins
-        if token != given:
-            launch = self._launch_of(with_token(plan, token))
-        server = plan.join.server if plan.join else plan.rejoin or ""
-        return launch, TokenState(given, found, token, server)
-
     def _retire_server(self, data_directory: str) -> None:
         """Move the k3s server data aside when this machine changes from a k3s server to a k3s agent.
 
@@ -431,7 +409,7 @@ class K3sEngine(Engine):
         server = self._disk.path(f"{launch.data_directory}/server")
         begins = launch.is_server and plan.join is None and not launch.has_external_database
         is_gone = not (server / "db").exists() or (server / "db/etcd/tombstone").exists()
-        before = TokenState.decode(self._disk.read(MEMORY))  # stored outside k3s' directory, so it survives its loss
+        before = self._tokens.saved()  # stored outside k3s' directory, so it survives its loss
         has_run = (server / "token").exists() or bool(before.found and before.given and before.given == token_of(plan))
         if begins and is_gone and has_run and argument_value(launch.effective, "server") is None:
             raise EngineError(
@@ -445,33 +423,6 @@ class K3sEngine(Engine):
         if not self._disk.path(HAS_DATA).exists() and self._disk.path(f"{launch.data_directory}/server/db").exists():
             self._disk.write(File(HAS_DATA, ""))
 
-    async def _needs_restart(self, launch: Launch, tokens: TokenState) -> bool:
-        """Return True if a change of the join token or the join server requires a restart of k3s.
-
-        A token from another certificate authority always does. Other changes matter only until k3s has joined, and
-        after that at its next start.
-        """
-        before = TokenState.decode(await asyncio.to_thread(self._disk.read, MEMORY))
-        authorities = {authority(before.written), authority(tokens.written)} - {""}
-        if "K3S_TOKEN" in launch.passing and len(authorities) > 1:
-            return True
-        is_new = password(before.written) != password(tokens.written)
-        if launch.is_server:
-            return not tokens.found and (is_new or before.server != tokens.server)
-        return is_new and not await ask_kubelet(launch.health_port)
-
-    def _save_tokens(self, tokens: TokenState) -> None:
-        self._tokens = tokens
-        with self._saving_tokens:  # `status` may save newer ones while `apply` waits for the disk
-            if TokenState.decode(self._disk.read(MEMORY)) != self._tokens:
-                self._disk.write(File(MEMORY, self._tokens.encode()))
-
-    def _shared(self, found: str) -> str:
-        """Return the join token to give to other nodes. `found` is the token in k3s' token file."""
-        if found != self._tokens.found and password(found) == password(self._tokens.written):
-            self._save_tokens(replace(self._tokens, found=found))  # k3s was started with the token that we wrote
-        return shared_token(found, self._tokens)
-
     async def _with_credentials(self, status: EngineStatus, launch: Launch) -> EngineStatus:
         """Add a master's kubeconfig and tokens to the status. Workers may start joining as soon as these exist."""
         if not launch.is_server:
@@ -482,32 +433,15 @@ class K3sEngine(Engine):
             return status
         if self._launch is not None:
             await finish_in_thread(self._note_data, launch)
-        token = await finish_in_thread(self._shared, found.strip())
+        token = await finish_in_thread(self._tokens.shared, found.strip())
         reachable = with_server(kubeconfig, self._host) if self._host else kubeconfig
         return replace(
             status,
             join_token=SecretStr(token),
-            worker_token=await asyncio.to_thread(self._agent_token, launch, authority(found)),
+            worker_token=await asyncio.to_thread(self._tokens.agent_token, launch, authority(found)),
             kubeconfig=SecretStr(reachable),
             port=launch.port,
         )
-
-    def _agent_token(self, launch: Launch, cluster: str) -> SecretStr | None:
-        """Return the k3s agent token, with which workers join, or None if it equals the server token.
-
-        k3s writes `agent-token` next to `token`, or as a link to it; releases from 2021 do neither. `cluster` is the
-        hash of the certificate authority.
-        """
-        servers, agents = (
-            (self._disk.read(f"{launch.data_directory}/server/{name}") or "").strip()
-            for name in ("token", "agent-token")
-        )
-        if not agents:
-            secret = launch.environment.get(AGENT_TOKEN)
-            if secret is None or not secret.get_secret_value():
-                return None
-            return SecretStr(f"K10{cluster}::node:{secret.get_secret_value()}") if cluster else secret
-        return SecretStr(agents) if agents != servers else None
 
     def _remove_files(self, state: DiskState) -> None:
         """Remove the remaining files that Kairos created: binary, images, log and saved state."""

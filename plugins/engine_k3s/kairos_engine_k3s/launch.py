@@ -72,9 +72,6 @@ ARGUMENTS = f"{HOME.state}/server-arguments.json"
 VERSION_SETTING = f"{HOME.state}/version-setting"
 """The value of `k3s.install.version` that was last applied. It shows whether the operator has changed the setting."""
 
-ADOPTED = f"{HOME.state}/adopted.json"
-"""The record of `kairos deploy --adopt` on this machine."""
-
 ADOPTION_BACKUP = "before-kairos-"
 """How the backup of `kairos deploy --adopt` is named in the data directory. The time follows."""
 

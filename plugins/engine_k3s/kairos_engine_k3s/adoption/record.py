@@ -8,8 +8,9 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from kairos_core import EngineError
-from kairos_engine_k3s.launch import ADOPTED, MEMORY
+from kairos_engine_k3s.launch import MEMORY
 from kairos_engine_k3s.tokens import TokenState, password
+from kairos_sdk.engine.foreign import ADOPTED
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 

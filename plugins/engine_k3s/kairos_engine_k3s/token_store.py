@@ -1,0 +1,87 @@
+"""Reads k3s' token files, and saves the join tokens with which k3s was started. `tokens` has the rules."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from dataclasses import replace
+
+from kairos_core import NodePlan, Role, SecretStr, ask_kubelet
+from kairos_engine_k3s.launch import AGENT_TOKEN, MEMORY, Launch, token_of, with_token
+from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+
+
+class TokenStore:
+    """The join tokens of this machine. `current` has those of the last start, also before they are saved."""
+
+    def __init__(self, disk: Disk) -> None:
+        self.current = TokenState()
+        self._disk = disk
+        self._saving = threading.Lock()
+
+    def saved(self) -> TokenState:
+        return TokenState.decode(self._disk.read(MEMORY))
+
+    def save(self, tokens: TokenState) -> None:
+        self.current = tokens
+        with self._saving:  # the engine's `status` may save newer ones while its `apply` waits for the disk
+            if self.saved() != self.current:
+                self._disk.write(File(MEMORY, self.current.encode()))
+
+    def choose(self, plan: NodePlan, launch_of: Callable[[NodePlan], Launch]) -> tuple[Launch, TokenState]:
+        """Return the k3s start settings with the current join token, and the token state that must be saved."""
+        before = self.saved()
+        given = token_of(plan)
+        if plan.role is Role.CLUSTER_INIT and plan.rejoin is None and before.server and given == before.given:
+            plan = replace(plan, rejoin=before.server)  # an agent that has just started may see no peer yet
+        launch = launch_of(plan)
+        found = self._read(launch, "token") if launch.is_server else ""
+        token = next_token(given, found, before)
+        if plan.rejoin and password(token) == password(found):
+            token = found  # the full token, so that k3s never sends it to another cluster when it rejoins
+        if token != given:
+            launch = launch_of(with_token(plan, token))
+        server = plan.join.server if plan.join else plan.rejoin or ""
+        return launch, TokenState(given, found, token, server)
+
+    async def needs_restart(self, launch: Launch, tokens: TokenState) -> bool:
+        """Return True if a change of the join token or the join server requires a restart of k3s.
+
+        A token from another certificate authority always does. Other changes matter only until k3s has joined, and
+        after that at its next start.
+        """
+        before = await asyncio.to_thread(self.saved)
+        authorities = {authority(before.written), authority(tokens.written)} - {""}
+        if "K3S_TOKEN" in launch.passing and len(authorities) > 1:
+            return True
+        is_new = password(before.written) != password(tokens.written)
+        if launch.is_server:
+            return not tokens.found and (is_new or before.server != tokens.server)
+        return is_new and not await ask_kubelet(launch.health_port)
+
+    def shared(self, found: str) -> str:
+        """Return the join token to give to other nodes. `found` is the token in k3s' token file."""
+        if found != self.current.found and password(found) == password(self.current.written):
+            self.save(replace(self.current, found=found))  # k3s was started with the token that we wrote
+        return shared_token(found, self.current)
+
+    def agent_token(self, launch: Launch, cluster: str) -> SecretStr | None:
+        """Return the k3s agent token, with which workers join, or None if it equals the server token.
+
+        k3s writes `agent-token` next to `token`, or as a link to it; releases from 2021 do neither. `cluster` is the
+        hash of the certificate authority.
+        """
+        servers = self._read(launch, "token")
+        agents = self._read(launch, "agent-token")
+        if not agents:
+            secret = launch.environment.get(AGENT_TOKEN)
+            if secret is None or not secret.get_secret_value():
+                return None
+            return SecretStr(f"K10{cluster}::node:{secret.get_secret_value()}") if cluster else secret
+        return SecretStr(agents) if agents != servers else None
+
+    def _read(self, launch: Launch, name: str) -> str:
+        return (self._disk.read(f"{launch.data_directory}/server/{name}") or "").strip()
