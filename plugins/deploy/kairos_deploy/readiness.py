@@ -74,6 +74,76 @@ class _Progress:
         return replace(status, message=without_log_error(status.message))
 
 
+class _Follower:
+    """Prints one machine's progress, approves it, and decides when to give up on it."""
+
+    def __init__(  # noqa: PLR0913 - the options of wait_until_ready
+        self,
+        machine: Machine,
+        bridge: Bridge,
+        start: float,
+        timeout: float,
+        *,
+        awaits_restore: bool,
+        quotes_cluster: bool,
+    ) -> None:
+        self._machine = machine
+        self._bridge = bridge
+        self._deadline = start + timeout
+        self._awaits_restore = awaits_restore
+        self._quotes_cluster = quotes_cluster
+        self._progress = _Progress(start)
+        self._reminder = Reminder(machine.say)
+        self._shown = ""
+        self._admitted = ""
+        self._obstacle = ""
+        self._obstacle_since = start
+
+    @property
+    def is_done(self) -> bool:
+        status = self._machine.status
+        return status.is_ready or (self._awaits_restore and status.is_in_first_generation)
+
+    async def poll(self) -> None:
+        """Read and print the status. Raises DeployError if the machine will not become ready."""
+        if not self._machine.status.is_ready:
+            await self._machine.refresh_status()
+        status = self._machine.status
+        now = time.monotonic()
+        self._progress.note(status, now)
+        self._print(status, now)
+        is_stranger = status.peer not in ("", self._admitted) and not status.cluster_id
+        if is_stranger and await admit(self._machine, self._bridge):
+            self._admitted = status.peer
+        if not self.is_done:
+            self._check_patience(status, now)
+
+    def _print(self, status: AgentStatus, now: float) -> None:
+        line = str(self._progress.shown(status, now))
+        if line != self._shown:
+            self._machine.say(line)
+            self._shown = line
+            self._reminder.postpone()
+        else:
+            self._reminder.remind(f"{line}{self._finding(status)}")
+
+    def _check_patience(self, status: AgentStatus, now: float) -> None:
+        kind, patience, explanation = _obstacle(self._machine, self._bridge)
+        if kind != self._obstacle:
+            self._obstacle = kind
+            self._obstacle_since = now
+        if kind == "alone" and now > self._obstacle_since + patience / 3:  # its status does not suggest a cause
+            self._machine.say(explanation)
+        deadline = self._deadline + (time_for_starts() if status.engine == "starting" else 0)
+        if now > deadline or now > self._obstacle_since + patience or self._progress.keeps_failing(now):
+            details = f"{str(status).rstrip('.')}{self._finding(status)}. For details: {self._machine.doctor_command}"
+            raise DeployError(explanation or details)
+
+    def _finding(self, status: AgentStatus) -> str:
+        has_news = self._quotes_cluster and status.problem and status.message not in status.problem
+        return f" ({status.problem})" if has_news else ""
+
+
 async def wait_until_ready(  # noqa: PLR0913 - a released signature
     machines: Sequence[Machine],
     bridge: Bridge,
@@ -90,54 +160,21 @@ async def wait_until_ready(  # noqa: PLR0913 - a released signature
     nothing more to do after the first election. `outcome` begins the error. With `quotes_cluster`, the lines of a
     machine that stalls also have the cluster's worst problem.
     """
-
-    def is_done(status: AgentStatus) -> bool:
-        return status.is_ready or (awaits_restore and status.is_in_first_generation)
-
     start = time.monotonic()
-    obstacles = dict.fromkeys(machines, ("", start))  # the kind of each machine's obstacle, and since when
-    shown = dict.fromkeys(machines, "")
-    reminders = {machine: Reminder(machine.say) for machine in machines}
-    progress = {machine: _Progress(start) for machine in machines}
+    followers = {
+        machine: _Follower(
+            machine, bridge, start, timeout, awaits_restore=awaits_restore, quotes_cluster=quotes_cluster
+        )
+        for machine in machines
+    }
     errors: dict[Machine, object] = {}
-    admitted: set[str] = set()
-
-    async def follow(machine: Machine) -> None:
-        if not machine.status.is_ready:
-            await machine.refresh_status()
-        status = machine.status
-        now = time.monotonic()
-        has_news = quotes_cluster and status.problem and status.message not in status.problem
-        finding = f" ({status.problem})" if has_news else ""
-        progress[machine].note(status, now)
-        line = str(progress[machine].shown(status, now))
-        if line != shown[machine]:
-            machine.say(line)
-            shown[machine] = line
-            reminders[machine].postpone()
-        else:
-            reminders[machine].remind(f"{line}{finding}")
-        if status.peer and not status.cluster_id and status.peer not in admitted and await admit(machine, bridge):
-            admitted.add(status.peer)
-        if is_done(status):
-            return
-        kind, patience, explanation = _obstacle(machine, bridge)
-        if kind != obstacles[machine][0]:
-            obstacles[machine] = kind, now
-        if kind == "alone" and now > obstacles[machine][1] + patience / 3:  # its status does not suggest a cause
-            machine.say(explanation)
-        deadline = start + timeout + (time_for_starts() if status.engine == "starting" else 0)
-        if now > deadline or now > obstacles[machine][1] + patience or progress[machine].keeps_failing(now):
-            details = f"{str(status).rstrip('.')}{finding}. For details: {machine.doctor_command}"
-            raise DeployError(explanation or details)
-
     waiting = list(machines)
     while True:
-        failed = await on_each(waiting, follow)
+        failed = await on_each(waiting, lambda machine: followers[machine].poll())
         errors |= failed
         if failed and on_failure:
             await on_failure(errors)
-        waiting = [machine for machine in waiting if machine not in errors and not is_done(machine.status)]
+        waiting = [machine for machine in waiting if machine not in errors and not followers[machine].is_done]
         # Workers wait for a master, so they cannot become ready after it has failed.
         if not waiting or any(machine.status.role.startswith("master") for machine in errors):
             break
