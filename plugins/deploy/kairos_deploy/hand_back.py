@@ -27,6 +27,7 @@ from kairos_deploy.processes import DeployError, interruptible
 
 _REFUSED = "nothing was changed, because Kairos cannot hand back:"
 _UNFINISHED = "the hand-back is not finished. Run kairos deploy --hand-back again, because it has failed on:"
+_NOT_READY = "Kairos is removed from all machines, but k3s is not ready on:"
 
 _PLAN = """\
 Kairos leaves a plain k3s on {hosts}. Objects, volumes and containers stay.
@@ -63,7 +64,7 @@ class HandBack:
             confirm("Hand this cluster back?", yes=self._options.yes)
         is_ours = config and any(_has_network(machine, config) for machine in self._machines)
         await _hand_back(self._machines, config if is_ours else None, is_undo=False)
-        click.echo("The cluster runs without Kairos. Its kubeconfig is /etc/rancher/k3s/k3s.yaml on each server.")
+        click.echo("Kairos has left the cluster. Its kubeconfig is /etc/rancher/k3s/k3s.yaml on each server.")
 
     def _check_all_are_named(self) -> None:
         """An agent that stayed would go on acting on the cluster, and would take the others for lost."""
@@ -84,8 +85,7 @@ async def undo_adoption(machines: Sequence[Machine], config: ConfigFile, cause: 
     """Give each machine its own files again, and remove Kairos. Raises DeployError with the cause and the result."""
     reason = str(cause)
     for machine in machines:  # the doctor goes with Kairos
-        logs = machine.ssh.shell_command("journalctl -e -u kairos -u k3s -u k3s-agent", as_root=True)
-        reason = reason.replace(machine.doctor_command, logs)
+        reason = reason.replace(machine.doctor_command, _log_command(machine))
     try:
         raise_for(await on_each(machines, Machine.inspect), _UNFINISHED)
         await _hand_back(machines[::-1], config, is_undo=True)  # the one that has failed may be needed for a quorum
@@ -104,14 +104,21 @@ async def _check(machine: Machine) -> None:
 
 
 async def _hand_back(machines: Sequence[Machine], config: ConfigFile | None, *, is_undo: bool) -> None:
+    """A k3s that is not ready fails this only at the end, so that a broken node cannot keep Kairos installed."""
     installed = [machine for machine in machines if _has_kairos(machine)]
+    not_ready: dict[Machine, str] = {}
 
     async def stop(machine: Machine) -> None:
         machine.say("stopping the agent")
         await machine.ssh.step("stop_agent")
 
     async def give_back(machine: Machine) -> None:
-        machine.say(await machine.adoption_step("hand-back", *(["--undo"] if is_undo else [])))
+        answer = await machine.adoption_step("hand-back", *(["--undo"] if is_undo else []))
+        if not isinstance(answer, dict):
+            raise DeployError("its answer to the step hand-back is invalid")
+        machine.say(answer.get("result"))
+        if problem := answer.get("problem"):
+            not_ready[machine] = f"{problem}. For details: {_log_command(machine)}"
 
     async def erase(machine: Machine) -> None:
         is_package = Facts(await machine.ssh.step("erase_kairos")).has("package")
@@ -126,6 +133,7 @@ async def _hand_back(machines: Sequence[Machine], config: ConfigFile | None, *, 
     if config:
         await _retire(config)
     raise_for(await on_each(machines, erase), _UNFINISHED)
+    raise_for(not_ready, _NOT_READY)
 
 
 async def _remove_objects(machines: Sequence[Machine]) -> None:
@@ -154,6 +162,10 @@ async def _retire(config: ConfigFile) -> None:
         click.echo(f"Warning: cannot rename {config.path}: {error.strerror}. Do not use it again.", err=True)
     else:
         click.echo(f"Renamed {config.path} to {retired.name}.")
+
+
+def _log_command(machine: Machine) -> str:
+    return machine.ssh.shell_command("journalctl -e -u kairos -u 'k3s*'", as_root=True)
 
 
 def _has_kairos(machine: Machine) -> bool:

@@ -112,6 +112,21 @@ async def test_after_a_failure_every_machine_has_its_own_files_and_the_next_run_
     assert await ready_nodes(server) == nodes
 
 
+@pytest.mark.thorough
+async def test_a_hand_back_that_leaves_a_broken_k3s_removes_kairos_and_fails(site):
+    machines = _, agent = await server_and_agent(site)
+    await site.sh("kairos deploy --adopt server agent --yes")
+    agent.path("/usr/local/bin/k3s").write_text("#!/bin/sh\necho broken; exit 1\n")
+
+    failed = await site.sh("kairos deploy --hand-back server agent --yes", check=False)
+
+    print(failed.stdout, failed.stderr)
+    assert failed.code == 1
+    assert "Kairos is removed from all machines, but k3s is not ready on:\n  agent" in failed.stderr
+    assert "broken" in (await site.sh(re.search("For details: (.*)", failed.stderr)[1])).stdout
+    assert not any([await has_kairos(each) for each in machines])
+
+
 async def run_until(site, command, pattern):
     """Start a command, and return it a moment after it has printed a line."""
     process = await site.laptop.start(*site.command(f"exec {command}"), env=site.env, log=secrets.token_hex(4))

@@ -124,15 +124,16 @@ def check_hand_back() -> None:
 @adoption.command("hand-back")
 @click.option("--undo", is_flag=True, help="Restart k3s from its own files.")
 def hand_back_command(*, undo: bool) -> None:
-    """Leave a plain k3s, and wait until it works. The agent must be stopped."""
+    """Leave a plain k3s, and wait until it works. If it does not, say why. The agent must be stopped."""
     disk = Disk(HOME)
     result = asyncio.run(hand_back.hand_back(disk, detect_supervisor(HOME), is_undo=undo))
     try:
         if find_program(disk.root):
             asyncio.run(_repeated(lambda: _check_works(disk), RETURN_TIME))
     except EngineError as error:
-        result = f"{result}. Warning: it is not ready, because {error}"
-    _print(result)
+        _print({"result": result, "problem": str(error)})
+    else:
+        _print({"result": result})
 
 
 @adoption.command("remove-objects")
