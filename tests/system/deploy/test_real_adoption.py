@@ -262,41 +262,9 @@ async def test_a_server_and_an_agent_are_adopted_live_as_any_cluster_and_are_han
 
     await adopt(site, kubectl, [server])
 
-    for each in (older, newer):
-        await asyncio.to_thread(shutil.copytree, each.directory, site.mirror / each.version)
-    await site.laptop.run("chown", "-R", "admin", f"{site.home}/mirror")
-    new = await site.add("new")
-    await newer.add_images(new, "kairos-testing", newer.images)
-    new.path("/etc/kairos").mkdir(exist_ok=True)
-    own = yaml.safe_load(agent.path("/etc/kairos/restic.yaml").read_text())
-    new.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(own | {"k3s-agent": newer.sections()["k3s-agent"]}))
-    await run(site, "kairos deploy new")
-    await run(site, f"kairos upgrade kubernetes {newer.version} --from mirror/{newer.version} --images --yes")
-    nodes = (await kubectl.get("nodes"))["items"]
-    assert [each["status"]["nodeInfo"]["kubeletVersion"] for each in nodes] == [newer.version] * 3
-    await until_page(site, "first")
-
-    await run(site, "kairos volume enable --yes")
-    await eventually(lambda: site.sh("kairos volume backup default/shop"), 180)
-    await kubectl.run("exec", "deployment/shop", "--", "sh", "-c", "echo second >/data/index.html")
-    await until_page(site, "second")
-    await run(site, "kairos volume restore default/shop --replace-existing --yes")
-    await until_page(site, "first")
-
-    await run(site, "kairos backup create")
-    await kubectl.run("delete", "service", "shop")
-    backups = json.loads((await site.sh("kairos backup list --json")).stdout)
-    await run(site, f"kairos restore {backups[0]['id']} --yes")
-
-    await asyncio.sleep(45)  # the restore has replaced all pods
-    await until_page(site, "first")
-    containers = await containers_of(kubectl)
-    await run(site, f"kairos deploy --hand-back {names(site)} --yes")
-    assert await containers_of(kubectl) == containers
-    assert not [name for _, _, name in await objects_of(kubectl) if name.startswith("kairos")]
-    for machine in site.machines:
-        await machine.reboot()
-    await until_page(site, "first")
+    new = await add_machine_and_upgrade(site, kubectl, older, newer)
+    await restore_volume_and_cluster(site, kubectl)
+    await hand_back_and_reboot(site, kubectl)
 
     await run_installer(new, "agent", "--node-label", "shop=open")
     await eventually(lambda: has_flag(kubectl, "new", "shop=open"), 180)
@@ -308,6 +276,49 @@ async def test_a_server_and_an_agent_are_adopted_live_as_any_cluster_and_are_han
     await sh(server, f"systemctl stop k3s && rm {database}* && cp {DATA}/before-kairos-*/sqlite.db {database}")
     await sh(server, "systemctl start k3s")
     await eventually(lambda: kubectl.get("deployment", "shop"), 180)
+
+
+async def add_machine_and_upgrade(site, kubectl, older, newer):
+    for each in (older, newer):
+        await asyncio.to_thread(shutil.copytree, each.directory, site.mirror / each.version)
+    await site.laptop.run("chown", "-R", "admin", f"{site.home}/mirror")
+    new = await site.add("new")
+    await newer.add_images(new, "kairos-testing", newer.images)
+    new.path("/etc/kairos").mkdir(exist_ok=True)
+    own = yaml.safe_load(site.machines[0].path("/etc/kairos/restic.yaml").read_text())
+    new.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(own | {"k3s-agent": newer.sections()["k3s-agent"]}))
+    await run(site, "kairos deploy new")
+    await run(site, f"kairos upgrade kubernetes {newer.version} --from mirror/{newer.version} --images --yes")
+    nodes = (await kubectl.get("nodes"))["items"]
+    assert [each["status"]["nodeInfo"]["kubeletVersion"] for each in nodes] == [newer.version] * 3
+    await until_page(site, "first")
+    return new
+
+
+async def restore_volume_and_cluster(site, kubectl):
+    await run(site, "kairos volume enable --yes")
+    await eventually(lambda: site.sh("kairos volume backup default/shop"), 180)
+    await kubectl.run("exec", "deployment/shop", "--", "sh", "-c", "echo second >/data/index.html")
+    await until_page(site, "second")
+    await run(site, "kairos volume restore default/shop --replace-existing --yes")
+    await until_page(site, "first")
+
+    await run(site, "kairos backup create")
+    await kubectl.run("delete", "service", "shop")
+    backups = json.loads((await site.sh("kairos backup list --json")).stdout)
+    await run(site, f"kairos restore {backups[0]['id']} --yes")
+    await asyncio.sleep(45)  # the restore has replaced all pods
+    await until_page(site, "first")
+
+
+async def hand_back_and_reboot(site, kubectl):
+    containers = await containers_of(kubectl)
+    await run(site, f"kairos deploy --hand-back {names(site)} --yes")
+    assert await containers_of(kubectl) == containers
+    assert not [name for _, _, name in await objects_of(kubectl) if name.startswith("kairos")]
+    for machine in site.machines:
+        await machine.reboot()
+    await until_page(site, "first")
 
 
 async def has_flag(kubectl, node, flag):
@@ -340,3 +351,6 @@ async def test_three_servers_with_etcd_are_adopted_and_k3s_alone_restores_the_ba
     restore = f"k3s server --cluster-reset --cluster-reset-restore-path=$(echo {DATA}/before-kairos-*/etcd.db)"
     await sh(servers[0], f"{restore}; systemctl start k3s")
     await eventually(lambda: kubectl.get("service", "shop"), 180)
+    for machine in servers[1:]:
+        await sh(machine, f"rm -r {DATA}/server/db && systemctl start k3s")
+    await until_page(site, "first")
