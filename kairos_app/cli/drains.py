@@ -18,6 +18,7 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
 from kairos_core.cluster.node_name import NODE_NAME
 from kairos_core.errors import ControlError, KairosError
+from kairos_core.kubernetes.node_records import is_silent
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.drain_obstacles import (
     IGNORING_BUDGETS,
@@ -33,6 +34,9 @@ from kairos_sdk.kubernetes.tables import key_of
 START_TIMEOUT = 300.0
 """Seconds that a command without `--timeout` waits for a drain to begin. A master drains one Node at a time."""
 
+MAX_NAMED = 10
+"""Pods that one line of a plan names."""
+
 
 class Drain:
     """The drain of some Nodes, as a command sees it."""
@@ -43,6 +47,7 @@ class Drain:
         self._ignore_budgets = ignore_budgets
         self._nodes = {name.lower() for name in nodes if NODE_NAME.fullmatch(name.lower())}
         self._pods: list[Object] = []
+        self._silent: set[str] = set()  # the Nodes whose kubelet has stopped reporting
         self._budgets: Sequence[Object] = ()
         self._is_known = True
         self._grace_period = 0
@@ -61,7 +66,11 @@ class Drain:
         """Return the plan's lines about what can block or delay the drain."""
         if not self._is_known:
             return [UNKNOWN_BUDGETS]
-        lines = describe_obstacles(self._pods, self._budgets)
+        lines = describe_obstacles(self._running(), self._budgets)
+        if lost := sorted(key_of(pod) for pod in self._protected() if pod["spec"]["nodeName"] in self._silent):
+            more = f" and {len(lost) - MAX_NAMED} more" if lost[MAX_NAMED:] else ""
+            names = ", ".join(lost[:MAX_NAMED]) + more
+            lines.append(f"The kubelet has stopped reporting, so these pods are deleted despite their budgets: {names}")
         return [*lines, IGNORING_BUDGETS] if self._ignore_budgets and self._protected() else lines
 
     def timeout(self, parameter: str, seconds: float) -> float:
@@ -94,15 +103,22 @@ class Drain:
     def _connect(self) -> KubernetesClient:
         return KubernetesClient(fetch_kubeconfig(self._client), "kairos")
 
+    def _running(self) -> list[Object]:
+        """Return the pods that a drain waits for."""
+        return [pod for pod in self._pods if pod["spec"]["nodeName"] not in self._silent]
+
     def _protected(self) -> list[Object]:
         return [pod for pod in self._pods if budgets_of(pod, self._budgets)]
 
     async def _read(self, kubernetes: KubernetesClient) -> None:
         self._pods = []
+        self._silent = set()
         for name in self._nodes:
+            if is_silent(await kubernetes.get("Node", "", name) or {}):
+                self._silent.add(name)
             self._pods += filter(is_drained, await kubernetes.list("Pod", fields=f"spec.nodeName={name}"))
         if self._pods:
-            self._grace_period = max(self._grace_period, *map(grace_period, self._pods))
+            self._grace_period = max([self._grace_period, *map(grace_period, self._running())])
             self._budgets = await kubernetes.list("policy/v1/PodDisruptionBudget")
 
     async def _delete_protected(self, kubernetes: KubernetesClient) -> list[str]:

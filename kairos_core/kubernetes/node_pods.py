@@ -115,7 +115,8 @@ class NodePods:
     async def keep_finishing_evictions(self) -> None:
         """Until cancelled, delete the evicted pods whenever no kubelet runs that could stop them.
 
-        A pod that a disruption budget protects is not evicted, and so stays. So does one with a finalizer.
+        A pod with a disruption budget stays until Kubernetes has noticed the loss, and the drain deletes it. One with a
+        finalizer stays too.
         """
         path = path_of("coordination.k8s.io/v1/Lease", "kube-node-lease", self._name)
         observer = LeaseObserver()

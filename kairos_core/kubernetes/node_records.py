@@ -83,6 +83,12 @@ def uid_of(node: Object) -> str:
     return str(node["metadata"].get("uid") or node["metadata"]["creationTimestamp"])
 
 
+def is_silent(node: Object) -> bool:
+    """Return True if Kubernetes has noticed that the kubelet of a Node no longer reports."""
+    conditions = node.get("status", {}).get("conditions", ())
+    return any((each["type"], each["status"]) == ("Ready", "Unknown") for each in conditions)
+
+
 def _node(item: Object) -> Node:
     metadata = item["metadata"]
     spec = item.get("spec", {})
@@ -94,7 +100,7 @@ def _node(item: Object) -> Node:
         labels=metadata.get("labels", {}),
         taints=tuple(spec.get("taints") or ()),
         addresses=frozenset(each["address"] for each in status.get("addresses", ())),
-        is_silent=any((each["type"], each["status"]) == ("Ready", "Unknown") for each in status.get("conditions", ())),
+        is_silent=is_silent(item),
         is_cordoned=spec.get("unschedulable") is True,
     )
 

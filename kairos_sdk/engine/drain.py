@@ -132,13 +132,13 @@ class Kubectl:
             raise EngineError(f"cannot list the {resource}: the response is not a list") from None
 
     async def drain(self, node: ClusterNode) -> None:
-        """Cordon a node, and wait until its pods are gone. Raises EngineError if some remain.
+        """Cordon a node that is being removed, and wait until its pods are gone. Raises EngineError if some remain.
 
         The caller repeats it until it succeeds, so a pod with a long grace period holds up no other node's removal.
 
-        Evictions respect disruption budgets, also on an unreachable node; its pods are not ready, and so need no budget
-        (kubernetes#94381). But they never finish terminating, because the kubelet must confirm that. So we do not wait
-        for them, and stop waiting if the node becomes unreachable during the drain, as every revoked node does.
+        Disruption budgets count only while the node is reachable. Afterwards its pods serve nobody, and a budget that
+        lacks them would refuse their eviction for ever. Such pods never finish terminating either, because the kubelet
+        must confirm that. So we do not wait for them, and start again if the node becomes unreachable during the drain.
         """
         draining = asyncio.create_task(self._drain(node))
         try:
@@ -223,7 +223,8 @@ class Kubectl:
             raise EngineError(f"cannot cordon or uncordon the node {name}: {complaint(errors)}")
 
     async def _drain(self, node: ClusterNode) -> None:
-        if (failure := await self._evict(node)) is None:
+        kubectl = replace(self, ignore_budgets=True) if node.is_silent else self
+        if (failure := await kubectl._evict(node)) is None:
             return
         if not failure.is_budget and (pod := await self._stopping_pod(node)):
             end = pod["metadata"]["deletionTimestamp"]

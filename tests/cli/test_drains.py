@@ -89,6 +89,15 @@ def test_no_pod_is_stopped_in_a_dry_run_or_before_a_master_drains_the_node(clust
     assert "db-0" in pods_of(cluster)
 
 
+def test_the_plan_for_a_dead_machine_says_that_its_budgets_do_not_count(cluster, monkeypatch):
+    nodes = cluster.store.nodes
+    monkeypatch.setattr(cluster.store, "nodes", lambda _: nodes(grace=-1))
+    plan = run(node.remove, "two", "--dry-run").output
+    assert "deleted despite their budgets: default/db-0\n" in plan
+    assert "--ignore-budgets" not in plan
+    assert "30 min" not in plan
+
+
 def test_the_option_reaches_a_removal_that_is_already_blocked(cluster, agent):
     run(node.remove, "two", "--no-wait")
     agent.get()["state"] = "removing"

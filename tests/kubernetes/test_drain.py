@@ -126,9 +126,16 @@ async def test_a_drain_evicts_pods_and_respects_disruption_budgets(program: Fake
     ]
 
 
-async def test_a_drain_does_not_wait_for_the_pods_of_an_unreachable_node(program: FakeKubectl) -> None:
+async def test_a_drain_waits_neither_for_the_pods_nor_for_the_budgets_of_an_unreachable_node(
+    program: FakeKubectl,
+) -> None:
     await program.answers().drain(ClusterNode("a", is_silent=True))
-    assert program.runs[0].endswith(" --timeout=120s --grace-period=1 --skip-wait-for-delete-timeout=1")
+    assert program.runs[0].endswith("=120s --grace-period=1 --skip-wait-for-delete-timeout=1 --disable-eviction")
+
+
+async def test_a_drain_for_maintenance_respects_the_budgets_of_an_unreachable_node(program: FakeKubectl) -> None:
+    await program.answers(node_text("Unknown")).drain_labelled("a", "drained")
+    assert program.runs[-1].endswith(" --grace-period=1 --skip-wait-for-delete-timeout=1")
 
 
 async def test_a_drain_stops_waiting_when_the_node_becomes_unreachable(
@@ -137,7 +144,7 @@ async def test_a_drain_stops_waiting_when_the_node_becomes_unreachable(
     monkeypatch.setattr("kairos_sdk.engine.drain.LOOK_FOR_SILENCE", 0.01)
     script = f"""case "$*" in
         get*) echo '{node_text("Unknown")}';;
-        *--skip-wait-for-delete-timeout*) touch {tmp_path}/drained;;
+        *--skip-wait-for-delete-timeout*--disable-eviction) touch {tmp_path}/drained;;
         *) exec sleep 600;;
     esac"""
     await Kubectl(("sh", "-c", script, "kubectl")).drain(ClusterNode("a"))
