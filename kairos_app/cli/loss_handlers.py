@@ -69,9 +69,13 @@ def _call_all(call: Callable[[LossHandler], None]) -> None:
         raise errors[0]
 
 
-def is_left_out(key: str, cluster: str) -> bool:
-    """Return True if a plugin does not want a rebuild to sign this value again. Raises KairosError."""
-    return any(each.create().leaves_out(key, cluster) for each in loss_handler_offers().values())
+def is_left_out(key: str, cluster: str, *, handler: str | None = None) -> bool:
+    """Return True if a plugin does not want a rebuild to sign this value again. Raises KairosError.
+
+    With the name of a `handler`, no other one is loaded. All of them would cost an agent about 10 MB.
+    """
+    offers = (offer for name, offer in loss_handler_offers().items() if handler in (None, name))
+    return any(offer.create().leaves_out(key, cluster) for offer in offers)
 
 
 def grants_access(key: str) -> bool:

@@ -12,8 +12,10 @@ from hypothesis import strategies as st
 from kairos_fleet.definition import network_setup
 from kairos_fleet.definition.network_setup import NetworkSetup
 from kairos_fleet.offsite.rebuild_tasks import task_to_sign, verify_task
-from kairos_fleet.offsite.setup_files import PluginFile, files_of, next_spans
+from kairos_fleet.offsite.setup_files import PluginFile, files_of, files_to_copy, next_spans
 from kairos_fleet.recovery import old_setup, outside
+from kairos_images.cli.loss_handler import ImagesLossHandler
+from kairos_images.settings import prefix as images_of
 from kairos_volumes.orders import key as volume_key
 
 from kairos_app.cli.renew_config import config_for_rebuild
@@ -120,6 +122,22 @@ def test_a_value_names_files_only_in_the_directory_of_a_plugin(key, files):
     signer = network(b"old")
     signer.set_value(key, "text", files=[BLOB])
     assert files_of(key, signer.book.get("value", key).files) == files
+
+
+def host_with_files(*keys):
+    named = {key: [(BLOB.digest, size)] for size, key in enumerate(keys, 1)}
+    return SimpleNamespace(me=SimpleNamespace(cluster="prod"), named_files=lambda: named)
+
+
+def test_the_copy_gets_no_files_of_another_cluster_with_the_same_token():
+    host = host_with_files(f"{images_of('stage')}shop", f"{images_of('prod')}shop", "maps/world")
+    assert [(each.plugin, each.blob.size) for each in files_to_copy(host)] == [("images", 2), ("maps", 3)]
+
+
+def test_the_copy_keeps_the_files_of_a_plugin_whose_loss_handler_fails(monkeypatch, caplog):
+    monkeypatch.setattr(ImagesLossHandler, "leaves_out", lambda *_: 1 / 0)
+    assert len(files_to_copy(host_with_files(f"{images_of('prod')}shop"))) == 1
+    assert "ZeroDivisionError" in caplog.text
 
 
 def test_a_file_stays_until_the_last_backup_that_may_name_it_has_expired():

@@ -77,6 +77,28 @@ def files_of(key: str, named: Sequence[tuple[str, int]]) -> list[PluginFile]:
     return files
 
 
+def files_to_copy(host: JobHost) -> list[PluginFile]:
+    """Return the files of the signed values that a rebuild of this cluster would sign again.
+
+    Clusters with one token share their signed values, and only a value's plugin knows whose it is.
+    """
+    files = []
+    for key, named in host.named_files().items():
+        if not _is_left_out(key, host.me.cluster):
+            files += files_of(key, named)
+    return files
+
+
+def _is_left_out(key: str, cluster: str) -> bool:
+    from kairos_app.cli.loss_handlers import is_left_out  # noqa: PLC0415 - few values name files
+
+    try:
+        return is_left_out(key, cluster, handler=key.partition("/")[0])
+    except Exception as error:  # a broken plugin must neither stop the copy, nor lose its files
+        logger.warning("the outside copy keeps the files of %s, because its plugin has failed: %r", key, error)
+        return False
+
+
 def next_spans(
     spans: Mapping[str, Span], named: Collection[str], serial: int, kept: Collection[int]
 ) -> dict[str, Span]:
@@ -117,7 +139,7 @@ class SetupFiles:
 
     async def add(self, record: Record, kept: Collection[int], *, verifies: bool) -> None:
         """Upload the named files that the copy lacks. With `verifies`, first check the content of a random one."""
-        files = [file for key, each in self._host.named_files().items() for file in files_of(key, each)]
+        files = files_to_copy(self._host)
         files += [PluginFile(NAME, blob) for blob in self._release]
         named = {each.name_in(self._copy, self._key): each for each in files}
         search = await read_index(self._store, self._copy, KIND, self._key)
