@@ -16,6 +16,7 @@ from kairos_fleet.offsite.report import TOPIC, VOLUMES_TOPIC, Report, State, rea
 from kairos_fleet.recovery import outside
 
 from kairos_core import Identity, SecretStr
+from kairos_sdk.offsite import writer_queue
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, IndexKey, write_index
 from kairos_sdk.offsite.store import Store
@@ -30,7 +31,7 @@ OUTSIDER = Identity(b"s" * 32)
 
 @pytest.fixture
 def nas(tmp_path, network, monkeypatch):
-    monkeypatch.setattr(writer, "FIRST_RETRY", 0.01)
+    monkeypatch.setattr(writer_queue, "FIRST_RETRY", 0.01)
     monkeypatch.setattr(outside, "read_operator_keys", lambda: [network.operator])
     (tmp_path / "nas").mkdir()
     return tmp_path / "nas"

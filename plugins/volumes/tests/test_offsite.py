@@ -18,6 +18,7 @@ from kairos_volumes.volume import Report
 
 from kairos_core import ControlError, SecretStr, TransportError
 from kairos_sdk.errors import OperationError
+from kairos_sdk.offsite import writer_queue
 from kairos_sdk.offsite.index import Index, IndexKey, write_index
 from kairos_sdk.offsite_settings import OffsiteSettings
 from plugins.volumes.tests.copied_site import KEY, read_back, world
@@ -388,7 +389,7 @@ async def test_the_writer_runs_again_after_a_failure_for_a_new_volume_and_after_
 
     monkeypatch.setattr(part, "copy", noted_copy)
     monkeypatch.setattr(writer, "SETTLE", 0)
-    monkeypatch.setattr(writer, "FIRST_RETRY", 0)
+    monkeypatch.setattr(writer_queue, "FIRST_RETRY", 0)
     await world.back_up(b"db")
     world.nas.rmdir()
     task = asyncio.create_task(part.run())
@@ -411,7 +412,7 @@ async def test_the_writer_runs_again_after_a_failure_for_a_new_volume_and_after_
         await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_the_writer_waits_five_seconds_before_a_run_and_30_after_a_failure(world):
+async def test_the_writer_waits_five_seconds_before_a_run_and_15_after_a_failure(world):
     master = world.site.master
     settings = OffsiteSettings(destination=str(world.nas), salt=KEY.salt.hex(), index_key=SecretStr(KEY.secret.hex()))
     await world.back_up(b"db")
@@ -424,7 +425,7 @@ async def test_the_writer_waits_five_seconds_before_a_run_and_30_after_a_failure
             await asyncio.sleep(0.2)
             assert "does not exist" in master.published(OFFSITE)[master.peer]["error"]
             world.nas.mkdir()
-            await asyncio.sleep(30 + 4.8)
+            await asyncio.sleep(15 + 4.8)
             assert not world.packs()
             await asyncio.sleep(0.2)
             assert world.packs() == {b"db"}

@@ -109,7 +109,7 @@ async def always_claim(*_):
 
 def note_damage(writer, **changes):
     writer._report = replace(writer._report, **{**changes, "damaged": "a file is missing"})
-    writer._publish(writer._report)
+    writer._publish()
 
 
 @pytest.mark.thorough

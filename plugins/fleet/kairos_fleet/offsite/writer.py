@@ -6,13 +6,13 @@ import asyncio
 import logging
 import secrets
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from kairos_core import KairosError, PeerId
+from kairos_core import KairosError
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
 from kairos_fleet.offsite.cluster_file import fingerprint_of_files, is_sealed_by
@@ -23,7 +23,7 @@ from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import IndexKey
 from kairos_sdk.offsite.ownership import claim_copy, require_copy
 from kairos_sdk.offsite.store import Store
-from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
+from kairos_sdk.offsite.writer_queue import WriterQueue
 from kairos_sdk.offsite_owner import copy_owner
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
@@ -35,9 +35,6 @@ if TYPE_CHECKING:
     from kairos_fleet.definition.kept_release import KeptRelease
 
 logger = logging.getLogger(__name__)
-
-FIRST_RETRY = 15.0
-"""Seconds before the second attempt. The pause then doubles."""
 
 LAST_RETRY = 900.0
 """The longest pause between two attempts of one machine. Some providers charge for each request."""
@@ -66,18 +63,14 @@ class Writer:
         self._me = backups.host.me.peer
         self._settings = settings
         self._cluster_uid = cluster_uid
-        self._is_bucket = settings.destination.startswith("s3://")
         self._copied: Record | None = None
-        self._report = Report.from_json(self._host.cluster_entries(TOPIC).get(self._me, {}))
-        if self._report.setup != setup_id(settings):
-            destination = clean(settings.destination, MAX_TEXT)
-            self._report = Report(setup=setup_id(settings), destination=destination, since=int(self._now()))
+        self._queue = WriterQueue(self._host, TOPIC, settings, longest_pause=LAST_RETRY)
+        self._report = replace(Report.from_json(self._queue.entry), destination=clean(settings.destination, MAX_TEXT))
 
     async def run(self) -> None:
         """Copy and check until cancelled."""
         self._compare_with_setup()
         self._report = replace(self._report, progress="")  # a restart has ended that upload
-        pause = FIRST_RETRY
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if self._is_check_due() else self._time_to_check()):
@@ -86,13 +79,12 @@ class Writer:
                 continue
             try:
                 await self._write(record)
-                pause = FIRST_RETRY
+                self._queue.note_success()
             except KairosError as error:
-                self._fail(clean(str(error), MAX_TEXT))
+                self._note_error(clean(str(error), MAX_TEXT))
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(pause):  # `kairos backup create` ends the pause
+                    async with asyncio.timeout(self._queue.fail(error)):  # `kairos backup create` ends the pause
                         await self._host.wait_until(partial(self._has_newer_backup, record))
-                pause = min(2 * pause, LAST_RETRY)
 
     def _compare_with_setup(self) -> None:
         """Note what has changed since `kairos backup mirror`. Such changes take effect only when the agent starts."""
@@ -113,13 +105,13 @@ class Writer:
         """Publish the report, and return the backup that this machine should copy or check now."""
         seen = self._backups.announcements
         seen.update()
-        if self._is_bucket and not seen.is_master(self._me):
-            self._publish(None)
+        if self._me not in self._queue.entries():  # a former master
+            publish_entry(self._host, TOPIC, None)
             return None
-        self._publish(self._report)
+        self._publish()
         record = seen.best(of_current_masters=True)
-        if (writer := self._writer()) != self._me:
-            self._stand_by(Report.from_json(self._queue().get(writer, {})), record)
+        if (writer := self._queue.writer() or self._me) != self._me:
+            self._stand_by(Report.from_json(self._queue.entries()[writer]), record)
             return None
         # A machine may still hold the backups of a lost cluster with the same file. Its copy is not ours to change.
         if record is None or self._cluster_uid() not in ("", record.snapshot.cluster_uid):
@@ -130,19 +122,6 @@ class Writer:
         if is_copied and not self._is_check_due():
             return None
         return record if any(map(seen.is_reachable, seen.holders(record))) else None
-
-    def _queue(self) -> dict[PeerId, Mapping[str, Any]]:
-        """Return the entries of the machines that may write. A directory has only one such machine."""
-        queue: dict[PeerId, Mapping[str, Any]] = {self._me: self._report.to_json()}  # a full ledger may lack it
-        if self._is_bucket:
-            is_master = self._backups.announcements.is_master
-            queue |= {peer: entry for peer, entry in self._host.cluster_entries(TOPIC).items() if is_master(peer)}
-        return queue
-
-    def _writer(self) -> PeerId:
-        queue = self._queue()
-        online = list(filter(self._backups.announcements.is_reachable, queue))
-        return choose_writer(queue, online) or self._me
 
     def _stand_by(self, writer: Report, newest: Record | None) -> None:
         """Withdraw the observations that the work of another master has made obsolete."""
@@ -155,7 +134,7 @@ class Writer:
     async def _write(self, record: Record) -> None:
         settings = self._settings
         self._copied = None
-        self._note(position=front_position(self._queue(), self._me))
+        self._queue.begin()
         owner = copy_owner(self._host, record.scope)
         fetch = partial(self._backups.fetch, record.blob, (*record.holders, record.master))
         async with Store(Destination.from_settings(settings), limit_mbit=settings.limit_mbit, clock=self._now) as store:
@@ -204,17 +183,17 @@ class Writer:
     def _now(self) -> float:
         return time.time() + self._host.clock_offset
 
-    def _fail(self, error: str) -> None:
+    def _note_error(self, error: str) -> None:
         if error != self._report.error:
             logger.warning("cannot copy the backups to %s: %s", self._report.destination, error)
-        self._note(error=error, progress="", position=back_position(self._queue(), self._me))
+        self._note(error=error, progress="")
 
     def _note_progress(self, meter: TransferMeter, state: TransferState) -> None:
         self._note(progress=state.describe(meter))
 
     def _note(self, **changes: str | int) -> None:
         self._report = replace(self._report, **changes)  # type: ignore[arg-type]
-        self._publish(self._report)
+        self._publish()
 
-    def _publish(self, report: Report | None) -> None:
-        publish_entry(self._host, TOPIC, report.to_json() if report else None)
+    def _publish(self) -> None:
+        self._queue.publish(self._report.to_json())

@@ -10,11 +10,10 @@ from contextlib import suppress
 from typing import Any
 
 from kairos_core import KairosError, PeerId
-from kairos_sdk.errors import is_outage
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.ownership import require_copy
 from kairos_sdk.offsite.store import Store
-from kairos_sdk.offsite.writers import back_position, choose_writer, front_position, setup_id
+from kairos_sdk.offsite.writer_queue import WriterQueue
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
 from kairos_volumes import orders
@@ -35,14 +34,8 @@ SETTLE = 5.0
 SPACING = 900.0
 """Seconds after a run in which scheduled backups wait for each other. Each run lists the whole copy."""
 
-FIRST_RETRY = 30.0
-"""Seconds until a run that has failed is repeated. Each further failure doubles this."""
-
 LAST_RETRY = 3600.0
 """The longest pause after a failure. Each attempt lists the whole copy, and providers charge for that."""
-
-RETRY_IN_OUTAGE = 120.0
-"""The longest pause while the destination is unreachable. Those attempts cost nothing."""
 
 PROGRESS_INTERVAL = 30.0
 """Seconds between two reports on a long upload. Each goes to all members."""
@@ -60,44 +53,42 @@ class Writer:
         self._settings = settings
         self._next_check = 0.0
         self._next_progress = 0.0
-        self._retry = FIRST_RETRY
-        self._setup = setup_id(settings)
+        self._queue = WriterQueue(parts.host, OFFSITE, settings, longest_pause=LAST_RETRY)
+        self._error: KairosError | None = None  # that of the last run
         self._known_orders: Mapping[str, Any] = {}
         self._known_reports: Mapping[tuple[PeerId, str], Report] = {}
         self._tried_nodes: set[PeerId] = set()  # those that were online for a failed run, since the last good one
 
     async def run(self) -> None:
-        if self._entry().get("setup") != self._setup:
-            publish_entry(self._host, OFFSITE, {"setup": self._setup, "since": self._now()})
+        self._queue.publish(self._queue.entry)
         while True:
             await self._host.wait_until(self._is_writer)
             await asyncio.sleep(SETTLE)
             if not self._is_writer():
                 continue
             recent = self._recent()
-            self._move_to(front_position(self._queue(), self._parts.me))
+            self._queue.begin()
             self._known_orders = self._orders()
             self._known_reports = self._reports()
             online = self._online_nodes()
             if await self.copy():
-                self._retry = FIRST_RETRY
+                self._queue.note_success()
                 self._tried_nodes.clear()
                 await self._rest(INTERVAL, recent)
             else:
                 self._tried_nodes |= online
-                self._move_to(back_position(self._queue(), self._parts.me))
-                await self._rest(self._retry, recent)
-                self._retry = min(2 * self._retry, LAST_RETRY)
+                await self._rest(self._queue.fail(self._error), recent)
 
     async def copy(self) -> bool:
         """Make one run, and publish its result. Return True if nothing is left to copy."""
         settings = self._settings
         check = time.monotonic() >= self._next_check
         self._next_progress = time.monotonic() + PROGRESS_INTERVAL
+        self._error = None
         try:
             destination = Destination.from_settings(settings)
             async with Store(destination, limit_mbit=settings.limit_mbit, clock=self._clock) as store:
-                if self._entry().keys() & {"complete", "oldest"}:
+                if self._queue.entry.keys() & {"complete", "oldest"}:
                     await require_copy(store)
                 outcome = await copy_volumes(
                     self._parts,
@@ -109,11 +100,10 @@ class Writer:
                 )
         except KairosError as error:
             text = str(error)[:MAX_TEXT]
-            if text != self._entry().get("error"):
+            if text != self._queue.entry.get("error"):
                 logger.warning("cannot copy the volumes out of the cluster: %s", text)
-            self._publish({**self._entry(), "error": text, "progress": ""})
-            if is_outage(error):
-                self._retry = min(self._retry, RETRY_IN_OUTAGE)
+            self._publish({**self._queue.entry, "error": text, "progress": ""})
+            self._error = error
             return False
         if check and not outcome.unreadable:
             self._next_check = time.monotonic() + CHECK_INTERVAL
@@ -161,46 +151,27 @@ class Writer:
         count = of_master(self._host, HEALTH)[1].get("recent")
         return count if isinstance(count, int) else 0
 
-    def _queue(self) -> dict[PeerId, Mapping[str, Any]]:
-        """Return the entries of the machines that may write: the masters, or the one machine with the directory."""
-        own = {self._parts.me: {"setup": self._setup, **self._entry()}}  # a full ledger may lack it
-        if not self._settings.destination.startswith("s3://"):
-            return dict(own)
-        masters = self._host.cluster.masters if self._host.cluster else frozenset()
-        return {
-            peer: entry for peer, entry in {**self._host.cluster_entries(OFFSITE), **own}.items() if peer in masters
-        }
-
     def _orders(self) -> Mapping[str, Any]:
         return self._host.signed_values(orders.key(self._host.me.cluster, "expire/"))
 
     def _is_writer(self) -> bool:
-        queue = self._queue()
-        return choose_writer(queue, [peer for peer in queue if self._host.is_online(peer)]) == self._parts.me
-
-    def _move_to(self, position: int) -> None:
-        if position != self._entry().get("position", 0):
-            publish_entry(self._host, OFFSITE, {**self._entry(), "position": position})
-
-    def _entry(self) -> dict[str, Any]:
-        return dict(self._host.cluster_entries(OFFSITE).get(self._parts.me, {}))
+        return self._queue.writer() == self._parts.me
 
     def _publish(self, result: dict[str, Any]) -> None:
-        entry = self._entry()
-        queue = {"setup": self._setup, "since": entry.get("since", self._now()), "position": entry.get("position", 0)}
-        publish_entry(self._host, OFFSITE, {**result, **queue, "time": self._now()})
+        self._queue.publish({**result, "time": self._now()})
 
     def _note_upload(self, progress: str, has_stored_file: bool) -> None:
-        if time.monotonic() >= self._next_progress and progress != self._entry().get("progress"):
+        if time.monotonic() >= self._next_progress and progress != self._queue.entry.get("progress"):
             self._next_progress = time.monotonic() + PROGRESS_INTERVAL
-            self._publish({**self._entry(), "progress": progress[:MAX_TEXT]})
+            self._publish({**self._queue.entry, "progress": progress[:MAX_TEXT]})
         if has_stored_file:
-            self._retry = FIRST_RETRY
-            if self._entry().get("progress") and self._entry().get("error"):  # it would last as long as the upload
-                self._publish({**self._entry(), "error": ""})
+            self._queue.note_success()
+            entry = self._queue.entry
+            if entry.get("progress") and entry.get("error"):  # it would last as long as the upload
+                self._publish({**entry, "error": ""})
 
     def _publish_coverage(self, coverage: Coverage) -> None:
-        self._publish({**self._entry(), **coverage._asdict()})
+        self._publish({**self._queue.entry, **coverage._asdict()})
 
     def _publish_claims(self, outcome: Outcome) -> None:
         copy = {"cluster_uid": outcome.cluster_uid, "keeps_all": self._settings.keep_all}

@@ -1,0 +1,57 @@
+"""The queue and the pauses that both writers of the outside copy use."""
+
+import pytest
+
+from kairos_core import ClusterInfo, Member, PeerId, SecretStr
+from kairos_sdk.errors import OperationError, OutageError
+from kairos_sdk.offsite.writer_queue import WriterQueue
+from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_testing.jobs import FakeJobHost
+
+OTHER = PeerId(b"o" * 32)
+WORKER = PeerId(b"w" * 32)
+
+
+@pytest.fixture
+def host(tmp_path):
+    host = FakeJobHost(tmp_path)
+    host.others = [Member(peer, "other", "kairos", alive=True) for peer in (OTHER, WORKER)]
+    host.cluster = ClusterInfo(id="one", generation=0, masters=frozenset({host.me.peer, OTHER}))
+    return host
+
+
+def queue_of(host, destination="s3://bucket/home"):
+    settings = OffsiteSettings(destination=destination, salt="00" * 16, index_key=SecretStr("00" * 32))
+    return WriterQueue(host, "copy", settings, longest_pause=900)
+
+
+def test_the_pause_doubles_up_to_its_limit_and_stays_short_in_an_outage(host):
+    queue = queue_of(host)
+    assert [queue.fail(OperationError("denied")) for _ in range(8)] == [15, 30, 60, 120, 240, 480, 900, 900]
+    assert [queue.fail(OutageError("no route")) for _ in range(2)] == [120, 120]
+    assert queue.fail() == 240
+    queue.note_success()
+    assert queue.fail(OutageError("no route")) == 15
+
+
+def test_a_failure_hands_the_bucket_to_another_master_and_never_to_a_worker(host):
+    queue = queue_of(host)
+    host.topics["copy"] = {OTHER: dict(queue.entry), WORKER: {**queue.entry, "position": -9}}
+    queue.begin()
+    assert queue.writer() == host.me.peer
+    queue.fail()
+    queue.publish({"error": "denied", "position": -5})
+    assert queue.writer() == OTHER
+    assert host.topics["copy"][host.me.peer] == {**host.topics["copy"][OTHER], "error": "denied", "position": 1}
+
+
+def test_a_worker_writes_to_its_directory_but_not_to_a_bucket(host):
+    host.cluster = ClusterInfo(id="one", generation=0, masters=frozenset({OTHER}))
+    assert queue_of(host, "/mnt/nas").writer() == host.me.peer
+    assert queue_of(host).writer() is None
+
+
+def test_the_entry_continues_after_a_restart_unless_the_settings_have_changed(host):
+    queue_of(host).publish({"complete": 5})
+    assert queue_of(host).entry["complete"] == 5
+    assert queue_of(host, "s3://bucket/new").entry.keys() == {"setup", "since"}
