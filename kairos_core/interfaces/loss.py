@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -48,6 +48,8 @@ class Recovery:
     time: float | None = None
     """The Unix time of the backup if the operator has chosen an earlier one. Restore no data from after it."""
     rebuild: Rebuild | None = None
+    lost: Collection[str] = ()
+    """The peer IDs of the offline masters that a restore has replaced. The cluster may still list them as members."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_fleet.recovery.choices import Cluster, Machine, choose_additional, choose_target
+from kairos_fleet.recovery.choices import Cluster, Machine, choose_additional, choose_target, lost_masters
 from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.restore.tasks import carry_out
 from kairos_fleet.restore_requests import PREFIX, TOPIC, Progress, Request, Task
@@ -171,6 +171,12 @@ def test_a_restore_prefers_a_spare_node_and_then_a_worker_at_the_same_site() -> 
     assert choose_target(cluster(FAR, OFF, NEAR), spares=["far"]) == FAR
     with pytest.raises(ControlError, match="no node is online"):
         choose_target(cluster(OFF), spares=[])
+
+
+def test_a_restore_gives_up_the_offline_masters_and_the_namesake_of_the_new_one_but_no_worker() -> None:
+    namesake = replace(NEAR, peer="former", alive=False)
+    machines = [FAR, OFF, NEAR, namesake, replace(OFF, peer="master")]
+    assert lost_masters(["master", "unlisted", FAR.peer], machines, NEAR) == {"master", "unlisted", "former"}
 
 
 def test_a_restore_prefers_a_machine_without_pods_unless_another_is_a_spare() -> None:

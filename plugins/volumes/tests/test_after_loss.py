@@ -1,11 +1,14 @@
-"""The offer to restore a volume that seems stranded, because a restored cluster has forgotten its last move."""
+"""The offer to restore volumes while a restored cluster does not know yet where they are, or who is lost."""
 
+import json
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 from kairos_volumes.cli import after_loss, loss_handler
 from kairos_volumes.places import Place
+
+from kairos_core.interfaces.loss import Recovery
 
 
 def volume(*, is_ahead, is_stranded=True, is_target_offline=False):
@@ -30,7 +33,7 @@ def test_a_volume_is_restored_only_if_it_is_stranded_after_its_order_is_repeated
         listing=lambda: {"volumes": states[:1]},
         wait=lambda claim, is_done, doing, seconds: next(filter(is_done, states)),
     )
-    monkeypatch.setattr(after_loss, "VolumeClient", lambda api: client)
+    monkeypatch.setattr(after_loss, "VolumeClient", lambda api, lost: client)
     monkeypatch.setattr(after_loss, "_offer", lambda client, volume, source, **_: offered.append(volume))
     result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
     assert (result.exit_code, len(offered)) == (0, offers)
@@ -40,7 +43,49 @@ def test_a_volume_is_restored_only_if_it_is_stranded_after_its_order_is_repeated
 @pytest.mark.parametrize("fields", [{"is_stranded": True}, {"machines": "new,lost"}])
 def test_a_shared_volume_is_named_but_not_restored(monkeypatch, fields):
     shared = volume(is_ahead=False, is_stranded=False) | {"is_shared": True} | fields
-    monkeypatch.setattr(after_loss, "VolumeClient", lambda api: SimpleNamespace(listing=lambda: {"volumes": [shared]}))
+    monkeypatch.setattr(
+        after_loss, "VolumeClient", lambda api, lost: SimpleNamespace(listing=lambda: {"volumes": [shared]})
+    )
     result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
     assert result.exit_code == 0
     assert "which nodes share. If its data is lost: kairos volume restore shop/db" in result.output
+
+
+def offers_after_a_restore(monkeypatch, *states):
+    """Return the offers of `restore --yes` for the lost master "peer". Each look at the claim shows the next state."""
+    states = [{"unsupported": "", "node": "node-1", **each} for each in states]
+    offered = []
+
+    def text(_, query):
+        if not query["claim"]:
+            return json.dumps({"volumes": [{**states[0], "place": None, "order": None}]})
+        return json.dumps({"volumes": [states.pop(0) if states[1:] else states[0]]})
+
+    monkeypatch.setattr("kairos_volumes.cli.client.ApiClient", lambda _: SimpleNamespace(text=text))
+    monkeypatch.setattr(after_loss, "_offer", lambda client, volume, source, **_: offered.append(volume["claim"]))
+    after_loss.restore_lost_volumes(Recovery(api=None, yes=True, lost={"peer"}))
+    return offered
+
+
+OFFLINE = volume(is_ahead=False, is_stranded=False) | {"is_online": False}
+
+
+@pytest.mark.parametrize("is_removed_yet", [False, True])
+def test_the_volume_of_a_lost_master_is_restored_before_and_after_it_counts_as_removed(monkeypatch, is_removed_yet):
+    assert offers_after_a_restore(monkeypatch, OFFLINE | {"is_stranded": is_removed_yet}) == ["shop/db"]
+
+
+@pytest.mark.parametrize("is_removed_yet", [False, True])
+def test_a_volume_that_has_moved_to_the_lost_master_since_the_backup_is_restored(monkeypatch, is_removed_yet):
+    moved = volume(is_ahead=True, is_stranded=False, is_target_offline=not is_removed_yet)
+    moved |= {"machines": "worker", "place": Place(machines="peer,worker", is_ahead=True).to_json()}
+    assert offers_after_a_restore(monkeypatch, moved, moved, OFFLINE) == ["shop/db"]
+
+
+def test_the_volume_of_an_offline_worker_is_only_named(monkeypatch, capsys):
+    assert offers_after_a_restore(monkeypatch, OFFLINE | {"machines": "worker,peer"}) == []
+    assert "If that machine is lost: kairos volume restore shop/db" in capsys.readouterr().out
+
+
+def test_a_lost_master_that_has_returned_keeps_its_volume(monkeypatch):
+    assert offers_after_a_restore(monkeypatch, OFFLINE | {"is_online": True}) == []

@@ -230,6 +230,8 @@ async def test_a_machine_is_joining_until_its_node_is_recorded_and_ready(world):
     assert await joining() == ["node-2", "node-3"]
     world.host.others = [replace(TWO, alive=False), replace(PRETENDER, role=Role.WORKER), replace(new, role=Role.NONE)]
     assert await joining() == []
+    world.host.cluster = replace(world.host.cluster, masters=frozenset({world.host.me.peer, PRETENDER.peer}))
+    assert await joining() == ["node-2"], "a master gets the Node of its name, whoever has had it"
 
 
 async def test_polling_the_pods_of_one_replica_needs_no_list(world):

@@ -448,8 +448,7 @@ async def test_each_command_that_gives_up_a_machine_brings_its_volumes_back(lab:
     await wait_for_copies(cluster)
     await cluster.lose(master)
     said = await answer(cluster, "y", f"restore --to {last.name}")
-    # The lost master counts as removed once the new one has reported the deletion of its Node.
-    assert re.search(f"default/c is (stranded|on {master.name}, which is offline)", said)
+    assert "default/c is stranded" in said
     files = [directory_of(each, "c") / "file" for each in cluster.nodes]
     assert [file.read_text() for file in files if file.exists()] == ["c"], said
 

@@ -96,6 +96,12 @@ def choose_target(cluster: Cluster, spares: Collection[str], known: Collection[s
     raise ControlError("no node is online to restore the cluster on. Start one, then check: kairos status")
 
 
+def lost_masters(masters: Collection[str], machines: Sequence[Machine], target: Machine) -> set[str]:
+    """Return the offline machines that a restore on `target` gives up: the `masters`, and those with its name."""
+    namesakes = {each.peer for each in machines if each.name == target.name}
+    return {*masters, *namesakes} - {target.peer, *(each.peer for each in machines if each.alive)}
+
+
 def forced_masters(requests: Mapping[str, Any]) -> list[str]:
     """Return the peer ids with a master role, given the requests of `kairos role set`. Skips malformed ones."""
     found = []

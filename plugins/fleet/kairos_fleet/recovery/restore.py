@@ -21,7 +21,7 @@ from kairos_fleet.client.rollouts import Options, RolloutClient
 from kairos_fleet.definition.kubernetes_target import KIND, minor_of
 from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery import database
-from kairos_fleet.recovery.choices import Cluster, Machine, choose_target
+from kairos_fleet.recovery.choices import Cluster, Machine, choose_target, lost_masters
 from kairos_fleet.recovery.colleagues import Colleagues
 from kairos_fleet.recovery.definition import Rollback
 from kairos_fleet.recovery.outside_release import OutsideRelease
@@ -107,8 +107,11 @@ def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bo
     )
 
 
-def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> None:
-    """Show the plan of a restore, and carry it out. A dry run exits after the plan. Raises KairosError."""
+def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> set[str]:
+    """Show the plan of a restore, carry it out, and return `Recovery.lost`. Raises KairosError.
+
+    A dry run exits after the plan.
+    """
     session = Session(client, "restore the cluster", say)
     backup = choice.backup
     node = choice.node
@@ -123,7 +126,8 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> None
     colleagues = Colleagues(session)
     if backup is None and cluster.survivors and not cluster.has_external_datastore:
         survivor = target if target in cluster.survivors else cluster.survivors[0]
-        rollback = _restore_survivor(session, survivor, target if node else survivor, options, choice.place)
+        target = target if node else survivor
+        rollback = _restore_survivor(session, survivor, target, options, choice.place)
     else:
         rollback, snapshot, is_same_cluster = _restore_backup(session, choice, target, options)
     timeout = START if options.timeout is None else options.timeout
@@ -137,9 +141,10 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> None
         timeout,
     )
     print_lines(colleagues.settle(is_restore=True))
+    lost = lost_masters(cluster.master_peers, session.cluster.machines, target)
     if choice.new_network:  # the rebuild goes on, and gives its own advice
         rollback.follow()
-        return
+        return lost
     if not is_same_cluster:
         click.echo(f"{FETCH_KUBECONFIG} --replace")
     elif set(session.cluster.master_peers) != set(cluster.master_peers):
@@ -148,6 +153,7 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> None
         count = len(cluster.master_peers) if is_external else 3
         click.echo(f"The restored cluster has one master now. To add more: kairos cluster grow --masters {count}")
     rollback.follow()
+    return lost
 
 
 def _instead_of_a_restore(cluster: Cluster) -> str:
@@ -238,7 +244,9 @@ def _describe(session: Session, choice: Choice, backup: _Backup, target: Machine
     """Return the first lines of the plan: what happens to the objects, the volumes and the pods."""
     when = f"{datetime.fromtimestamp(backup.time, UTC):%Y-%m-%d %H:%M} UTC, {format_age(time.time() - backup.time)}"
     verb = "remains" if set(session.cluster.master_peers) == {target.peer} else "becomes"
-    volumes = VOLUMES_FOLLOW.format(choice.copy) if choice.copy else "The data in volumes does not go back."
+    volumes = _lost_volumes(session.cluster, target) or "The data in volumes does not go back."
+    if choice.copy:
+        volumes = VOLUMES_FOLLOW.format(choice.copy)
     if choice.new_network and choice.copy:
         volumes = f"The volumes of that time are restored next, from {choice.copy}."
     objects = "All changes to Kubernetes objects since then are lost."
@@ -251,6 +259,13 @@ def _describe(session: Session, choice: Choice, backup: _Backup, target: Machine
         f"- {objects} {volumes}",
         "- All running pods are replaced." if is_foreign else f"- {pods}",
     ]
+
+
+def _lost_volumes(cluster: Cluster, target: Machine) -> str:
+    """Say what happens to the volumes of the lost masters, or return "" if none is lost."""
+    if not lost_masters(cluster.master_peers, cluster.machines, target):
+        return ""
+    return "Volumes keep their data. Those of a lost master can be restored next; --yes does so unasked."
 
 
 def _hand_over_with_dump(session: Session, source: Source, target: Machine, rollback: Rollback) -> None:
@@ -274,6 +289,7 @@ def _restore_survivor(
     lines = [
         f"This makes {target.name} the only master, with the data that is now on {survivor.name}.",
         f"- Changes that {survivor.name} had not received from other masters are lost. Workers keep their pods.",
+        *([f"- {volumes}"] if (volumes := _lost_volumes(session.cluster, target)) else ()),
         *side_effects(session, target),
         *stolen_keys(session),
     ]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -51,8 +51,8 @@ def restore_backup(request: Request) -> None:
     if is_rebuild:
         Rebuilder(request, Path(backup)).run()
         return
-    restore_cluster(request.client, request.choice, request.options)
-    recover(Recovery(api=request.api, yes=request.options.yes))
+    lost = restore_cluster(request.client, request.choice, request.options)
+    recover(Recovery(api=request.api, yes=request.options.yes, lost=lost))
 
 
 def restore_outside_copy(request: Request, place: Destination, wanted: str | None) -> None:
@@ -128,15 +128,16 @@ def _restore_in_place(request: Request, copies: Copies, found: Found, *, is_repl
         choice = replace(choice, force=True)  # the backup has another UID, but is from this cluster's file
     with _downloaded(copies, found) as path:
         choice = replace(choice, backup=str(path), release=OutsideRelease.of_backup(copies, found, path))
-        restore_cluster(request.client, choice, request.options)
+        lost = restore_cluster(request.client, choice, request.options)
     if is_replacement:  # the network's ledger may have been lost with its machines
         click.echo("Images, notifications, DNS names, HTTPS and WireGuard guests return only in a new network.")
-    _recover(request, copies, found, found.earlier_time)
+    _recover(request, copies, found, found.earlier_time, lost)
 
 
-def _recover(request: Request, copies: Copies, found: Found, time: int | None) -> None:
+def _recover(request: Request, copies: Copies, found: Found, time: int | None, lost: Collection[str] = ()) -> None:
     copy = found.index.cluster_uid
-    recover(Recovery(api=request.api, yes=request.options.yes, destination=copies.place, copy=copy, time=time))
+    yes = request.options.yes
+    recover(Recovery(api=request.api, yes=yes, destination=copies.place, copy=copy, time=time, lost=lost))
 
 
 def _is_from_another_network(request: Request, path: Path) -> bool:

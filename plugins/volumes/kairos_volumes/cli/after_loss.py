@@ -35,7 +35,7 @@ REPEAT_TIME = 300
 
 def restore_lost_volumes(recovery: Recovery) -> None:
     """Offer to restore the volumes of lost machines. Raises KairosError."""
-    client = VolumeClient(recovery.api)
+    client = VolumeClient(recovery.api, lost=recovery.lost)
     if recovery.destination is None:
         _restore_all(client, _volumes(client), recovery, None)
     elif (volumes := _wait_for_volumes(client)) is not None:
@@ -46,8 +46,6 @@ def restore_lost_volumes(recovery: Recovery) -> None:
         _name_unsupported_volumes(volumes)
         if recovery.time is not None and recovery.rebuild is None:
             _name_later_volumes(volumes, chosen)
-        if recovery.rebuild:  # only the listing of one claim says where its data has come from
-            volumes = [it for each in volumes for it in client.listing(each["claim"], is_fresh=False)["volumes"]]
         _restore_all(client, volumes, recovery, copy)
 
 
@@ -102,6 +100,8 @@ def _restore_all(
     handled: set[str] = set()
     plans = []
     failed = []
+    if recovery.rebuild or recovery.lost:  # only the listing of one claim has the place of its data
+        volumes = [it for each in volumes for it in client.listing(each["claim"], is_fresh=False)["volumes"]]
     for listed in sorted(volumes, key=lambda each: each["mode"] == "no"):
         claim = listed["claim"]
         if (listed.get("group") or claim) in handled:
@@ -216,7 +216,7 @@ def _announce(volume: Document, source: Source, *, yes: bool) -> bool:
         return True
     if volume["progress"] or volume["is_online"] or not volume["machines"]:
         return False
-    print_line(f"The volume {claim} is on {volume['node']}, which is offline.")  # such as the master before a restore
+    print_line(f"The volume {claim} is on {volume['node']}, which is offline.")
     if yes:  # it may return with newer data, so only a person decides
         print_line(f"If that machine is lost: {_command(claim, source)}")
     return not yes

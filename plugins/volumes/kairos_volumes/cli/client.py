@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -21,6 +21,7 @@ from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, ProtocolError, keep_old_names, unseal
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Backup, Document, read_backups
+from kairos_volumes.places import Place
 from kairos_volumes.record import CLAIM, PASSWORD_CONTEXT, Record
 
 keep_old_names(__name__)
@@ -89,10 +90,11 @@ def password_of(record: Record) -> bytes:
 
 
 class VolumeClient:
-    """The commands' view of the cluster."""
+    """The commands' view of the cluster. `lost` is as in `Recovery`."""
 
-    def __init__(self, api: str | None) -> None:
+    def __init__(self, api: str | None, *, lost: Collection[str] = ()) -> None:
         self.api = ApiClient(api)
+        self._lost = lost
         self.silent: list[str] = []
         """The online machines that have not listed all their backups, in any call of `backups`."""
         self.offline: list[str] = []
@@ -111,9 +113,20 @@ class VolumeClient:
 
     def listing(self, claim: str = "", *, is_fresh: bool = True) -> Document:
         """Return the master's list of volumes, or of one claim's volume together with the usable nodes."""
-        return dict(
-            json.loads(self.api.text("volumes", query={"claim": claim} | ({} if is_fresh else {"cached": "1"})))
-        )
+        query = {"claim": claim} | ({} if is_fresh else {"cached": "1"})
+        listing = dict(json.loads(self.api.text("volumes", query=query)))
+        for volume in (*listing["volumes"], *listing.get("group", ())) if self._lost else ():
+            self._strand_if_lost(volume)
+        return listing
+
+    def _strand_if_lost(self, volume: dict[str, Any]) -> None:
+        """Describe a volume as a master does once it counts the lost machines as removed, some seconds later."""
+        place = Place.from_json(volume.get("place"))
+        if place.is_ahead and place.owner in self._lost:  # it has moved there since the cluster's backup
+            volume["is_stranded"] = True
+            volume["order"]["is_target_offline"] = False
+        elif volume["machines"].partition(",")[0] in self._lost and not (volume["is_online"] or volume["unsupported"]):
+            volume["is_stranded"] = True
 
     def wait_for_nodes(self, claim: str, node: str | None) -> None:
         """Wait while the best node for a claim may be one that is still joining, as after a restore of the cluster."""

@@ -176,12 +176,15 @@ class Answers:
     def _joining(self, placements: Mapping[str, Placement]) -> list[str]:
         """Return the Nodes that online machines are about to be, by their own word. A command may wait for them."""
         machines = self._tracker.machines
+        masters = self._host.cluster.masters if self._host.cluster else ()
         found = set()
         for member in machines.members.values():
             if member.role in (Role.MASTER, Role.WORKER) and member.node and self._host.is_online(member.peer):
                 name = clean(member.node.lower(), 253)
                 own = [placements[each] for each in machines.nodes_of(member.peer) if each in placements]
-                if not any(each.is_ready for each in own) and machines.machine_of(name) in (None, member):
+                # A restored Node may still be recorded as that of the lost master whose name the new one has.
+                is_free = machines.machine_of(name) in (None, member) or member.peer in masters
+                if is_free and not any(each.is_ready for each in own):
                     found.add(name)
         return sorted(found)
 
