@@ -13,7 +13,7 @@ import yaml
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.operator_key import successor_of
 from kairos_app.cli.signing import Signer
-from kairos_core import PeerId, load_yaml
+from kairos_core import PeerId
 from kairos_core.agent.assembly import network_block, operator_of
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, compact, format_token, new_token, parse_token
@@ -21,6 +21,7 @@ from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
+from kairos_core.yaml.verbatim import load_verbatim
 
 __all__ = ["config_for_rebuild", "config_with_operator"]
 
@@ -63,9 +64,9 @@ def config_with_operator(text: str, operator: PeerId, name: str) -> str:
     )
     for edited in edits:
         with suppress(yaml.YAMLError, ConfigError, LookupError, TypeError):
-            expected = load_yaml(text)
+            expected = load_verbatim(text)
             expected["p2p"]["operator"] = str(operator)
-            if load_yaml(edited) == expected:
+            if load_verbatim(edited) == expected:
                 return edited
     raise ConfigError(f"cannot edit {name}. Set p2p.operator to {operator} in that file, and repeat the command")
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from kairos_app.doctor.effective_config import Setting, effective_settings
 from kairos_app.doctor.plugin_settings import PluginProblems, check_plugin_settings
+from kairos_core.config.introspection import select
 from kairos_core.config.parse import has_named_entries, rewritten
 from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.token import format_token, new_token
@@ -20,9 +22,11 @@ from kairos_core.host.redaction import REDACTION
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
+from kairos_core.yaml.composer import compose
 from kairos_core.yaml.tree import YamlNode, leaves
+from kairos_core.yaml.verbatim import dump_line
 
-__all__ = ["SettingText", "check_partial_plugins", "read_partial_config", "shown_settings"]
+__all__ = ["SettingText", "check_partial_plugins", "read_partial_config", "read_values", "shown_settings"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +67,16 @@ def read_partial_config(
     return found, [*warnings, *ignored]
 
 
+def read_values(texts: Mapping[str, SettingText], model: Any = Any) -> dict[str, Any]:
+    """Return the values that an agent reads from these settings, by name. Raises ConfigError.
+
+    If they are the keys of a `model`, its text settings keep their spelling: a password 012345 does not become 5349.
+    """
+    lines = "".join(f"{dump_line(name)}: {text.yaml}\n" for name, text in texts.items())
+    values: dict[str, Any] = select(compose("the applied settings", lines).root, model)
+    return values
+
+
 def check_partial_plugins(file: Path, *, engine: str = "") -> PluginProblems:
     """Check the choice of plugins in such a file, for machines with this Kubernetes engine. Raises ConfigError."""
     is_installed = engine in load_plugins().offers(Kind.ENGINE)
@@ -89,12 +103,12 @@ def _over_own_files(file: Path, engine: str) -> list[tuple[str, str]]:
 
 def _as_yaml(node: YamlNode) -> str:
     if isinstance(node.value, dict):
-        return "{" + ", ".join(f"{json.dumps(key)}: {_as_yaml(child)}" for key, child in node.value.items()) + "}"
+        return "{" + ", ".join(f"{dump_line(key)}: {_as_yaml(child)}" for key, child in node.value.items()) + "}"
     if isinstance(node.value, list):
         return "[" + ", ".join(map(_as_yaml, node.value)) + "]"
     if node.text and not isinstance(node.value, str):
         return node.text  # a text setting keeps the spelling of 007
-    return json.dumps(node.value, ensure_ascii=False)
+    return dump_line(node.value)
 
 
 def _shown(name: str, settings: list[Setting]) -> str:

@@ -18,6 +18,7 @@ import yaml
 
 from kairos_core.errors import ConfigError, EngineError
 from kairos_core.model import API_PORT
+from kairos_core.yaml.verbatim import dump_yaml
 
 MAX_KUBECONFIG = 256 * 1024
 """Maximum characters in an engine's kubeconfig; k3s writes 3,000. Malicious YAML could take minutes to parse."""
@@ -155,10 +156,10 @@ def _embedded(entry: dict[str, Any], key: str) -> str:
 
 def format_yaml(config: dict[str, Any]) -> str:
     """Format a document as YAML. Non-ASCII characters are escaped only if they would not parse back correctly."""
-    text = yaml.safe_dump(config, sort_keys=False, allow_unicode=True, width=4096)
+    text = dump_yaml(config, allow_unicode=True, width=4096)
     if text.isascii() or yaml.safe_load(text) == config:
         return text
-    return yaml.safe_dump(config, sort_keys=False, width=4096)  # PyYAML would read an unescaped U+0085 as a newline
+    return dump_yaml(config, width=4096)  # PyYAML would read an unescaped U+0085 as a newline
 
 
 def _target(server: str) -> SplitResult:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import yaml
 
 from kairos_core.model import Address
-from kairos_core.yaml.parsers import load_yaml
+from kairos_core.yaml.verbatim import as_go_reads, dump_yaml, load_verbatim
 
 _CACHED = 8
 """Kubeconfigs whose results are cached. A master reads up to four at each poll, and YAML is slow."""
@@ -82,7 +82,7 @@ def _with_server(text: str, host: str) -> str:
         cluster = entry["cluster"]
         port = urlsplit(cluster["server"]).port or 443
         cluster["server"] = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
-    return yaml.safe_dump(document, sort_keys=False)
+    return dump_yaml(document)
 
 
 @lru_cache(maxsize=_CACHED)
@@ -92,7 +92,7 @@ def _shared_document(text: str) -> Mapping[str, Any]:
 
 def _document(text: str) -> dict[str, Any]:
     try:
-        document = load_yaml(text)
+        document = as_go_reads(load_verbatim(text))
     except yaml.YAMLError:
         raise ValueError("it is not YAML") from None
     if not isinstance(document, dict):

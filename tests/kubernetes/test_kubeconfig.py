@@ -41,6 +41,11 @@ def test_rewriting_a_k3s_kubeconfig_changes_its_server_address_and_names() -> No
     assert rewrite_kubeconfig(K3S, SERVER, "home") == expected
 
 
+@pytest.mark.parametrize("name", ["y", "1e3", "089"])
+def test_a_name_that_kubectl_would_not_read_as_text_gets_quotes(name: str) -> None:
+    assert f"current-context: '{name}'\n" in rewrite_kubeconfig(K3S, SERVER, name)
+
+
 def test_only_the_current_context_with_its_cluster_and_user_is_kept() -> None:
     config = yaml.safe_load(K3S)
     config["clusters"].insert(0, {"name": "work", "cluster": {"server": "https://other:1"}})

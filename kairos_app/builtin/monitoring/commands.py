@@ -12,6 +12,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import print_json, printable
+from kairos_core.yaml.verbatim import dump_yaml
 
 
 @click.group(cls=CommandGroup)
@@ -71,4 +72,4 @@ def _print(document: dict[str, Any], as_json: bool) -> None:
     if as_json:
         print_json(document)
     else:
-        click.echo(yaml.safe_dump(document, sort_keys=False), nl=False)
+        click.echo(dump_yaml(document), nl=False)

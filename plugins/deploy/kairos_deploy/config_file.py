@@ -12,8 +12,9 @@ import yaml
 from kairos_app.api.clusters import new_cluster_file
 from kairos_app.cli.token import token_for_nodes
 from kairos_app.doctor.config_summary import ConfigSummary, summarize_config
-from kairos_core import ConfigError, load_yaml
+from kairos_core import ConfigError
 from kairos_core.host.files import read_text_file, write_whole
+from kairos_core.yaml.verbatim import load_verbatim
 from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles, deployed_mark
 from kairos_sdk.host.files import create_file, read_or_empty
 
@@ -115,11 +116,11 @@ class ConfigFile:
         )
         for text in edits:
             try:
-                expected = load_yaml(self.text)
+                expected = load_verbatim(self.text)
                 install = expected.setdefault("k3s", {}).setdefault("install", {})
                 install.pop("channel", None)
                 install["version"] = version
-                if load_yaml(text) == expected:
+                if load_verbatim(text) == expected:
                     return ConfigFile.parse(self.path, text)
             except (yaml.YAMLError, AttributeError, ConfigError):
                 continue

@@ -1,6 +1,6 @@
 """Turns a cluster's file into a cloud-config that installs the Kairos OS with our bundle.
 
-Source: kairos-io/kairos, sdk/schema, sdk/bundles, and CheckConfigForUsers in agent/pkg/config.
+Source: kairos-io/kairos, sdk/schema, sdk/bundles, sdk/collector, and CheckConfigForUsers in agent/pkg/config.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ from typing import Any
 import click
 import yaml
 
-from kairos_core import ConfigError, load_yaml
+from kairos_app.cli.output import printable
+from kairos_core import ConfigError
+from kairos_core.yaml.verbatim import as_go_reads, dump_yaml, load_verbatim
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.new_config import Choices
 from kairos_sdk.host.files import read_or_empty
@@ -42,7 +44,7 @@ def bundle_address(text: str) -> str:
 def os_cloud_config(config: ConfigFile, bundle: str, choices: Choices, *, join: bool) -> str:
     """Add what the OS needs to the cluster's file, and print what the user must check. Raises ConfigError."""
     try:
-        document = load_yaml(config.text)
+        document = load_verbatim(config.text)
         document.setdefault("install", {"auto": True, "device": "auto", "reboot": True})
         _add_administrator(_section(document, "users", []))
         _add_bundle(document, bundle)
@@ -59,7 +61,7 @@ def os_cloud_config(config: ConfigFile, bundle: str, choices: Choices, *, join: 
     for warning in warnings:
         click.echo(f"Warning: {warning}", err=True)
     # A line break could split one of the OS' templates.
-    return _HEADER + yaml.safe_dump(document, sort_keys=False, width=sys.maxsize)
+    return _HEADER + dump_yaml(document, width=sys.maxsize)
 
 
 def _section(parent: dict[str, Any], key: str, empty: Any) -> Any:
@@ -89,7 +91,7 @@ def _add_bundle(document: dict[str, Any], address: str) -> None:
     if address.startswith("/"):
         bundle["local_file"] = True
     bundles = _section(document, "bundles", [])
-    if bundle not in bundles:
+    if bundle not in as_go_reads(bundles):
         bundles.append(bundle)
     # Otherwise the OS tries only once, and then gives the token to its own provider.
     document["fail_on_bundles_errors"] = True
@@ -102,10 +104,28 @@ def _add_download(k3s: dict[str, Any], choices: Choices) -> None:
 
 
 def _warnings(document: dict[str, Any], config: ConfigFile) -> Iterator[str]:
-    if document["install"].get("auto"):
+    if as_go_reads(document["install"].get("auto")):
         yield "the OS' installer erases a disk without asking: the largest one, unless install.device names another."
     if not any(each.get("ssh_authorized_keys") or each.get("passwd") for each in document["users"]):
         yield f"nobody can log in to the machines. Run ssh-keygen, or add users to {config.path}. Then repeat this."
     if version := config.install_setting("version"):
         setting = f"{config.summary.engine}.install.version"
         yield f"an image with another version than {version} will not join. To allow it, remove {setting}."
+    if names := ", ".join(_respelled_numbers(document)):
+        yield (
+            f"the Kairos OS reads these as numbers, so that 007 becomes 7, and 1.10 becomes 1.1: {printable(names)}. "
+            f"If one is text, put it in quotes in {config.path}. Then repeat this."
+        )
+
+
+def _respelled_numbers(value: Any, name: str = "") -> Iterator[str]:
+    """Yield the keys whose spelling the OS loses when it merges its files, and writes the result."""
+    if isinstance(value, dict):
+        for key, each in value.items():
+            if key != "permissions":  # 0644 is meant as a number
+                yield from _respelled_numbers(each, f"{name}.{key}" if name else str(key))
+    elif isinstance(value, list):
+        for index, each in enumerate(value):
+            yield from _respelled_numbers(each, f"{name}[{index}]")
+    elif type(number := as_go_reads(value)) in (int, float) and str(number).removesuffix(".0") != str(value):
+        yield name

@@ -10,8 +10,8 @@ from typing import Any
 
 import yaml
 
-from kairos_core import KairosError, load_yaml
 from kairos_core.config.database_url import databases_in
+from kairos_core.yaml.verbatim import as_go_reads, load_verbatim
 
 _ETCD_DIRECTORIES = {"k3s": "/var/lib/rancher/k3s/server/db", "k0s": "/var/lib/k0s/etcd", "kubeadm": "/var/lib/etcd"}
 _OTHER_DIRECTORY = "/var/lib"
@@ -27,8 +27,8 @@ class OwnSettings:
     def parse(cls, texts: Sequence[str]) -> OwnSettings:
         documents = []
         for text in texts:
-            with suppress(yaml.YAMLError, KairosError, ValueError, RecursionError):  # the machine validates them later
-                documents.append(load_yaml(text))
+            with suppress(yaml.YAMLError, ValueError, RecursionError):  # the machine validates them later
+                documents.append(as_go_reads(load_verbatim(text)))
         return cls(documents)
 
     @property

@@ -12,7 +12,7 @@ import yaml
 from kairos_app.cli.progress import confirm
 from kairos_app.doctor.partial_config import shown_settings
 from kairos_app.install.bundled_plugins import is_older
-from kairos_core import load_yaml
+from kairos_core.yaml.verbatim import load_verbatim
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.deployed_files import DeployedFiles
 from kairos_deploy.facts import CONFIG
@@ -87,7 +87,7 @@ def _settings(text: str) -> dict[str, Any]:
     found = {}
     pending: list[tuple[str, Any]] = []
     with suppress(yaml.YAMLError):
-        pending.append(("", load_yaml(text)))
+        pending.append(("", load_verbatim(text)))
     for _ in range(MAX_SETTINGS):
         if not pending:
             break

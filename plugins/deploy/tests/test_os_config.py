@@ -72,3 +72,20 @@ def test_a_file_that_the_os_cannot_read_gets_one_error(more):
     result = init()
     assert (result.exit_code, result.stdout) == (1, "")
     assert "the Kairos OS cannot read" in result.stderr
+
+
+def test_values_keep_their_spelling_and_those_that_the_os_would_change_are_named():
+    lines = ("COUNTRY: NO", "START: 12:30", "DAY: 2024-13-45", "HASH: '12e34'", "PORT: 80", "LEVEL: 1.10")
+    environment = "".join(f"      {line}\n" for line in lines)
+    stages = f"stages:\n  boot:\n  - environment:\n{environment}    files:\n    - permissions: 0644\n"
+    write_file(f"  network_id: 007\nusers: [{{name: kairos, passwd: 012345}}]\ninstall: {{auto: no}}\n{stages}")
+    result = init()
+    assert all(text in result.stdout for text in ("network_id: 007\n", "passwd: 012345\n", stages))
+    [warning] = (line for line in result.stderr.splitlines() if line.startswith("Warning"))
+    assert ": p2p.network_id, users[0].passwd, stages.boot[0].environment.LEVEL. " in warning
+    assert "12345" not in result.stderr
+
+
+def test_a_user_who_shares_an_anchor_does_not_become_an_administrator():
+    write_file("users: [{name: kairos, groups: &groups [audio]}, {name: guest, groups: *groups}]")
+    assert [each["groups"] for each in yaml.safe_load(init().stdout)["users"]] == [["audio", "admin"], ["audio"]]

@@ -13,14 +13,15 @@ from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Any
 
-import yaml
-
 from kairos_core import API_PORT, NodePlan, Role
+from kairos_core.yaml.verbatim import dump_yaml
 from kairos_engine_k0s.arguments import is_on
 from kairos_sdk.service.nested_settings import value_at
 
 METRICS_PORT = 9090
 """The port where kube-router serves its metrics. k0s' default, 8080, is the port of Kairos' own API."""
+
+_HEADER = "# Written by Kairos; changes are overwritten. See the k0s block of its configuration.\n"
 
 
 def cluster_config(plan: NodePlan, given: Mapping[str, Any]) -> str:
@@ -41,9 +42,7 @@ def cluster_config(plan: NodePlan, given: Mapping[str, Any]) -> str:
         "metadata": {"name": "k0s"},
         "spec": {"api": api, "storage": _storage(plan), "network": network},
     }
-    return "# Written by Kairos; changes are overwritten. See the k0s block of its configuration.\n" + yaml.safe_dump(
-        merged(ours, given), sort_keys=False
-    )
+    return _HEADER + dump_yaml(merged(ours, given))
 
 
 def merged(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> dict[str, Any]:

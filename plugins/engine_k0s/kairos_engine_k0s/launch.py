@@ -23,7 +23,8 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from kairos_core import EngineError, NodePlan, Role, SecretStr, ServiceSettings, load_yaml
+from kairos_core import EngineError, NodePlan, Role, SecretStr, ServiceSettings
+from kairos_core.yaml.verbatim import as_go_reads, load_verbatim
 from kairos_engine_k0s.arguments import KUBELET, TOKEN_VARIABLES, is_on, kubelet_value, merge_arguments, parse_arguments
 from kairos_engine_k0s.configuration import Spec, cluster_config, spec_of
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
@@ -243,7 +244,7 @@ def _check_join(plan: NodePlan, *, joins: bool) -> None:
 def parsed_yaml(text: str) -> object:
     """Return the content of a k0s.yaml, or None if it is not valid YAML."""
     try:
-        return load_yaml(text)
+        return as_go_reads(load_verbatim(text))
     except yaml.YAMLError:
         return None  # k0s reports it
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 import yaml
+from kairos_engine_k0s.configuration import cluster_config
 from kairos_engine_k0s.launch import HOME, launch_of
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 
@@ -128,6 +129,12 @@ def test_the_k0s_config_setting_is_merged_into_k0s_yaml_key_by_key() -> None:
     spec = yaml.safe_load(launch.configuration.content)["spec"]
     assert spec["api"] == {"address": "10.1.0.7", "port": 6444, "sans": ["only.example"]}
     assert spec["network"]["kuberouter"] == {"metricsPort": 9090, "mtu": 1400}
+
+
+def test_text_that_go_would_read_as_a_number_or_a_boolean_has_quotes_in_k0s_yaml() -> None:
+    texts = ("12e34", "089", "0o17", "y")
+    text = cluster_config(NodePlan(Role.MASTER, "node", Attachment(node_ip="10.1.0.2")), {"texts": list(texts)})
+    assert all(f"- '{each}'\n" in text for each in texts)
 
 
 def test_the_repr_of_the_settings_hides_the_k0s_config_value() -> None:

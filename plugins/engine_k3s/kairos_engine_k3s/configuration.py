@@ -6,13 +6,16 @@ are read after config.yaml, sorted by name; a key replaces an earlier one, or ap
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
 import yaml
 
-from kairos_core import EngineError, ServiceSettings, load_yaml
+from kairos_core import EngineError, ServiceSettings
+from kairos_core.yaml.verbatim import as_go_reads, load_verbatim
 from kairos_engine_k3s.arguments import SHORT, parse_arguments
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
@@ -57,17 +60,22 @@ def _file_of(block: ServiceSettings) -> str:
 
 def _mapping(file: Path) -> Mapping[str, Any]:
     try:
-        document = load_yaml(file.read_text()) or {}
+        document = as_go_reads(load_verbatim(file.read_text())) or {}
     except OSError:
         return {}
     except (yaml.YAMLError, UnicodeDecodeError):
         raise EngineError(f"{file} is not valid YAML, so k3s would not start. Fix or remove it.") from None
     if not isinstance(document, dict):
         raise EngineError(f"{file} is not a YAML mapping, so k3s would not start. Fix or remove it.")
-    return {str(key): value for key, value in document.items()}
+    return document
 
 
 def _text(value: Any) -> str:
+    """Return the flag's value that k3s makes of a YAML value: that of Go's fmt.Sprint, without surrounding spaces."""
     if value is None:
         return ""
-    return str(value).lower() if isinstance(value, bool) else str(value)
+    if isinstance(value, float) and math.isfinite(value):
+        shortest = Decimal(repr(value)).normalize()
+        digits = len(shortest.as_tuple().digits)
+        return f"{shortest:f}" if -4 <= shortest.adjusted() < 6 else f"{value:.{digits - 1}e}"
+    return str(value).lower() if isinstance(value, bool) else str(value).strip()

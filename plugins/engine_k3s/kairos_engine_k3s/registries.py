@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from yaml.representer import SafeRepresenter
 
 from kairos_core import EngineError, SecretStr
+from kairos_core.yaml.verbatim import dump_yaml, load_verbatim
 from kairos_engine_k3s.launch import HOME, Launch
 from kairos_engine_k3s.registry_settings import Access, Registries
 from kairos_sdk.service.arguments import argument_value
@@ -37,7 +37,7 @@ def with_registries(launch: Launch, settings: Registries, disk: Disk) -> Launch:
         "configs": {name: _config(each, certificates) for name, each in settings.configs.items()},
     }  # fmt: skip
     own_file = disk.path(argument_value(launch.effective, _FLAG) or REGISTRIES)
-    text = yaml.serialize(_merged(_read(own_file), ours))
+    text = dump_yaml(_merged(_read(own_file), ours))
     arguments = [each for each in launch.arguments if not each.startswith(f"--{_FLAG}=")]
     return replace(
         launch,
@@ -65,29 +65,23 @@ def _given(**values: Any) -> dict[str, Any]:
     }
 
 
-def _read(file: Path) -> yaml.MappingNode:
-    """Parse the user's file into nodes, which keep the spelling of a password such as 007."""
+def _read(file: Path) -> dict[str, Any]:
+    """Read the user's file. A password such as 007 keeps its spelling."""
     try:
-        document = yaml.compose(file.read_text(), yaml.SafeLoader)
+        document = load_verbatim(file.read_text())
     except (FileNotFoundError, PermissionError):  # `kairos plan` needs no root
         document = None
     except (OSError, yaml.YAMLError, UnicodeDecodeError):
         raise EngineError(f"{file} is unreadable or not valid YAML. Fix or remove it.") from None
-    if document is None or document.value == "":
-        return yaml.MappingNode("tag:yaml.org,2002:map", [])
-    if not isinstance(document, yaml.MappingNode):
+    if not isinstance(document, dict | None):
         raise EngineError(f"{file} is not a YAML mapping. Fix or remove it.")
-    return document
+    return document or {}
 
 
-def _merged(theirs: yaml.MappingNode, ours: dict[str, Any]) -> yaml.MappingNode:
+def _merged(theirs: dict[str, Any], ours: dict[str, dict[str, Any]]) -> dict[str, Any]:
     """Return the user's document with our entries, which replace those for the same registry."""
-    sections = {key.value: (key, section) for key, section in theirs.value if isinstance(key, yaml.ScalarNode)}
-    # Go's parser and Python's differ on which unquoted words are numbers, so all text is quoted.
-    for key, section in SafeRepresenter(default_style='"').represent_data(ours).value:
-        _, own = sections.get(key.value, (key, None))
-        names = [name.value for name, _ in section.value]
-        if isinstance(own, yaml.MappingNode):
-            section.value[:0] = [(name, entry) for name, entry in own.value if name.value not in names]
-        sections[key.value] = (key, section)
-    return yaml.MappingNode(theirs.tag, list(sections.values()))
+    merged = dict(theirs)
+    for name, entries in ours.items():
+        own = theirs.get(name)
+        merged[name] = own | entries if isinstance(own, dict) else entries
+    return merged

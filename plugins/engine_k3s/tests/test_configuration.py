@@ -83,3 +83,10 @@ def test_a_secret_in_the_config_file_is_never_shown() -> None:
     assert "hidden-in-a-file" in launch.secrets
     assert "hidden-in-a-file" not in repr(launch)
     assert not any("hidden-in-a-file" in text for text in launch.arguments)
+
+
+def test_a_flag_has_the_text_that_k3s_makes_of_its_value(disk: Disk) -> None:
+    texts = {"12:30": "12:30", "2024-13-45": "2024-13-45", "0644": "420", "'0644'": "0644", "y": "true", "' a '": "a"}
+    texts |= {"1e3": "1000", "1.0": "1", "1.10": "1.1", "1234567.0": "1.234567e+06", "0.00001": "1e-05", "089": "89"}
+    write(disk, "config.yaml", "node-label:\n" + "".join(f"- {each}\n" for each in texts))
+    assert flags(disk) == [f"--node-label={each}" for each in texts.values()]

@@ -65,6 +65,14 @@ def test_the_users_entries_for_other_registries_stay_in_force(disk, path, argume
     assert disk.read(path) == own
 
 
+def test_the_users_passwords_keep_their_spelling_and_their_quotes(disk):
+    passwords = ("12:30", "012345", "'1e3'", "NO")
+    entries = ", ".join(f"host-{number}: {{auth: {{password: {each}}}}}" for number, each in enumerate(passwords))
+    disk.write(File(REGISTRIES, f"configs: {{{entries}}}"))
+    text = files_of(MIRROR, disk)[GENERATED]
+    assert all(f"password: {each}\n" in text for each in passwords)
+
+
 @pytest.mark.parametrize("own", ["", "# nothing\n", "---\n", "mirrors:\n"])
 def test_an_empty_file_of_the_user_adds_nothing(disk, own):
     expected = files_of(MIRROR, disk)

@@ -15,7 +15,8 @@ from typing import Any
 
 import yaml
 
-from kairos_core import EngineError, load_yaml
+from kairos_core import EngineError
+from kairos_core.yaml.verbatim import as_go_reads, load_verbatim
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import kubelet_config
 from kairos_engine_kubeadm.settings import KubeadmSettings
@@ -108,7 +109,7 @@ def _reset(tree: dict[str, Any], path: tuple[str, ...], default: Any) -> None:
 
 def _parsed(text: str) -> dict[str, Any]:
     try:
-        config = load_yaml(text)
+        config = as_go_reads(load_verbatim(text))
     except yaml.YAMLError:
         return {}  # the kubelet reports it
     return config if isinstance(config, dict) else {}

@@ -12,6 +12,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.settings import FleetSettings
 
+from kairos_app.doctor.partial_config import SettingText
 from kairos_core import Identity
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import IndexKey
@@ -29,6 +30,12 @@ def old(monkeypatch):
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "new")
     values = {**PLACE.to_settings(), **IndexKey.of_cluster(OPERATOR, "uid").to_settings(), **OPTIONS}
     return read_setup([Layer(Selector(role="master"), as_values(values))]).settings
+
+
+def test_a_key_that_was_applied_without_quotes_keeps_its_spelling():
+    values = as_values({**PLACE.to_settings(), **IndexKey.of_cluster(OPERATOR, "uid").to_settings()})
+    applied = {**values, ("p2p", "offsite", "secret_key"): SettingText("012345", "***")}
+    assert read_setup([Layer(Selector(), applied)]).settings.secret_key.get_secret_value() == "012345"
 
 
 def test_only_a_named_destination_takes_another_access_key(old):

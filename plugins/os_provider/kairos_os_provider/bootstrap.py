@@ -15,8 +15,9 @@ from typing import Any
 
 import yaml
 
-from kairos_core import ConfigError, load_yaml
+from kairos_core import ConfigError
 from kairos_core.host.files import write_whole
+from kairos_core.yaml.verbatim import as_go_reads, load_verbatim
 from kairos_os_provider import image, paths, rejection, sources
 from kairos_os_provider.stages import run_logged, run_stage
 from kairos_sdk.host.files import read_or_empty
@@ -102,7 +103,7 @@ def run_kairos(*arguments: str) -> str:
 def _blocks(config: str) -> dict[str, Mapping[str, Any]]:
     """Return the cloud-config sections that decide whether Kairos runs. A missing section is returned empty."""
     try:
-        document = load_yaml(config) or {}
+        document = as_go_reads(load_verbatim(config)) or {}
     except (yaml.YAMLError, ValueError, RecursionError):
         document = None  # the parser's message would quote the text, which holds secrets
     if not isinstance(document, dict):

@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from kairos_core import load_yaml
+from kairos_core.yaml.verbatim import as_go_reads, dump_line, load_verbatim
 from kairos_engine_k3s.adoption.installation import VARIABLES, Installation
 from kairos_engine_k3s.adoption.unit import UNITS, read_unit
 from kairos_engine_k3s.arguments import ADDING, SECRET
@@ -94,7 +94,8 @@ def _plain_files(installation: Installation, config: str, settings: str, disk: D
     variables = {name: _moved(value) for name, value in disk.environment().items()}
     flags = _take_flags(installation, variables)
     flags += [each for each in installation.given if each.name != "config"]
-    earlier = load_yaml(disk.read(settings) or "") or {}  # of an interrupted call, or of the hand-back before this one
+    # The file is that of an interrupted call, or of the hand-back before this one.
+    earlier = as_go_reads(load_verbatim(disk.read(settings) or "")) or {}
     yield File(settings, f"# The settings with which Kairos ran k3s.\n{_moved(_as_yaml(flags, earlier))}")
     if launch.is_server and disk.environment().get(AGENT_TOKEN):
         yield File(f"{unit}.d/10-passwords.conf", _PASSWORDS.format(file=json.dumps(launch.passwords)), 0o644)
@@ -131,8 +132,7 @@ def _as_yaml(flags: Iterable[Argument], earlier: Mapping[str, Any]) -> str:
             document[f"{name}+"] = [*(each for each in document.get(f"{name}+", ()) if each not in given), *given]
         else:
             document[name] = given if len(given) > 1 else given[0]
-    # Go's parser and Python's differ on which unquoted words are numbers.
-    return "".join(f"{key}: {json.dumps(value, ensure_ascii=False)}\n" for key, value in document.items())
+    return "".join(f"{key}: {dump_line(value)}\n" for key, value in document.items())
 
 
 def _as_variables(variables: Mapping[str, str]) -> str:

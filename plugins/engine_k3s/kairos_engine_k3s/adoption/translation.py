@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -11,9 +10,10 @@ from typing import Any
 
 import yaml
 
-from kairos_core import EngineError, interface_addresses, load_yaml
+from kairos_core import EngineError, interface_addresses
 from kairos_core.host.lan_addresses import default_interface, lan_addresses
 from kairos_core.yaml.parsers import yaml_events
+from kairos_core.yaml.verbatim import dump_line, load_verbatim
 from kairos_engine_k3s.adoption.installation import Installation, variable_of
 from kairos_engine_k3s.adoption.node import Node
 from kairos_engine_k3s.adoption.unit import UNITS, Line
@@ -153,8 +153,8 @@ def without_keys(file: str, text: str) -> str:
             if _is_set_by_kairos(key):
                 lines[span] = [f"# Kairos sets {key}. Its earlier value is in the copy that ends in .before-kairos.\n"]
         edited = "".join(lines)
-        wanted = {key: value for key, value in (load_yaml(text) or {}).items() if not _is_set_by_kairos(key)}
-        is_right = edited == text or (load_yaml(edited) or {}) == wanted
+        wanted = {key: value for key, value in (load_verbatim(text) or {}).items() if not _is_set_by_kairos(key)}
+        is_right = edited == text or (load_verbatim(edited) or {}) == wanted
     except yaml.YAMLError:  # it has lost an anchor or a brace. The parser's message may quote a secret
         is_right = False
     if not is_right:
@@ -190,7 +190,7 @@ def _worker_config(installation: Installation) -> str:
     for each in installation.configured:
         if _OF_AGENTS.fullmatch(each.name) and each.name not in SET_BY_KAIROS:
             values.setdefault(each.name, []).append(each.value)
-    lines = (f"{name}: {json.dumps(each if len(each) > 1 else each[0])}\n" for name, each in values.items())
+    lines = (f"{name}: {dump_line(each if len(each) > 1 else each[0])}\n" for name, each in values.items())
     return "".join(["# If this machine becomes a worker, k3s reads this file in place of config.yaml.\n", *lines])
 
 

@@ -54,7 +54,7 @@ async def test_registries_and_the_ca_of_a_proxy_leave_the_state_directory(owned)
     assert HOME.state not in repr(plain)
     assert owned.disk.read(plain.variables["SSL_CERT_FILE"]) == pem
     assert plain.variables["NO_PROXY"] == with_kairos.variables["NO_PROXY"]
-    [ca_file] = [word for word in owned.disk.read(plain.flags["private-registry"]).split('"') if word.endswith(".pem")]
+    [ca_file] = [word for word in owned.disk.read(plain.flags["private-registry"]).split() if word.endswith(".pem")]
     assert owned.disk.read(ca_file) == pem
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
 
 from kairos_app.doctor.partial_config import SettingText
+from kairos_core.yaml.verbatim import dump_line
 
 Key: TypeAlias = tuple[str, ...]
 Values: TypeAlias = Mapping[Key, SettingText]
@@ -102,7 +103,7 @@ def format_file(values: Values) -> str:
     blocks = set()
     for key, value in sorted(values.items(), key=lambda item: item[0]):
         for depth, name in enumerate(key):
-            line = f"{'  ' * depth}{json.dumps(name, ensure_ascii=False)}:"
+            line = f"{'  ' * depth}{dump_line(name)}:"
             if depth == len(key) - 1:
                 lines.append(f"{line} {value.yaml}")
             elif key[: depth + 1] not in blocks:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kairos_core import PluginError, SecretStr, load_engine, load_yaml
+from kairos_app.doctor.partial_config import read_values
+from kairos_core import PluginError, SecretStr, load_engine
 from kairos_core.interfaces.cluster_settings import EXTERNAL_DB, ClusterSetting, ClusterSettings, SettingScope
 from kairos_fleet.apply.layers import Layer
 from kairos_fleet.client.settings import selects
@@ -27,7 +28,7 @@ def check_effect(
         return []
     shared = definition.shared or {}
     settings.inherit(dict.fromkeys(shared, SecretStr("")))  # so that a default value counts as a change
-    values = {".".join(key): load_yaml(each.yaml) for key, each in layer.values.items()}
+    values = read_values({".".join(key): text for key, text in layer.values.items()})
     selected = [each for each in machines if selects(layer.selector, each)]
     warnings = []
     for setting in settings.among(values):

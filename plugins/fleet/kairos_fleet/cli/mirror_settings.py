@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -11,8 +10,8 @@ import click
 
 from kairos_app.cli.offsite_access import ask_destination
 from kairos_app.cli.progress import ask
-from kairos_app.doctor.partial_config import SettingText
-from kairos_core import load_yaml
+from kairos_app.doctor.partial_config import SettingText, read_values
+from kairos_core.yaml.verbatim import dump_line
 from kairos_fleet.apply.layers import Layer, Selector, Values, merge
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite_settings import SECTION, OffsiteSettings
@@ -51,8 +50,8 @@ def read_setup(layers: Sequence[Layer]) -> Setup:
     selectors = [each.selector for each in layers if (*_PATH, "destination") in each.values]
     if not selectors:
         return Setup(OffsiteSettings(), Selector())
-    values = {key[-1]: load_yaml(text.yaml) for key, text in merge(layers).items() if key[:-1] == _PATH}
-    return Setup(OffsiteSettings.checked(values), selectors[-1])
+    texts = {key[-1]: text for key, text in merge(layers).items() if key[:-1] == _PATH}
+    return Setup(OffsiteSettings.checked(read_values(texts, OffsiteSettings)), selectors[-1])
 
 
 def choose_place(given: Given, old: OffsiteSettings) -> Destination:
@@ -102,7 +101,7 @@ def as_values(settings: Mapping[str, Any]) -> Values:
     """Return the keys of `p2p.offsite` as the values of a layer."""
     values = {}
     for name, value in settings.items():
-        text = json.dumps(value, ensure_ascii=False)
+        text = dump_line(value)
         shown = value if isinstance(value, str) else text
         values[(*_PATH, name)] = SettingText(text, "***" if name in _HIDDEN else shown)
     return values

@@ -9,7 +9,8 @@ import click
 from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.output import say
 from kairos_app.cli.renew_config import config_for_rebuild
-from kairos_core import KairosError, keep_old_names, load_yaml
+from kairos_core import KairosError, keep_old_names
+from kairos_core.yaml.verbatim import load_verbatim
 from kairos_fleet.recovery.database import NO_OBJECTS
 from kairos_fleet.recovery.outside import (
     Copies,
@@ -64,7 +65,7 @@ def _save_release(copies: Copies, backup: Found) -> None:
 
 def _with_version(text: str, version: str) -> str:
     """Pin the backup's version in place of the cluster's first one, so that a rebuild needs only one release."""
-    match load_yaml(text):
+    match load_verbatim(text):
         case {"k3s": {"install": {"version": str(pinned)}}} if pinned and re.fullmatch(r"v[\w.-]+\+k3s\d+", version):
             return re.sub(rf"""(\bversion["']?: *["']?){re.escape(pinned)}(?![\w.+-])""", rf"\g<1>{version}", text)
     return text

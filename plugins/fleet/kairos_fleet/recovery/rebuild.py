@@ -22,7 +22,8 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.loss_handlers import recover
 from kairos_app.cli.output import say
 from kairos_app.cli.signing import Signer
-from kairos_core import ControlError, KairosError, load_yaml
+from kairos_app.doctor.partial_config import read_values
+from kairos_core import ControlError, KairosError
 from kairos_core.interfaces.loss import Rebuild, Recovery
 from kairos_fleet.apply.layers import Layer, Selector, is_below, merge, stack
 from kairos_fleet.client.backups import BackupClient
@@ -142,7 +143,7 @@ class Rebuilder:
     def adapt_settings(self, layers: Sequence[Layer]) -> list[Layer]:
         """Return the backup's applied settings without those of the old copy, and of single old machines."""
         offsite = {key[-1]: text for key, text in merge(layers).items() if is_below(key, [SECTION])}
-        self._former_copy = {name: load_yaml(offsite[name].yaml) for name in _KEPT_OPTIONS if name in offsite}
+        self._former_copy = read_values({name: offsite[name] for name in _KEPT_OPTIONS if name in offsite})
         layers = stack(layers, Layer(Selector(), unset=(SECTION,)))
         if names := sorted({".".join(key) for each in layers if each.selector.peers for key in each.values}):
             self._losses.append(f"settings for single machines: {', '.join(names)}. Run: kairos apply FILE --node NODE")
