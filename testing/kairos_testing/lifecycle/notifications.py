@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from math import inf
 from typing import TYPE_CHECKING, cast
 
@@ -32,7 +32,6 @@ END_TIME = 1800.0
 
 _LOOK = 3.0
 _JUMP = 27.0
-_SUFFIX = re.compile(r"(?<=^node-\d\d)-\w{8}\b")
 
 
 async def start_notifications(world: World) -> None:
@@ -139,7 +138,7 @@ def history_of(world: World) -> History:
         if host is not world.laptop
     }
     return History(
-        notices=[notice for each in messages for notice in _notices_in(each)],
+        notices=[notice for each in messages for notice in _notices_in(each, machines)],
         machines=machines,
         restarts=state.restarts,
         troubles=state.troubles,
@@ -147,16 +146,18 @@ def history_of(world: World) -> History:
     )
 
 
-def _notices_in(message: Row) -> Iterator[Notice]:
-    """Yield the beginnings and ends in a message. Machines that share a name lose their suffixes."""
+def _notices_in(message: Row, names: Iterable[str]) -> Iterator[Notice]:
+    """Yield the beginnings and ends in a message. Machines that share one of the `names` lose their suffixes."""
+    longest_first = sorted(names, key=len, reverse=True)  # k3s' --with-node-id adds such a suffix too
+    name = re.compile(rf"^({'|'.join(longest_first)})(-\w{{8}}\b)?")
     for row in message["problems"]:
         if row["state"] != "ongoing":  # a daily reminder
             yield Notice(
                 time=message["time"],
-                sender=_SUFFIX.sub("", message["sender"]),
+                sender=name.sub(r"\1", message["sender"]),
                 code=row["code"],
-                subject=_SUFFIX.sub("", row["subject"]),
-                machine=_SUFFIX.sub("", row["machine"]),
+                subject=name.sub(r"\1", row["subject"]),
+                machine=name.sub(r"\1", row["machine"]),
                 is_open=row["state"] == "open",
                 text=row["text"],
             )
