@@ -232,6 +232,8 @@ def announce_key(notice: str, seed: bytes) -> None:
         # A cloud-config must begin with its header, so the comment follows the command's output.
         if context := click.get_current_context(silent=True):
             context.call_on_close(lambda: click.echo(notice, err=True))
+        else:  # another thread has no context, as in `kairos deploy`
+            click.echo(notice, err=True)
     else:
         click.echo(
             f"{notice}\nWrite down the recovery phrase of the operator key, and keep it secret:\n  "

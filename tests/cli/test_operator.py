@@ -1,7 +1,9 @@
 import json
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
+import click
 import pytest
 import yaml
 from click.testing import CliRunner
@@ -9,7 +11,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from kairos_app.cli import kairos
-from kairos_app.cli.operator_key import format_phrase, parse_phrase
+from kairos_app.cli.operator_key import announce_key, format_phrase, parse_phrase
 from kairos_core.agent.assembly import operator_of
 from kairos_core.config import parse_config
 from kairos_core.errors import ConfigError
@@ -44,6 +46,15 @@ def test_the_recovery_phrase_never_gets_into_the_cloud_config(operator_key_file)
     assert named(merged) is not None
     assert merged.startswith("#cloud-config\n")
     assert f"# Created the operator key {operator_key_file}." in merged
+
+
+def test_a_key_that_another_thread_creates_is_announced_in_a_log_without_its_phrase(capfd, monkeypatch):
+    monkeypatch.setattr(sys, "stderr", sys.stdout)  # as with `kairos deploy 2>&1 | tee log`
+    with click.Context(kairos), ThreadPoolExecutor() as threads:
+        threads.submit(announce_key, "Created the operator key.", bytes(32)).result()
+    log = capfd.readouterr().out
+    assert "# Created the operator key." in log
+    assert format_phrase(bytes(32)) not in log
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
