@@ -1,4 +1,8 @@
-"""The faults. Each strikes during a command or between two steps, and most heal before they return."""
+"""The faults. Each strikes during a command or between two steps, and most heal before they return.
+
+`DURING` names those that can strike during a step, and `BETWEEN` those between steps. Each seed has one of `LASTING`,
+which last for minutes.
+"""
 
 from __future__ import annotations
 

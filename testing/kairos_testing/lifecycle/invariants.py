@@ -1,6 +1,17 @@
 """The invariants that hold after each step, once the network has healed. Each yields its problems. No I/O.
 
-The fifth invariant is about commands: see `World.refuse` and `Terminal`.
+`checking` waits for them, as long as the cluster makes progress within `EngineAdapter.patience`. Where the operator has
+left machines different, the status' advice must repair them. Other modules check the rest:
+
+- `World.refuse`, `terminal` and `checking`: a refused command has changed nothing, no command was silent for long, and
+  no command or agent has printed a traceback.
+- `volume_recovery`: `node remove` and `node replace` restore volumes by themselves. After other losses the operator
+  does, from an export if no holder is left. Only then may the data be older.
+- `image_recovery`: the newest machine serves each image.
+- `reporting`: every lasting problem has one message, and one for its end.
+- `other_clusters` and `neighbour`: no cluster loses its masters or its objects to another one.
+- `steps.rebuilds`: a rebuild in a new network brings back the images, the notifications, the number of masters and the
+  outside copy.
 """
 
 from __future__ import annotations
@@ -78,7 +89,10 @@ def machines_run_the_definition(model: Model, seen: Observation) -> Iterator[str
 
 
 def nodes_match_members(model: Model, seen: Observation) -> Iterator[str]:
-    """Machines, members, Nodes and the plans of rollouts have the same names. Only the user's cordons remain."""
+    """Machines, members, Nodes and the plans of rollouts have the same names. Only the user's cordons remain.
+
+    A Node has a suffix only if `node replace` has said that it keeps it.
+    """
     names = seen.machines.keys()
     listed = [each["name"] for each in seen.members if each["state"] != "removed" or each["name"] in names]
     for where, found in (("the status", listed), ("a rollout", seen.rollout_machines)):
@@ -124,7 +138,7 @@ def keys_stay_with_the_masters(model: Model, seen: Observation) -> Iterator[str]
 
 
 def live_nodes_keep_their_pods(model: Model, seen: Observation) -> Iterator[str]:
-    """No pod was deleted from a node that was alive and reachable."""
+    """No pod was deleted from a node, unless the machine or its kubelet had an outage of 20 s."""
     for name in sorted(seen.wrongly_evicted):
         yield f"failover has deleted the pod of {name}, although that machine had no long outage"
 

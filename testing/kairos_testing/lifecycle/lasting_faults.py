@@ -1,6 +1,8 @@
 """The faults that last until the owner must have a message, and pairs of them that overlap.
 
 Each is a context manager, which heals the fault when it exits.
+
+Pairs play only in virtual time. They strike different machines, in either order and up to 17 minutes apart.
 """
 
 from __future__ import annotations

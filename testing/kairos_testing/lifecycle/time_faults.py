@@ -1,6 +1,11 @@
 """The faults that stop machines or change their clocks. Each heals before it returns.
 
-The machines of a real lab share one clock, so there a freeze and a blackout are always short.
+None may cost a backup of the cluster. During a step, a fault lasts for seconds. Between the steps of a virtual life,
+one machine stands still for up to two minutes, and all of them for up to three weeks. A wrong clock is five minutes,
+three hours or a year off, and a machine that the others outvote must warn of it.
+
+The machines of a real lab share one clock. So there a freeze, by the cgroup freezer, and a blackout are always short,
+and the other two faults are left out.
 """
 
 from __future__ import annotations

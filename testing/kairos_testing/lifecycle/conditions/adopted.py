@@ -1,6 +1,10 @@
 """The condition `adopted`: the cluster was a plain k3s, which Kairos has taken over.
 
 Simulated machines have no SSH. So this module takes the place of `kairos deploy --adopt`, and runs its steps on them.
+
+The owner has set up one server or three, and an agent. The seed chooses their tokens and node names, and puts each
+setting into the unit, its variables or `config.yaml`. k3s must restart once on each machine, and the owner's objects,
+Nodes and kubeconfig must stay. No life ends with a hand-back, because that needs systemd.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The condition `database`: the objects are in an external database, which outlives all machines."""
+"""The condition `database`: the objects are in an external database, which outlives all machines.
+
+A restore then changes no object, and the undo of a minor upgrade needs the operator's dump. Two masters are enough, and
+a drill starts no Kubernetes. No status, log or command may show the password.
+"""
 
 from __future__ import annotations
 

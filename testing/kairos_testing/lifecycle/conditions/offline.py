@@ -1,4 +1,8 @@
-"""The condition `offline`: no machine can download anything, and only the first ones are given Kubernetes."""
+"""The condition `offline`: no machine can download anything, and only the first ones are given Kubernetes.
+
+Upgrades take a directory. Each running machine must have the program and the images of its version, and at most three
+releases.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""The condition `small`: each node is a Raspberry Pi with an SD card. A slow machine must not be taken for lost."""
+"""The condition `small`: each node is a Raspberry Pi with an SD card. A slow machine must not be taken for lost.
+
+The test is more patient. In a step without a fault, no machine may be shown as offline while its agent runs. A slow
+start counts as an outage of the kubelet, unless a rollout has caused it.
+
+In virtual time, each fsync and each start of k3s is slow, and the time jumps while a k3s only waits. After a power cut,
+a machine boots with NUL bytes in one state file that it has written shortly before.
+"""
 
 from __future__ import annotations
 

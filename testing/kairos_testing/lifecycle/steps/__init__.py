@@ -2,6 +2,9 @@
 
 Each makes itself possible first, chooses its variant with `world.random`, and updates the model.
 To add one, write such a function and name it in `STEPS`.
+
+Most are one task of the manual. `mirror` sets up the outside copy, and `mirror-restore` restores from it. `drill` and
+`old-machine` have two clusters. The steps `during-*` have two operations at once.
 """
 
 from __future__ import annotations

@@ -12,7 +12,10 @@ from kairos_testing.lifecycle.world import World
 
 
 async def set_role(world: World) -> None:
-    """A worker leaves Kubernetes and returns, or one of three masters becomes a worker."""
+    """A worker leaves Kubernetes and returns, or one of three masters becomes a worker.
+
+    The operator first tries to give up a master that the cluster needs, which must be refused.
+    """
     await world.random.choice([_pause_worker, _demote_master])(world)
 
 
