@@ -137,7 +137,7 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
 
 def command_lines(text: str) -> Iterator[list[str]]:
     """Yield the words after `kairos` of each call of it in shell text."""
-    joined = re.sub(r"\\\n\s*", " ", text)
+    joined = re.sub(r"\\\n\s*", " ", text).replace('"$(command -v kairos)"', "kairos")
     for line in joined.splitlines():
         for part in re.split(r"[;|&\n]|\$\(|\)", re.sub(r"(^|\s)#.*", "", line)):
             # What may come before a command: a prompt, sudo, variables.

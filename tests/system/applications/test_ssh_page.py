@@ -28,7 +28,7 @@ UID = 65534  # the user of as_nobody.sh
 TIMEOUT = 120.0
 SUDOERS = f"""\
 Defaults env_keep += "{" ".join(ISOLATED)}"
-Defaults secure_path = "{sys.prefix}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+Defaults secure_path = "/usr/sbin:/usr/bin:/sbin:/bin"
 admin ALL=(ALL) NOPASSWD: ALL
 """
 

@@ -18,6 +18,7 @@ from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Machine
 from kairos_testing.lab.sshd import start_sshd
+from tests.samples import require_sample
 from tests.system.restic_release import publish_restic
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1500)]
@@ -91,7 +92,7 @@ async def test_the_readme_commands_set_up_real_kubernetes_on_machines_without_py
     script = "\n".join(["set -e", *commands])
 
     first = await site.sh(script)
-    assert "starts on demand" in first.stdout
+    require_sample("docs/how-to/deploy.md", first.stdout + first.stderr, in_any_order=True)
     assert await ready_nodes() == ["node-1", "node-2", "node-3"]
     direct = await site.sh(
         f"kubectl --server https://{machines[0].ipv4}:6443 --request-timeout 1s version", check=False

@@ -1,12 +1,12 @@
 """The only real Kubernetes of `./run test`: the smallest cluster whose pods talk through the VPN."""
 
-import json
-
 import pytest
 
 from kairos_testing.kubernetes.images import BUSYBOX
+from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import ForkServer
-from tests.system.real_cluster import cluster_of, kairos
+from tests.samples import require_sample
+from tests.system.real_cluster import TIMEOUT, cluster_of, kairos
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.timeout(1800)]
 
@@ -14,10 +14,6 @@ pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.timeout(18
 @pytest.mark.smoke("engine_kubeadm", "cluster_test")
 async def test_two_machines_with_one_token_form_a_cluster_whose_pods_reach_each_other(forks: ForkServer) -> None:
     async with cluster_of(forks, 2, elects=False) as cluster:
-        output = await kairos(cluster.laptop, "cluster", "test", f"--image={BUSYBOX}", "--timeout=5m", "--json")
-    report = json.loads(output)
-    assert report["failures"] == []
-    assert report["nodes"].keys() == {agent.name for agent in cluster.agents}
-    for checks in report["nodes"].values():
-        not_passed = {check for check, result in checks.items() if result != "passed"}
-        assert not_passed <= {"storage", "ingress"}, "only these need add-ons"
+        await eventually(lambda: cluster.kubectl.get("storageclass", "local-path"), TIMEOUT)
+        output = await kairos(cluster.laptop, "cluster", "test", f"--image={BUSYBOX}", "--timeout=5m")
+    require_sample("docs/how-to/test-a-cluster.md", output, in_any_order=True)  # any node may get the claim

@@ -1,0 +1,101 @@
+"""The samples of output in the manual are what the commands print."""
+
+import asyncio
+import shlex
+
+import pytest
+
+from kairos_testing.agents import CONFIG, Agent, Network, until
+from kairos_testing.fleets import KEY_FILE, LabFleet
+from kairos_testing.k3s import install_fake_k3s
+from kairos_testing.lifecycle.fake_k3s import FakeK3s
+from kairos_testing.virtual import run
+from tests.samples import ROOT, matches, read_sample, require_sample
+
+IN_VIRTUAL_TIME = (
+    "README.md",
+    "docs/tutorial/first-application.md",
+    "docs/how-to/upgrade.md",
+    "docs/how-to/read-status.md",
+    "docs/README.md",
+    "docs/how-to/lost-master.md",
+)
+IN_SYSTEM_TESTS = {
+    "docs/how-to/deploy.md": "tests/system/deploy/test_deploy.py",
+    "docs/how-to/test-a-cluster.md": "tests/system/kubernetes/test_kubernetes_smoke.py",
+}
+"""The samples that need SSH or real pods, and the tests that check them."""
+
+NOTICED = 30.0
+"""Seconds after which every machine knows of a change."""
+
+
+async def type_the_commands(lab, commands):
+    """Return the output for each page, from three machines that lose a worker for a while, and then their master."""
+    readme, tutorial, upgrade, status, troubleshooting, lost_master = commands
+    k3s = FakeK3s()
+    install_fake_k3s(lab.programs, version=k3s.first_version)
+    laptop = Agent(await lab.add("laptop"))
+    cluster = LabFleet(lab, laptop, Network.new(1, operator=True))
+    config = cluster.network.cloud_config(vpn={"create": False})  # virtual time has no VPN
+    laptop.configure(config)
+    laptop.machine.path(KEY_FILE).write_text(cluster.network.operator_key)
+    await laptop.machine.start("kairos", "bridge", "--config", CONFIG)
+    for number in (1, 2, 3):
+        node = Agent(await lab.add(f"node-{number}"))
+        node.configure(config)
+        await node.start()
+        await until([node], lambda seen: seen[0]["me"]["engine"] == "ready", 300, "Kubernetes is ready")
+        cluster.nodes.append(node)
+    master, _, worker = cluster.nodes
+    await asyncio.sleep(NOTICED)
+    await cluster.kairos("backup", "create")
+    printed = [await cluster.kairos(*readme), await cluster.kairos(*tutorial)]
+    release = k3s.release(f"{upgrade[2]}+k3s1", lab.directory / "release")
+    printed.append(await cluster.kairos(*upgrade, f"--from={release}"))
+
+    await worker.machine.power_off()
+    await asyncio.sleep(NOTICED)
+    printed.append(await cluster.kairos(*status))
+    await worker.machine.power_on()
+    await worker.start()
+    await asyncio.sleep(NOTICED)
+
+    await master.machine.power_off()
+    await asyncio.sleep(NOTICED)
+    return [*printed, await cluster.kairos(*troubleshooting, code=1), await cluster.kairos(*lost_master)]
+
+
+@pytest.mark.simulation
+def test_the_status_the_doctor_and_the_plans_print_what_the_manual_shows():
+    commands = [shlex.split(read_sample(page)[0])[1:] for page in IN_VIRTUAL_TIME]
+    for page, printed in zip(IN_VIRTUAL_TIME, run(type_the_commands, commands).result, strict=True):
+        require_sample(page, printed)
+
+
+def test_every_sample_has_a_test():
+    pages = (ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("plugins/*/README.md"))
+    assert {str(page.relative_to(ROOT)) for page in pages if "\n$ kairos " in page.read_text()} == {
+        *IN_VIRTUAL_TIME,
+        *IN_SYSTEM_TESTS,
+    }
+    for page, test in IN_SYSTEM_TESTS.items():
+        assert f'"{page}"' in (ROOT / test).read_text()
+
+
+SHOWN = "NAME    STATE  KAIROS\nnode-1  ready  0.7.0\n…\nBackup 3f9a0c1d is on 10.0.0.11.\n"
+PRINTED = "NAME    STATE    KAIROS\nnode-3  ready    0.10.1\nnode-2  offline  0.7.0\nBackup 64aa2395 is on 10.7.8.9.\n"
+
+
+@pytest.mark.parametrize("in_any_order", [False, True])
+@pytest.mark.parametrize(
+    ("old", "new"), [("STATE", "STATUS"), ("KAIROS", "KAIROS  PATH"), ("ready", "up"), ("is on", "is at")]
+)
+def test_a_sample_may_differ_in_its_values_but_not_in_a_column_or_a_message(old, new, in_any_order):
+    assert matches(SHOWN, PRINTED, in_any_order=in_any_order)
+    assert not matches(SHOWN, PRINTED.replace(old, new), in_any_order=in_any_order)
+
+
+@pytest.mark.parametrize("in_any_order", [False, True])
+def test_a_sample_that_leaves_nothing_out_must_have_every_line(in_any_order):
+    assert not matches(SHOWN.replace("…\n", ""), PRINTED, in_any_order=in_any_order)
