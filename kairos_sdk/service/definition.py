@@ -43,6 +43,7 @@ class Service:
 
     `guard` has two paths: once the first exists, the init system starts the service only if the second exists too.
     `backdated` is a file whose modification time is set to 0 before every start, if it exists.
+    With `needs_home`, systemd sets $HOME to root's directory, from the service's next start.
     """
 
     name: str
@@ -55,6 +56,7 @@ class Service:
     no_proxy: tuple[str, ...] | None = field(default=(), kw_only=True)
     guard: tuple[str, str] | None = field(default=None, kw_only=True)
     backdated: str = field(default="", kw_only=True)
+    needs_home: bool = field(default=False, kw_only=True)
 
     @property
     def guard_command(self) -> tuple[str, ...]:

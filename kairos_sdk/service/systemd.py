@@ -133,6 +133,9 @@ class Systemd(Supervisor):
         # Source: kairos-io/kairos, immucore/internal/utils/mounts.go (SyncState).
         copy = self.environment_file(service, f"{unit}.d/kairos.env")
         drop_in = _DROP_IN.format(mark=MARK, settings=_format_settings(service, program, copy.path))
+        if service.needs_home:
+            # Only the drop-in has it: a changed unit would restart Kubernetes when the agent changes its version.
+            drop_in += "User=root\n"
         return (
             File(unit, format_unit(service, program), 0o644),
             self.environment_file(service, f"{unit}.env"),

@@ -128,6 +128,17 @@ async def test_adding_and_removing_the_copies_of_a_unit_causes_no_restart(
     assert not list(disk.path("/etc/systemd/system/example.service.d").iterdir())
 
 
+async def test_a_home_directory_comes_and_goes_with_the_agents_version_without_a_restart(
+    disk: Disk, supervisor: FakeSupervisor
+) -> None:
+    with_home = replace(WANTED, read_at_start=Systemd().files(replace(SERVICE, needs_home=True), "/bin/example"))
+    for wanted in (WITH_COPIES, with_home, WITH_COPIES):
+        await converge_service(supervisor, disk, wanted)
+        drop_in = disk.read("/etc/systemd/system/example.service.d/00-kairos.conf") or ""
+        assert ("User=root" in drop_in.splitlines()) == (wanted is with_home)
+    assert supervisor.orders() == ["restart example", "start example", "start example"]
+
+
 @pytest.mark.parametrize(
     ("before", "wanted", "order"),
     [(WITH_COPIES, WITH_COPIES, "start"), (WITHOUT_COPIES, WITH_COPIES, "restart"), (SCRIPT, SCRIPT, "restart")],

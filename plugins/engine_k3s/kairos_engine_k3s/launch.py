@@ -171,6 +171,7 @@ class Launch:
             no_proxy=None if self.replaces_env else self._no_proxy,
             guard=(HAS_DATA, f"{self.data_directory}/server/db") if has_data else None,
             backdated=self.passwords if self.is_server else "",
+            needs_home=True,  # as in k3s' own unit, so that S3 snapshots find /root/.aws
         )
 
     @property

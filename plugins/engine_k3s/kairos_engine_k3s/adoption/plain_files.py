@@ -50,6 +50,7 @@ ExecStartPre=-/sbin/modprobe overlay
 ExecStart={command}
 KillMode=process
 Delegate=yes
+User=root
 LimitNOFILE=1048576
 LimitNPROC=infinity
 LimitCORE=infinity
