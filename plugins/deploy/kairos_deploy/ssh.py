@@ -38,6 +38,9 @@ _MAX_SOCKET_PATH = 86
 _MARK = "kairos:"
 # No part starts with a hyphen or has a shell's special characters: ssh puts both parts into a ProxyCommand.
 _DESTINATION = re.compile(r"(ssh://)?(\w[\w.+@-]*@)?[\w:\[][\w.:%+\[\]-]*", re.ASCII)
+_DROPPED_AT_ONCE = re.compile(r"Not allowed at this time|kex_exchange_identification|Connection (reset|closed) by ")
+"""What ssh prints if the server drops it before the login. Source: sshd_config(5), PerSourcePenalties."""
+
 _IPV6_URL = re.compile(r"ssh://(.*@)?\[(.+)\](?::(\d+))?")
 _OPTIONS = ("ClearAllForwardings=yes", "RemoteCommand=none", "ConnectTimeout=15", "ServerAliveInterval=15")
 _SHARED = ("BatchMode=yes", "ControlMaster=no")
@@ -261,6 +264,9 @@ def _login_error(destination: str, output: Output) -> DeployError:
             "the machine accepts none of your SSH keys. Check the user name, and load the key: ssh-add"
         )
     advice = _missing_version_advice(text) or f"Check that this works: ssh {destination} id"
+    if _DROPPED_AT_ONCE.search(text):
+        penalty = "If logins have just failed, wait: OpenSSH 9.8 and later block their source for up to 10 minutes."
+        advice = f"{penalty} {advice}"
     return DeployError(f"cannot log in: {output.reason.rstrip('.')}. {advice}")
 
 
