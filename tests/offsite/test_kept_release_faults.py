@@ -183,12 +183,40 @@ async def full_disk_and_no_holder(lab):
     await master.start()
     await asyncio.sleep(40)
     assert (await worker.status())["me"]["engine"] != "ready"
+    has_k3s = await join(cluster, lambda machine: FakeK3s().release(OLD, machine.path("/usr/local/bin")))
+    assert imported(has_k3s) == set()
     await disk.free()
     await lab.skip(RETRY)
     await until_ready(worker)
-    assert imported(worker) == {f"images of {OLD}", "shop"}
+    await lab.skip(RETRY)  # its attempt may have come just before that of the master
+    await asyncio.sleep(10)
+    assert imported(worker) == imported(has_k3s) == {f"images of {OLD}", "shop"}
 
 
 @pytest.mark.thorough
 def test_a_new_machine_waits_while_the_only_holder_is_off_and_then_has_a_full_disk():
     run(full_disk_and_no_holder, seed=1)
+
+
+async def holder_that_has_never_had_room(lab):
+    cluster = await start(lab)
+    master = Agent(await lab.add("master"))
+    await OfflineK3s().install(master.machine, OLD)
+    master.configure(cluster.network.cloud_config(sections={"k3s": {"install": {"version": OLD, "source": SOURCE}}}))
+    disk = master.machine.file_system("/var/lib/kairos/fleet")
+    await disk.fill()
+    await master.start()
+    cluster.nodes.append(master)
+    await until_ready(master)
+
+    has_k3s = await join(cluster, lambda machine: FakeK3s().release(OLD, machine.path("/usr/local/bin")))
+    assert imported(has_k3s) == set()
+    await disk.free()
+    await lab.skip(RETRY)
+    await asyncio.sleep(30)
+    assert imported(has_k3s) == {f"images of {OLD}"}
+
+
+@pytest.mark.thorough
+def test_a_machine_with_its_own_k3s_gets_the_images_when_a_master_first_offers_them():
+    run(holder_that_has_never_had_room, seed=1)

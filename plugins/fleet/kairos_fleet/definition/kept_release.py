@@ -2,7 +2,8 @@
 
 A machine that got its release that way stores the files like those of an upgrade, and names them in its entry of the
 ledger topic `fleet-release`. `Definitions.kept_releases` says whose entries count. A master also fetches the files for
-other CPUs, and those that an undo returns to. A machine that has downloaded Kubernetes itself does nothing.
+other CPUs, and those that an undo returns to. A machine that has started without the images fetches them later. In a
+cluster whose machines download Kubernetes, nothing happens.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Any
 
 from kairos_core import EngineState, JobHost, KairosError, Stream, Upgrader
 from kairos_fleet.definition.keeper import RELEASE_TOPIC, Definitions
-from kairos_fleet.definition.kubernetes_target import KIND, Target, architecture_of
+from kairos_fleet.definition.kubernetes_target import KIND, Target, architecture_of, is_archive
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_fleet.messages import Message
@@ -94,8 +95,7 @@ class KeptRelease:
         """Return a value that changes whenever there may be other files to keep."""
         host = self._host
         progress = host.cluster_entries(ROLLOUT_TOPIC).get(host.me.peer)
-        of_others = self._definitions.kept_releases() if self._is_master() else None
-        return host.engine_state is EngineState.READY, progress, of_others
+        return host.engine_state is EngineState.READY, progress, self._definitions.kept_releases()
 
     async def _wait_for_change(self, situation: object, seconds: float | None) -> bool:
         """Wait for another situation, or for a peer's request. Return False if the time has run out."""
@@ -120,9 +120,10 @@ class KeptRelease:
     async def _try_to_keep(self, upgrader: Upgrader) -> float | None:
         """Return the seconds until the next look, or None if this machine has nothing to keep."""
         try:
+            has_images = await self._catch_up(upgrader)
             if not await self._offer(upgrader):
-                return None
-            has_all = await self._fetch_for_others()
+                return None if has_images else RETRY
+            has_all = await self._fetch_for_others() and has_images
         except KairosError as error:
             if str(error) != self._problem:
                 logger.warning("cannot keep the files of Kubernetes for later machines: %s", error)
@@ -130,6 +131,23 @@ class KeptRelease:
             return RETRY
         self._problem = ""
         return CHECK_INTERVAL if has_all else RETRY
+
+    async def _catch_up(self, upgrader: Upgrader) -> bool:
+        """Get the kept images if this machine has started without any. Return False if they are still missing."""
+        actions = self._rollouts.actions
+        architecture = architecture_of(platform.machine())
+        names = [name for each in self._definitions.kept_releases() for name in each.files.get(architecture, {})]
+        if KIND not in actions.accepts or not any(map(is_archive, names)):
+            return True
+        if await asyncio.to_thread(upgrader.has_copied_images):
+            return True
+        if kept := self._definitions.with_kept_files().kubernetes:
+            action: Any = await actions.load(KIND)
+            try:
+                await action.add_kept_images(kept)
+            except KairosError as error:
+                logger.debug("cannot get the container images of Kubernetes %s yet: %s", kept.version, error)
+        return await asyncio.to_thread(upgrader.has_copied_images)
 
     async def _offer(self, upgrader: Upgrader) -> bool:
         """Store and publish this machine's own files. Return False if it has none. Raises KairosError."""

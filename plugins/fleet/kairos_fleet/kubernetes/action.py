@@ -136,6 +136,20 @@ class KubernetesUpgrade(Action):
         if kept and has_kept_files and await self._upgrader(kept).installed() == kept.version:
             await self._try_to_add_images(None, kept)
 
+    async def add_kept_images(self, kept: Target) -> None:
+        """Get the images that the masters could not offer before this machine's first start. Raises KairosError.
+
+        Kubernetes does not restart. An engine that does not watch its directory imports them at its next start.
+        """
+        upgrader = self._upgrader(kept)
+        if await upgrader.installed() != kept.version:
+            return
+        files = {name: await self._fetch(None, blob) for name, blob in (await self._missing_images(kept)).items()}
+        order = self._fleet.rollouts.orders().get(KIND)
+        is_changing = order is not None and not order.has_completed and order.target["version"] != kept.version
+        if files and not is_changing:  # staging would delete the files that were prepared for that order
+            await upgrader.stage(kept.version, files)
+
     def _without_foreign_files(self, order: Order | None, target: Target) -> Target:
         """An undo or a restore may name only the files that masters with another CPU have kept. Ignore those."""
         is_upgrade = order is not None and bool(order.source) and not order.origin
@@ -174,7 +188,7 @@ class KubernetesUpgrade(Action):
 
     async def _add_images(self, order: Order | None, target: Target) -> None:
         if missing := await self._missing_images(target):
-            if order is None:  # only this one attempt is made before the first start
+            if order is None:  # the first pods need them, and `add_kept_images` comes minutes later
                 await self._wait_for_files(None, Target(target.engine, target.version, {self._architecture: missing}))
             files = {name: await self._fetch(order, blob) for name, blob in missing.items()}
             await self._upgrader(target).stage(target.version, files)
