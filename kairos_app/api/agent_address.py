@@ -27,6 +27,9 @@ USER_RUNTIMES = Path("/run/user")
 VARIABLES = ("KAIROS_API", "EDGEVPN_API")
 """Environment variables that name an endpoint; the second is EdgeVPN's."""
 
+AGENT_STATE = "/var/lib/kairos"
+"""Has files once an agent has run on this machine."""
+
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
@@ -140,6 +143,19 @@ def is_laptop() -> bool:
     try:
         return bool(known_clusters()) and not read_documents()
     except ConfigError:
+        return False
+
+
+def is_unconfigured() -> bool:
+    """Return True if this computer has no cluster's file, and nothing suggests that it is meant to run an agent."""
+    from kairos_core.host.files import read_documents  # noqa: PLC0415 - as above
+
+    if os.environ.get("KAIROS_TOKEN") or os.environ.get("EDGEVPNTOKEN"):
+        return False
+    try:
+        has_run = os.path.isdir(AGENT_STATE) and bool(os.listdir(AGENT_STATE))
+        return not (has_run or known_clusters() or read_documents())
+    except (ConfigError, OSError):  # only an agent has files that this user may not read
         return False
 
 

@@ -16,8 +16,25 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 from urllib.parse import quote, urlencode
 
-from kairos_app.api.agent_address import Endpoint, find_endpoints, is_laptop, named_endpoint, port_owner, trusted_users
-from kairos_app.api.clusters import VARIABLE, ClusterNotice, cluster_of, known_clusters, selected_cluster
+from kairos_app.api.agent_address import (
+    Endpoint,
+    find_endpoints,
+    is_laptop,
+    is_unconfigured,
+    named_endpoint,
+    port_owner,
+    trusted_users,
+)
+from kairos_app.api.clusters import (
+    VARIABLE,
+    ClusterNotice,
+    all_clusters,
+    cluster_of,
+    known_clusters,
+    missing_file_error,
+    new_cluster_file,
+    selected_cluster,
+)
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.system import IS_LINUX
 
@@ -106,6 +123,18 @@ def left_error(mark: Path) -> LeftError:
                 "kairos uninstall --purge",
             )
     return LeftError("this machine has left its network. To rejoin, run: kairos join.", "kairos join")
+
+
+def _no_cluster_error(failures: list[str]) -> AgentError:
+    if missing := next(iter(all_clusters().values()), None):
+        return AgentError(str(missing_file_error(missing)), "kairos cluster list")
+    return AgentError(
+        "this computer has no cluster yet. To create one, run: kairos deploy USER@HOST. "
+        f"For one that exists, copy its file to {new_cluster_file()}, "
+        "or get that from its outside copy: kairos init --from DESTINATION --same-network. "
+        f"Also, no agent answers at {' or '.join(failures)}. To name another endpoint, use --api.",
+        "kairos deploy USER@HOST",
+    )
 
 
 class ApiClient:
@@ -318,6 +347,8 @@ class ApiClient:
         is_default = len(self._endpoints) > 1  # so the agent would be on this machine
         if is_default and os.path.exists(LEFT_MARK):
             raise left_error(Path(LEFT_MARK))
+        if self._is_default and is_unconfigured():
+            raise _no_cluster_error(failures)
         if self._uses_bridge or (self._is_default and not IS_LINUX):
             message = "no agent answers: this machine reaches the cluster through a bridge, and none is running."
             raise AgentError(f"{message} Start it, and leave it running: kairos bridge", "kairos bridge")

@@ -30,7 +30,15 @@ from kairos_sdk.system import directories
 if TYPE_CHECKING:
     from kairos_app.api.status import StatusDocument
 
-__all__ = ["Cluster", "known_clusters", "new_cluster_file", "remember_cluster", "selected_cluster", "selected_name"]
+__all__ = [
+    "Cluster",
+    "all_clusters",
+    "known_clusters",
+    "new_cluster_file",
+    "remember_cluster",
+    "selected_cluster",
+    "selected_name",
+]
 
 VARIABLE = "KAIROS_CLUSTER"
 CONFIG_VARIABLE = "KAIROS_CLUSTER_CONFIG"
@@ -102,13 +110,40 @@ def known_clusters() -> dict[str, Cluster]:
     found: dict[str, Cluster] = {}
     if value := os.environ.get(CONFIG_VARIABLE):
         found[DEFAULT] = Cluster(DEFAULT, _file_with(value) if _is_content(value) else Path(value).absolute())
+    for cluster in _listed_clusters():
+        if os.path.isfile(cluster.file):
+            found.setdefault(cluster.name, cluster)
+    return dict(sorted(found.items()))
+
+
+def all_clusters() -> dict[str, Cluster]:
+    """Like `known_clusters`, but also those whose file has moved, or is on a disk that is not mounted."""
+    listed = {each.name: each for each in _listed_clusters()}
+    return dict(sorted((listed | known_clusters()).items()))
+
+
+def _listed_clusters() -> Iterator[Cluster]:
     for directory in config_directories():
         with suppress(OSError):
             for entry in (*directory.glob("*.yaml"), *directory.glob("*.path")):
-                file = entry if entry.suffix == ".yaml" else Path(os.fsdecode(entry.read_bytes().rstrip(b"\r\n")))
-                if _NAME.fullmatch(entry.stem) and os.path.isfile(file):
-                    found.setdefault(entry.stem, Cluster(entry.stem, file))
-    return dict(sorted(found.items()))
+                if _NAME.fullmatch(entry.stem) and not os.path.isdir(entry):
+                    yield Cluster(entry.stem, _target_of(entry) if entry.suffix == ".path" else entry)
+
+
+def _target_of(pointer: Path) -> Path:
+    """Return the path in NAME.path. If it cannot be read, return that file itself, so that errors name it."""
+    try:
+        return Path(os.fsdecode(pointer.read_bytes().rstrip(b"\r\n")))
+    except OSError:
+        return pointer
+
+
+def missing_file_error(cluster: Cluster) -> ConfigError:
+    """Return the error for a cluster of `all_clusters` that is not among the `known_clusters`."""
+    return ConfigError(
+        f"cannot find {cluster.file}, the file of the cluster {cluster.name}. Mount its disk, or copy the file to "
+        f"{config_directories()[0] / cluster.name}.yaml. To forget the cluster, delete its entry in that directory."
+    )
 
 
 def _file_with(text: str) -> Path:
@@ -157,6 +192,8 @@ def selected_cluster() -> Cluster | None:
     name = selected_name()
     clusters = known_clusters()
     if name and name not in clusters:
+        if missing := all_clusters().get(name):
+            raise missing_file_error(missing)
         known = f"this machine has: {', '.join(clusters)}" if clusters else "this machine has none"
         raise ConfigError(f"unknown cluster {name!r}; {known}. To add it, copy its file to {new_cluster_file()}")
     if not name and len(clusters) > 1 and DEFAULT not in clusters:

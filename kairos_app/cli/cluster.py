@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 import click
 
 from kairos_app.api.client import ApiClient
-from kairos_app.api.clusters import Cluster, known_clusters, selected_name
+from kairos_app.api.clusters import Cluster, all_clusters, selected_name
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.cli import progress
 from kairos_app.cli.group import CommandGroup
@@ -69,7 +70,7 @@ def list_clusters(as_json: bool) -> None:
             "bridge": _bridge_state(each),
             "file": str(each.file),
         }
-        for each in known_clusters().values()
+        for each in all_clusters().values()
     ]
     if as_json:
         print_json(rows)
@@ -82,6 +83,8 @@ def list_clusters(as_json: bool) -> None:
 
 
 def _bridge_state(known: Cluster) -> str:
+    if not os.path.exists(known.file):
+        return "missing file"
     try:
         bridge = ClusterBridge(known)
     except KairosError:

@@ -105,6 +105,8 @@ def test_a_connection_error_lists_every_endpoint_that_was_tried(
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", (f"unix://{tmp_path}/no.sock", f"http://127.0.0.1:{port}"))
+    monkeypatch.setattr(agent_address, "AGENT_STATE", str(tmp_path))
+    (tmp_path / "identity").touch()
     with pytest.raises(ControlError) as caught:
         ApiClient(None, {}).get("status")
     assert str(caught.value) == (

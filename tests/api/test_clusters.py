@@ -84,6 +84,28 @@ def test_files_elsewhere_get_distinct_names_and_are_forgotten_when_deleted(direc
     assert [each.file for each in known_clusters().values()] == [second / "kairos.yaml"]
 
 
+@pytest.fixture
+def no_agent(tmp_path, monkeypatch):
+    monkeypatch.setattr("kairos_app.api.agent_address.DEFAULT_ENDPOINTS", (f"unix://{tmp_path}/no.sock",) * 2)
+    monkeypatch.setattr("kairos_app.api.agent_address.AGENT_STATE", str(tmp_path / "no state"))
+    monkeypatch.setattr("kairos_core.host.files.read_documents.__defaults__", ((), ()))
+
+
+@pytest.mark.parametrize("command", ["status", "doctor"])
+def test_a_new_laptop_is_told_how_to_get_a_cluster(directory, no_agent, command):
+    result = run(command)
+    assert result.exit_code == 1
+    assert all(text in result.output for text in ("kairos deploy USER@HOST", "kairos init --from", str(directory)))
+    assert "kairos start" not in result.output
+
+
+@pytest.mark.parametrize("arguments", ["status", "status --cluster edge"])
+def test_a_file_that_has_moved_is_named(directory, no_agent, arguments):
+    (directory / "edge.path").write_text("/media/gone/edge.yaml\n")
+    assert "cannot find /media/gone/edge.yaml, the file of the cluster edge" in run(*arguments.split()).stderr
+    assert [row["bridge"] for row in json.loads(run("cluster", "list", "--json").stdout)] == ["missing file"]
+
+
 def test_the_list_marks_the_current_cluster_and_shows_an_invalid_file(directory):
     add(directory, "kairos")
     (directory / "broken.yaml").write_text("p2p: [")

@@ -10,7 +10,7 @@ from dataclasses import asdict
 import click
 from click.core import ParameterSource
 
-from kairos_app.api.clusters import Cluster, known_clusters
+from kairos_app.api.clusters import Cluster, all_clusters
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import json_option
 from kairos_app.cli.output import print_json, printable
@@ -50,7 +50,7 @@ class _EachCommand(click.Command):
 
 
 def _complete(_: click.Context, __: click.Parameter, start: str) -> list[str]:
-    return [name for name in known_clusters() if name.startswith(start)]
+    return [name for name in all_clusters() if name.startswith(start)]
 
 
 @click.command("each", cls=_EachCommand, epilog=_EXAMPLES)
@@ -76,7 +76,7 @@ def command(patterns: tuple[str, ...], first: str | None, settle: float, yes: bo
         raise click.UsageError("--first needs a command after --.")
     if words is not None and as_json:
         raise click.UsageError("--json is for the overview. For the command's own JSON, put --json at the end.")
-    known = known_clusters()
+    known = all_clusters()
     clusters = [known[name] for name in select(known, patterns, first)]
     if words is None:
         _show(clusters, as_json=as_json)
@@ -106,6 +106,8 @@ def _run(clusters: Sequence[Cluster], invocation: Invocation, *, first: str | No
         click.echo(f"Error: {printable(error)}" if isinstance(error, ControlError) else "Interrupted.", err=True)
         if series.remaining:  # a line without names would select all clusters
             line = f"{shell_program()} each {_arguments_for_rest(series, settle=settle, yes=yes)} -- {words}"
+            if invocation.has_input_file:
+                line += " < FILE"
             done = len(clusters) - len(series.remaining)
             click.echo(f"Clusters done: {done} of {len(clusters)}. To repeat the rest, run:\n  {line}", err=True)
         raise SystemExit(1) from None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import stat
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -47,6 +48,11 @@ class Invocation:
     def shown_words(self) -> list[str]:
         """The command's words, without URLs that may be secret, such as that of `kairos notify add`."""
         return ["URL" if self._is_secret(word) else word for word in self._words]
+
+    @property
+    def has_input_file(self) -> bool:
+        """Whether each run reads a file as its standard input. /dev/null is none."""
+        return self._input_start is not None and stat.S_ISREG(os.fstat(0).st_mode)
 
     async def run(self, cluster: str) -> int:
         """Run the command with this process's output, and return its exit code. Raises ControlError."""

@@ -1,6 +1,9 @@
 """What `kairos each` selects, refuses and prints before it reaches a cluster. The clusters' files are invalid."""
 
 import json
+import os
+import subprocess
+import sys
 
 import pytest
 from click.testing import CliRunner
@@ -95,6 +98,25 @@ def test_an_invalid_file_gets_a_row_in_the_overview():
     [row] = json.loads(result.stdout)
     assert (row["state"], result.exit_code) == ("error", 1)
     assert "office.yaml" in row["problems"][0]["message"]
+
+
+def test_a_cluster_whose_file_is_gone_is_an_error_and_is_not_left_out(tmp_path):
+    (tmp_path / "kairos/far-1.path").write_text(f"{tmp_path}/unmounted/far-1.yaml\n")
+    (tmp_path / "kairos/far-2.yaml").symlink_to(tmp_path / "unmounted/far-2.yaml")
+    rows = json.loads(run("each --json far-*").stdout)
+    assert [(row["name"], row["state"]) for row in rows] == [("far-1", "error"), ("far-2", "error")]
+    assert "unmounted/far-1.yaml" in rows[0]["problems"][0]["message"]
+    result = run("each -y far-* -- status")
+    assert ("skipped far-1, far-2" in result.stderr, result.exit_code) == (True, 1)
+
+
+@pytest.mark.parametrize(("name", "end"), [("image.tar", " < FILE"), (os.devnull, "")])
+def test_the_last_line_asks_for_the_same_input(tmp_path, name, end):
+    (tmp_path / "image.tar").touch()
+    command = [sys.executable, "-m", "kairos_core.cli", "each", "-y", "office", "--", "status"]
+    with (tmp_path / name).open() as given:
+        result = subprocess.run(command, stdin=given, capture_output=True, text=True, check=False)
+    assert result.stderr.endswith(f" each --yes office -- status{end}\n")
 
 
 def test_a_command_that_changes_the_laptop_keeps_its_own_question():

@@ -114,10 +114,13 @@ async def test_the_readme_commands_set_up_real_kubernetes_on_machines_without_py
 
 
 @pytest.mark.smoke("deploy")
+@pytest.mark.remedy("kairos deploy")
 async def test_one_command_turns_a_blank_machine_into_a_cluster(site):
     machine = await site.add("node")
     site.publish_fake_k3s()
+    assert "-> kairos deploy USER@HOST" in (await site.sh("kairos doctor", check=False)).stdout
     await site.sh("kairos deploy node")
+    assert "no agent answers" not in (await site.sh("kairos doctor", check=False)).stdout
     assert (await machine.run("systemctl", "is-enabled", "kairos")).stdout == "enabled\n"
     assert re.findall(r"^(\S+) +Ready\b", (await site.sh("kubectl get nodes")).stdout, re.MULTILINE) == ["node"]
 
