@@ -353,4 +353,5 @@ async def test_three_servers_with_etcd_are_adopted_and_k3s_alone_restores_the_ba
     await eventually(lambda: kubectl.get("service", "shop"), 180)
     for machine in servers[1:]:
         await sh(machine, f"rm -r {DATA}/server/db && systemctl start k3s")
+        await eventually(lambda machine=machine: sh(machine, "k3s kubectl get service shop"), 180)
     await until_page(site, "first")
