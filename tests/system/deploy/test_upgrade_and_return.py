@@ -107,6 +107,15 @@ def builds(site):
     return {each.path("/opt/kairos/current").readlink().name for each in site.machines}
 
 
+async def kubernetes_starts(site):
+    """Return the id that systemd has given to the last start of Kubernetes on each machine."""
+    units = ("k3s", "k3s-agent", "k0scontroller", "k0sworker", "kubelet")
+    show = ("systemctl", "show", "--value", "--property=InvocationID", *units)
+    found = [(await machine.run(*show)).stdout.split() for machine in site.machines]
+    assert all(found)
+    return found
+
+
 async def set_up_outside_copy(site):
     """Return the arguments that name the copy."""
     server = await SeaweedFS.start(await site.lab.add("provider"))
@@ -158,6 +167,7 @@ async def test_a_cluster_of_0_3_0_is_upgraded_and_goes_back(site, libraries, tmp
 REFUSED_SETTINGS = {
     "0.4.0": ("p2p: {nat_probing: false}", "p2p.nat_probing", "is an unknown key"),
     "0.5.0": ("p2p: {volumes: {offsite_speed_mb: 0.5}}", "p2p.volumes.offsite_speed_mb", "expected a whole number"),
+    "0.6.0": ("p2p: {proxy: {no_proxy: [shop.example]}}", "p2p.proxy", "is an unknown key"),
 }
 """For each release, a change that only later versions accept, its key, and what the release says about it."""
 
@@ -181,8 +191,11 @@ async def test_a_cluster_keeps_its_outside_copy_and_notifications_both_ways(site
         listing = json.loads((await site.sh("kairos notify list --json")).stdout)
         return {each["name"] for each in listing["destinations"]}
 
+    starts = await kubernetes_starts(site)
     await upgrade(site, kubectl, old)
     assert await require_copy_and_message("second") == {"first", "second"}
     await site.sh(f"echo '{change}' > change.yaml && kairos apply change.yaml --yes")
     await go_back(site, kubectl, old, setting, complaint)
     assert await require_copy_and_message("third") == {"first", "second", "third"}
+    if release == "0.6.0":
+        assert await kubernetes_starts(site) == starts
