@@ -15,6 +15,7 @@ import click
 import yaml
 
 from kairos_app.cli.output import printable
+from kairos_app.doctor.partial_config import shown_settings
 from kairos_core import ConfigError
 from kairos_core.yaml.verbatim import as_go_reads, dump_yaml, load_verbatim
 from kairos_deploy.config_file import ConfigFile
@@ -45,6 +46,7 @@ def os_cloud_config(config: ConfigFile, bundle: str, choices: Choices, *, join: 
     """Add what the OS needs to the cluster's file, and print what the user must check. Raises ConfigError."""
     try:
         document = load_verbatim(config.text)
+        _spell_out_booleans(document, config)
         document.setdefault("install", {"auto": True, "device": "auto", "reboot": True})
         _add_administrator(_section(document, "users", []))
         _add_bundle(document, bundle)
@@ -68,6 +70,16 @@ def _section(parent: dict[str, Any], key: str, empty: Any) -> Any:
     """Return the value of a key, after setting it if it is missing or has no value."""
     parent[key] = parent.get(key) or empty
     return parent[key]
+
+
+def _spell_out_booleans(document: dict[str, Any], config: ConfigFile) -> None:
+    """Write Kairos' booleans as true or false. The OS would put `yes` in quotes, which the agent refuses."""
+    for name, parent, key in _scalars(document):
+        value = as_go_reads(parent[key])
+        if isinstance(value, bool) and parent[key].lower() not in ("true", "false"):
+            names = {re.sub(r"\.enabled?$", each, name) for each in (".enable", ".enabled")}  # Kairos accepts both
+            if str(value).lower() in shown_settings(config.text, names).values():
+                parent[key] = value
 
 
 def _add_administrator(users: list[dict[str, Any]]) -> None:
@@ -111,21 +123,25 @@ def _warnings(document: dict[str, Any], config: ConfigFile) -> Iterator[str]:
     if version := config.install_setting("version"):
         setting = f"{config.summary.engine}.install.version"
         yield f"an image with another version than {version} will not join. To allow it, remove {setting}."
-    if names := ", ".join(_respelled_numbers(document)):
+    if names := ", ".join(name for name, parent, key in _scalars(document) if _is_respelled(key, parent[key])):
         yield (
             f"the Kairos OS reads these as numbers, so that 007 becomes 7, and 1.10 becomes 1.1: {printable(names)}. "
             f"If one is text, put it in quotes in {config.path}. Then repeat this."
         )
 
 
-def _respelled_numbers(value: Any, name: str = "") -> Iterator[str]:
-    """Yield the keys whose spelling the OS loses when it merges its files, and writes the result."""
-    if isinstance(value, dict):
-        for key, each in value.items():
-            if key != "permissions":  # 0644 is meant as a number
-                yield from _respelled_numbers(each, f"{name}.{key}" if name else str(key))
-    elif isinstance(value, list):
-        for index, each in enumerate(value):
-            yield from _respelled_numbers(each, f"{name}[{index}]")
-    elif type(number := as_go_reads(value)) in (int, float) and str(number).removesuffix(".0") != str(value):
-        yield name
+def _is_respelled(key: str | int, value: Any) -> bool:
+    """Return True for a number whose spelling the OS loses when it merges its files, and writes the result."""
+    number = as_go_reads(value)
+    is_mode = key == "permissions"  # 0644 is meant as a number
+    return type(number) in (int, float) and str(number).removesuffix(".0") != str(value) and not is_mode
+
+
+def _scalars(parent: Any, prefix: str = "") -> Iterator[tuple[str, Any, Any]]:
+    """Yield each single value's name, such as `users[0].passwd`, its list or mapping, and its key in that."""
+    for key, value in parent.items() if isinstance(parent, dict) else enumerate(parent):
+        name = f"{prefix}.{key}".removeprefix(".") if isinstance(parent, dict) else f"{prefix}[{key}]"
+        if isinstance(value, dict | list):
+            yield from _scalars(value, name)
+        else:
+            yield name, parent, key

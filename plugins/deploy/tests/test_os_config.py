@@ -75,7 +75,15 @@ def test_a_file_that_the_os_cannot_read_gets_one_error(more):
 
 
 def test_values_keep_their_spelling_and_those_that_the_os_would_change_are_named():
-    lines = ("COUNTRY: NO", "START: 12:30", "DAY: 2024-13-45", "HASH: '12e34'", "PORT: 80", "LEVEL: 1.10")
+    lines = (
+        "COUNTRY: NO",
+        "enabled: yes",
+        "START: 12:30",
+        "DAY: 2024-13-45",
+        "HASH: '12e34'",
+        "PORT: 80",
+        "LEVEL: 1.10",
+    )
     environment = "".join(f"      {line}\n" for line in lines)
     stages = f"stages:\n  boot:\n  - environment:\n{environment}    files:\n    - permissions: 0644\n"
     write_file(f"  network_id: 007\nusers: [{{name: kairos, passwd: 012345}}]\ninstall: {{auto: no}}\n{stages}")
@@ -89,3 +97,11 @@ def test_values_keep_their_spelling_and_those_that_the_os_would_change_are_named
 def test_a_user_who_shares_an_anchor_does_not_become_an_administrator():
     write_file("users: [{name: kairos, groups: &groups [audio]}, {name: guest, groups: *groups}]")
     assert [each["groups"] for each in yaml.safe_load(init().stdout)["users"]] == [["audio", "admin"], ["audio"]]
+
+
+def test_only_the_booleans_of_kairos_are_spelled_out_because_the_os_would_make_text_of_them():
+    write_file("  disable_dht: yes\n  network_id: no\n  vpn: {create: On}\nk3s: {enable: yes, env: {COUNTRY: NO}}")
+    text = init().stdout
+    assert all(f" {each}\n" in text for each in ("disable_dht: true", "create: true", "enable: true", "COUNTRY: NO"))
+    quoted = text.replace("network_id: no", 'network_id: "no"').replace("COUNTRY: NO", 'COUNTRY: "NO"')
+    assert ConfigFile.parse(Path("from the OS"), quoted).summary.network_id == "no"
