@@ -5,8 +5,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from kairos_core import JobHost, KairosError, PeerId
@@ -22,6 +24,9 @@ FIRST_RETRY = 15.0
 
 RETRY_IN_OUTAGE = 120.0
 """The longest pause while the destination is unreachable. Those attempts cost nothing."""
+
+MEETING_TIME = 30.0
+"""Seconds in which a master that has just started should find the others."""
 
 _FIELDS = ("setup", "since", "position")
 
@@ -56,6 +61,12 @@ class WriterQueue:
         """Return the machine that should write now, or None if no such machine is online."""
         entries = self.entries()
         return choose_writer(entries, list(filter(self._host.is_online, entries)))
+
+    async def wait_for_others(self) -> None:
+        """Call this after a start. When the power returns, each master would otherwise take itself for the only one."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(MEETING_TIME):
+                await self._host.wait_until(lambda: all(map(self._host.is_online, self.entries())))
 
     def publish(self, result: Mapping[str, Any]) -> None:
         """Replace the plugin's own fields in this machine's entry."""

@@ -10,8 +10,8 @@ Each plugin has its own queue. Its ledger entries contain these fields:
     since      the network time at which it first ran with them
     position   its place in the queue; the lowest comes first. It is no time, so a wrong clock cannot disturb it
 
-Masters that cannot reach each other may both write. Each adds new files and a new index, so neither breaks the other's
-upload. The later index may lack the other master's backup, which the next run adds again.
+Masters that cannot reach each other may both write. Each adds new files and a new index. The later index may lack the
+other master's backup, which the next run adds again.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
 """The queue and the pauses that both writers of the outside copy use."""
 
+import asyncio
+
 import pytest
 
 from kairos_core import ClusterInfo, Member, PeerId, SecretStr
 from kairos_sdk.errors import OperationError, OutageError
-from kairos_sdk.offsite.writer_queue import WriterQueue
+from kairos_sdk.offsite.writer_queue import MEETING_TIME, WriterQueue
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_testing.jobs import FakeJobHost
 
@@ -55,3 +57,16 @@ def test_the_entry_continues_after_a_restart_unless_the_settings_have_changed(ho
     queue_of(host).publish({"complete": 5})
     assert queue_of(host).entry["complete"] == 5
     assert queue_of(host, "s3://bucket/new").entry.keys() == {"setup", "since"}
+
+
+async def test_a_master_that_starts_waits_for_the_others(host):
+    host.others = [Member(OTHER, "other", "kairos", alive=False)]
+    queue = queue_of(host)
+    host.topics["copy"] = {OTHER: dict(queue.entry)}
+    waiting = asyncio.ensure_future(queue.wait_for_others())
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert not waiting.done()
+    host.others = [Member(OTHER, "other", "kairos", alive=True)]
+    host.wake()
+    await asyncio.wait_for(waiting, MEETING_TIME / 2)

@@ -152,14 +152,30 @@ class SetupFiles:
         doubtful = [name for name, each in stored.items() if present.get(name) != each.size]
         if verifies and stored:
             doubtful.append(secrets.choice(sorted(stored)))
-        for name in dict.fromkeys(doubtful):
+        await self._drop_damaged(stored, doubtful)
+
+        missing = {name: file for name, file in named.items() if name not in stored}
+        await self._upload_all(missing, record, stored, spans)
+        if missing and (newest := (await read_index(self._store, self._copy, KIND, self._key)).index) != self._index:
+            # A master that is cut off writes too. It gives a file the same name, but encrypts it to other bytes.
+            self._index = newest
+            await self._drop_damaged(stored, missing.keys() & stored.keys())
+            await self._upload_all(missing, record, stored, spans)
+        await self._write_index(stored, spans)
+
+    async def _drop_damaged(self, stored: dict[str, StoredFile], doubtful: Collection[str]) -> None:
+        for name in sorted(set(doubtful)):
             if not await self._store.verify(name, stored[name]):
                 del stored[name]
 
+    async def _upload_all(
+        self, files: Mapping[str, PluginFile], record: Record, stored: dict[str, StoredFile], spans: Mapping[str, Span]
+    ) -> None:
+        """Upload the files that `stored` lacks, and add them to it."""
         saved_at = time.monotonic()
         try:
-            for name in sorted(named.keys() - stored.keys()):
-                if uploaded := await self._upload(name, named[name], record):
+            for name in sorted(files.keys() - stored.keys()):
+                if uploaded := await self._upload(name, files[name], record):
                     stored[name] = uploaded
                 if time.monotonic() - saved_at > CHECKPOINT:
                     await self._write_index(stored, spans)
@@ -168,7 +184,6 @@ class SetupFiles:
             with suppress(FleetError):
                 await self._write_index(stored, spans)
             raise
-        await self._write_index(stored, spans)
 
     async def delete_expired(self) -> None:
         """Delete the files and indexes that `add` has made obsolete, unless the settings forbid it."""

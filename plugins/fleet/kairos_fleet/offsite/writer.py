@@ -71,6 +71,7 @@ class Writer:
         """Copy and check until cancelled."""
         self._compare_with_setup()
         self._report = replace(self._report, progress="")  # a restart has ended that upload
+        await self._queue.wait_for_others()
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if self._is_check_due() else self._time_to_check()):

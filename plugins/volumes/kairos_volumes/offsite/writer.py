@@ -61,6 +61,7 @@ class Writer:
 
     async def run(self) -> None:
         self._queue.publish(self._queue.entry)
+        await self._queue.wait_for_others()
         while True:
             await self._host.wait_until(self._is_writer)
             await asyncio.sleep(SETTLE)
