@@ -154,11 +154,19 @@ def wait_option(default: str | float, help: str = "How long to wait.") -> Callab
 class Reminder:
     """Repeats what a command waits for after REMINDER seconds of silence, so that the command does not seem to hang."""
 
-    def __init__(self, say: Callable[[str], None] = say) -> None:
-        """Start a wait. `say` prints a line; the default prints on standard error."""
+    def __init__(self, say: Callable[[str], None] = say, *, silence: float = 0.0) -> None:
+        """Start a wait. `say` prints a line; the default prints on standard error.
+
+        With the `silence` of the previous wait, many short waits in a row get a reminder too.
+        """
         self.say = say
         self._started = time.monotonic()
-        self._silent_since = self._started
+        self._silent_since = self._started - silence
+
+    @property
+    def silence(self) -> float:
+        """The seconds since the last message."""
+        return time.monotonic() - self._silent_since
 
     def postpone(self) -> None:
         """Note that the command has just printed something else."""

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.cli import progress
-from kairos_app.cli.progress import Progress, confirm, parse_duration, wait_option, yes_option
+from kairos_app.cli.progress import Progress, Reminder, confirm, parse_duration, wait_option, yes_option
 from kairos_core import ControlError
 
 
@@ -36,6 +36,19 @@ def test_the_wait_option_rejects_an_invalid_duration_with_examples(text: str) ->
 
 def test_the_wait_option_passes_its_default_in_seconds() -> None:
     assert CliRunner().invoke(print_wait).stdout == "300.0\n"
+
+
+def test_short_waits_in_a_row_get_a_reminder(monkeypatch) -> None:
+    now = 0.0
+    monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: now))
+    said = []
+    first = Reminder(said.append)
+    now = 10.0
+    first.remind("the first")
+    second = Reminder(said.append, silence=first.silence)
+    now = 16.0
+    second.remind("the second")
+    assert said == ["the second (6 s)"]
 
 
 def test_progress_prints_each_new_message_once_after_the_first_second(monkeypatch, capsys) -> None:

@@ -76,6 +76,7 @@ class Session:
         self.client = client
         self.backups = BackupClient(client)
         self.say = say
+        self._silence = 0.0  # seconds that the last waits have taken since their last reminder
         self.signer = Signer.find(client, purpose)
         status = client.status()
         machines = status["machines"]
@@ -104,7 +105,7 @@ class Session:
     @contextmanager
     def waiting(self, subject: str | Callable[[], str]) -> Iterator[None]:
         """Say "Still waiting for SUBJECT" regularly until the block ends, also while it is blocked in a request."""
-        reminder = Reminder(self.say)
+        reminder = Reminder(self.say, silence=self._silence)
         ended = threading.Event()
 
         def remind() -> None:
@@ -119,6 +120,7 @@ class Session:
         finally:
             ended.set()
             thread.join()
+            self._silence = reminder.silence
 
     def check(self, **change: Any) -> None:
         """Raise ControlError if the agent would refuse this change, for example because a node is too old."""
