@@ -85,6 +85,7 @@ class World:
         self.numbers = count(1)
         self.preparations: list[Callable[[Host], Awaitable[None]]] = []  # for each blank machine, before its install
         self.zeroed_files: list[str] = []  # the names of the state files that power cuts have filled with NUL bytes
+        self.set_to_worker: set[str] = set()  # the machines that `kairos role set` has made workers
         self.adoption: Callable[[], Awaitable[None]] | None = None  # brings the first machines, in place of installs
         self.slowdown = 1.0
 

@@ -37,7 +37,7 @@ async def grow(world: World) -> None:
     if len(masters) >= 3:
         await membership.remove(world, masters.pop(world.random.randrange(len(masters))))
         await check(world)
-    added = await membership.ensure_workers(world, count - len(masters))
+    added = await future_masters(world, count - len(masters))
     if world.random.random() < 0.3:
         await world.refuse("cluster", "grow", "--masters", "9", "--yes")
     names = [host.name for host in added]
@@ -45,6 +45,16 @@ async def grow(world: World) -> None:
     await require_masters(world, masters + added)
     await check(world)
     await perform(world, "cluster", "defragment")
+
+
+async def future_masters(world: World, count: int) -> list[Host]:
+    """Return that many workers, and take back their role `worker`, which `cluster grow` refuses."""
+    hosts = await membership.ensure_workers(world, count)
+    for host in hosts:
+        if host.name in world.set_to_worker:
+            world.set_to_worker.remove(host.name)
+            await world.terminal.run("role", "set", host.name, "auto")
+    return hosts
 
 
 async def promote_worker(world: World, masters: list[Host]) -> None:

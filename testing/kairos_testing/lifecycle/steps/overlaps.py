@@ -20,6 +20,7 @@ from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.model import Contents, Violation
 from kairos_testing.lifecycle.observation import Row
 from kairos_testing.lifecycle.steps import backups, volumes
+from kairos_testing.lifecycle.steps.masters import future_masters
 from kairos_testing.lifecycle.steps.objects import create_object
 from kairos_testing.lifecycle.steps.rollouts import Change, record_change, settings_change, upgrade_change
 from kairos_testing.lifecycle.terminal import Outcome, last_line
@@ -318,7 +319,7 @@ async def _move_master(world: World, first: First) -> None:
 
 
 async def _grow(world: World, first: First) -> None:
-    added = await membership.ensure_workers(world, 2)
+    added = await future_masters(world, 2)
     masters = await world.masters()
     await first.begin(added[0])
     names = [host.name for host in added]

@@ -39,6 +39,7 @@ async def _demote_master(world: World) -> None:
         await world.refuse("role", "set", host.name, "worker")
         await _change(world, host, "none")
     await _change(world, host, "worker")
+    world.set_to_worker.add(host.name)
     await require_masters(world, masters)
     if not world.lost:
         await check(world)
