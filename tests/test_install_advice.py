@@ -75,6 +75,18 @@ def test_the_installer_refuses_the_bare_name_of_such_a_plugin(
             place.install([source])
 
 
+@pytest.mark.parametrize("source", ["acme[mqtt]", "acme[a,b]>=1", "./acme[mqtt]", "acme[mqtt] @ file:///acme.whl"])
+def test_the_installer_refuses_an_extra_which_no_machine_would_get(source: str) -> None:
+    with pytest.raises(PluginError, match="Remove the brackets"):
+        PluginEnvironment().install([source])
+
+
+def test_the_installer_refuses_a_requirement_that_only_a_lenient_pip_would_read(monkeypatch) -> None:
+    monkeypatch.setenv("PIP_NO_INDEX", "1")  # in case the check is broken
+    with pytest.raises(PluginError, match="valid requirement"):
+        PluginEnvironment().install(["kairos-fleet>=0.*"])
+
+
 def install_from(record: object, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Make Kairos look as if pip had written this record of its source."""
     (directory / "direct_url.json").write_text(json.dumps(record))

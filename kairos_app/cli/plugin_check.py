@@ -11,7 +11,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from dataclasses import asdict
-from importlib.metadata import PackageNotFoundError, distribution
+from importlib.metadata import distributions
 from pathlib import Path
 
 from kairos_app.api.app import routes_of
@@ -29,7 +29,7 @@ from kairos_core.registry.configuration import Documents, parse_with_plugins
 from kairos_core.registry.loader import plain
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry, load_plugins
-from kairos_core.registry.requirements import is_too_old, requirements_of
+from kairos_core.registry.requirements import is_met, walk_requirements
 from kairos_core.system import IS_LINUX
 
 
@@ -81,27 +81,18 @@ def _assemble(config: Config, plugins: PluginRegistry, state: PluginState) -> No
 
 def _unmet_requirements(plugins: set[str]) -> Iterator[tuple[str, str]]:
     """Yield a subject and a message for each requirement of the plugins, or of their libraries, that is not met."""
-    seen = {plain(name) for name in plugins - {"?"}}
-    waiting = sorted(seen)
-    while waiting:
-        name = waiting.pop()
-        for requirement in requirements_of(distribution(name)):
-            needed = plain(requirement.name)
-            subject = f"{name} needs {needed}"
-            try:
-                version = distribution(needed).version
-            except PackageNotFoundError:
+
+    def requires(name: str) -> list[str]:
+        return next((each.requires for each in distributions(name=name)), None) or []
+
+    for plugin in sorted(map(plain, plugins)):
+        for name, requirement in walk_requirements(plugin, requires):
+            subject = f"{name} needs {requirement.name}"
+            version = next((each.version for each in distributions(name=requirement.name)), None)
+            if version is None:
                 yield subject, subject
-                continue
-            if needed.startswith("kairos-"):
-                is_met = not is_too_old(version, requirement)
-            else:
-                is_met = requirement.specifier.contains(version, prereleases=True)
-            if not is_met:
+            elif not is_met(requirement, version):
                 yield subject, f"{subject}{requirement.specifier}, but would get version {version}"
-            if needed not in seen:
-                seen.add(needed)
-                waiting.append(needed)
 
 
 def _own_documents() -> Documents:

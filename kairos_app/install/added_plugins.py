@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from importlib.metadata import Distribution, entry_points
 
+from kairos_app.install.bundled_plugins import OFFICIAL
+from kairos_core.errors import PluginError
 from kairos_core.registry.builtin_names import is_own
 from kairos_core.registry.loader import GROUP, Record, origin, plain
 from kairos_core.registry.providers import FOR_COMMANDS, Kind
 from kairos_core.registry.registry import load_plugins
 from kairos_core.version import __version__
 
-__all__ = ["AddedPlugin", "added_plugins", "is_own"]
+__all__ = ["AddedPlugin", "added_plugins", "find_plugins", "is_own"]
 
 _FOR_LAPTOPS = {kind.value for kind in (*FOR_COMMANDS, Kind.ACTIONS)}
 
@@ -41,6 +43,28 @@ def added_plugins() -> list[AddedPlugin]:
             added[name] = point.dist
     records = load_plugins().records if added else ()
     return [_describe(added[name], [each for each in records if each.distribution == name]) for name in sorted(added)]
+
+
+def find_plugins(words: Iterable[str], known: Collection[str] = (), fallback: Collection[str] = ()) -> frozenset[str]:
+    """Return the distributions for names such as kairos-net-vpn, net_vpn or vpn. Raises PluginError.
+
+    They are among Kairos' own, the added ones and the `known` ones. An added one also answers to its aliases.
+    The names in `fallback` count only for a word that means none of these.
+    """
+    found = set()
+    for word in words:
+        name = plain(word)
+        aliases = {each.name: set(map(plain, each.aliases)) for each in added_plugins()}
+        choices = OFFICIAL.union(known, aliases)
+        matches = {each for each in choices if each.endswith(f"-{name}") or name in aliases.get(each, ())}
+        matches = matches or {each for each in fallback if f"-{each}".endswith(f"-{name}")}
+        if name in choices:
+            matches = {name}
+        if len(matches) != 1:
+            problem = "several plugins are" if matches else "no plugin is"
+            raise PluginError(f"{problem} called {word!r}. Name one of these: {', '.join(sorted(matches or choices))}")
+        found |= matches
+    return frozenset(found)
 
 
 def _describe(distribution: Distribution, records: Sequence[Record]) -> AddedPlugin:

@@ -15,12 +15,22 @@ import re
 from collections.abc import Iterable
 from importlib.metadata import PathDistribution
 from pathlib import Path
+from typing import Any
 
 from kairos_app.install.versions import build_of, running_tree
 from kairos_core.registry.builtin_names import EARLY_PLUGINS, OWN_PLUGINS
 from kairos_core.registry.loader import GROUP, plain
 
-__all__ = ["OFFICIAL", "WITH", "WITHOUT", "describe_plugins", "distribution_name", "is_older", "third_party_versions"]
+__all__ = [
+    "OFFICIAL",
+    "WITH",
+    "WITHOUT",
+    "agreed_plugins",
+    "describe_plugins",
+    "distribution_name",
+    "is_older",
+    "third_party_versions",
+]
 
 PACKAGES = "lib/python3/dist-packages"
 OMITTED_PACKAGES = "lib/python3/omitted"
@@ -36,6 +46,8 @@ WITHOUT = "WITHOUT"
 OFFICIAL = frozenset(plain(f"kairos-{name}") for name in OWN_PLUGINS)
 """The distributions of Kairos' own plugins."""
 
+_NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,99}")
+
 
 def describe_plugins() -> dict[str, object]:
     """Return the running archive's plugins as fields of the inventory. Without an archive, there are none."""
@@ -48,6 +60,17 @@ def describe_plugins() -> dict[str, object]:
         "omitted_plugins": sorted(read_names(tree / OMITTED)),
         "plugin_versions": third_party_versions(info.name for info in plugins.values()),
     }
+
+
+def agreed_plugins(inventories: Iterable[Any], key: str) -> frozenset[str]:
+    """Return the names that all these inventories have under a key. Those that list no plugins do not count.
+
+    Only agents that run an archive newer than 0.5.0 list them.
+    """
+    listing = [each for each in inventories if isinstance(each, dict) and each.get("plugins")]
+    lists = [each[key] if isinstance(each.get(key), list) else [] for each in listing]
+    names = {name for each in lists for name in each if isinstance(name, str) and _NAME.fullmatch(name)}
+    return frozenset(name for name in names if all(name in each for each in lists))
 
 
 def third_party_versions(dist_infos: Iterable[str]) -> dict[str, str]:

@@ -8,18 +8,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from importlib.metadata import PathDistribution
 from pathlib import Path
 
-from packaging.requirements import InvalidRequirement, Requirement
-
 from kairos_app.install.bundled_plugins import (
     KEPT_PACKAGES,
-    OFFICIAL,
     OMITTED_PACKAGES,
     PACKAGES,
     distribution_name,
     distributions_in,
 )
 from kairos_core.errors import ServiceError
-from kairos_core.registry.loader import plain
+from kairos_core.registry.builtin_names import is_own
+from kairos_core.registry.requirements import walk_requirements
 from kairos_sdk.host.trees import delete_tree
 
 _COMPILED_FOR = re.compile(r"\.cpython-3(\d+)-[\w-]+\.so$")
@@ -50,34 +48,23 @@ def keep_plugins(names: Iterable[str], current: Path, tree: Path) -> None:
 
 def _with_libraries(plugin: str, old: Mapping[str, Path], new: Mapping[str, Path]) -> set[Path]:
     """Return the `.dist-info` of a plugin, and of all that it requires and the new tree lacks."""
-    pending = [(plugin, "")]
-    seen = set(pending)
-    while pending:
-        name, extra = pending.pop()
-        for requirement in _requirements(new.get(name) or old[name], extra):
-            library = plain(requirement.name)
-            # Plugins outlive their upper bounds on Kairos. The self-test shows whether they still load.
-            if library == "kairos-core" or library in OFFICIAL or library not in old:
-                continue
-            if library in new and name not in new:
-                version = PathDistribution(new[library]).version
-                is_changed = version != PathDistribution(old[library]).version
-                if is_changed and not requirement.specifier.contains(version, prereleases=True):
-                    raise _cannot_keep(plugin, f"{library}{requirement.specifier}, but the archive has {version}")
-            found = {(library, each) for each in ("", *requirement.extras)} - seen
-            seen |= found
-            pending += found
-    return {old[name] for name, _ in seen if name not in new}
 
+    def requires(name: str) -> list[str]:
+        return PathDistribution(new.get(name) or old[name]).requires or [] if name in needed else []
 
-def _requirements(info: Path, extra: str) -> Iterator[Requirement]:
-    for line in PathDistribution(info).requires or ():
-        try:
-            requirement = Requirement(line)
-        except InvalidRequirement:  # no archive can have been built with this library
+    needed = {plugin}
+    for name, requirement in walk_requirements(plugin, requires):
+        library = requirement.name
+        # Plugins outlive their upper bounds on Kairos. The self-test shows whether they still load.
+        if is_own(library) or library not in old:
             continue
-        if requirement.marker is None or requirement.marker.evaluate({"extra": extra}):
-            yield requirement
+        needed.add(library)
+        if library in new and name not in new:
+            version = PathDistribution(new[library]).version
+            is_changed = version != PathDistribution(old[library]).version
+            if is_changed and not requirement.specifier.contains(version, prereleases=True):
+                raise _cannot_keep(plugin, f"{library}{requirement.specifier}, but the archive has {version}")
+    return {old[name] for name in needed if name not in new}
 
 
 def _files(info: Path) -> Iterator[Path]:

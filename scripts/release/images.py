@@ -17,8 +17,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from kairos_deploy.builder.tarball import MTIME
-
+from kairos_app.install.tarball import MTIME
 from kairos_core.version import __version__, commit
 from release import image_packages
 

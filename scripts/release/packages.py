@@ -11,9 +11,9 @@ import os
 import tempfile
 from pathlib import Path
 
-from kairos_deploy.builder.tarball import MTIME
 from kairos_deploy.builder.wheels import MACHINES
 
+from kairos_app.install.tarball import MTIME
 from kairos_app.install.versions import DEFAULT_HOME, PACKAGED
 from kairos_core.version import __version__
 from release.tools import run

@@ -36,7 +36,6 @@ from kairos_deploy.processes import ConnectionLostError, DeployError, interrupti
 from kairos_deploy.readiness import POLL, wait_until_ready
 from kairos_deploy.restic_supply import bring_restic
 from kairos_deploy.role_file import ROLE_FILE, ROLE_PATH, role_until_adopted
-from kairos_deploy.shipping.plugins import distribution_names
 from kairos_sdk.host.blocking import finish_in_thread
 
 ELECTION_TIME = 180.0
@@ -52,7 +51,7 @@ class Adoption:
     def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
         self._machines = list(machines)
         self._options = options
-        self._kairos = KairosSupply(options.release, distribution_names(options.without), scratch)
+        self._kairos = KairosSupply(options.release, options.choices.without, scratch)
         self._surveys: dict[str, Survey] = {}
 
     async def run(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 import hashlib
 import os
 import platform
@@ -11,7 +10,6 @@ import re
 import shutil
 import sys
 import tarfile
-import zlib
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,17 +17,14 @@ from pathlib import Path
 
 import click
 
+from kairos_app.install.tarball import entries
 from kairos_core import KairosError, __version__
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.processes import DeployError, run_kairos
 from kairos_sdk.engine.release_directory import ReleaseDirectory
 from kairos_sdk.host.files import replacing
 from kairos_sdk.host.releases import Release
-from kairos_sdk.host.tar_reader import TarLimits, open_tar
 from kairos_sdk.system.directories import cache_directory
-
-LIMITS = TarLimits(size=2 << 30, entries=100_000)
-"""Over ten times the bytes and the entries of a release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,10 +166,7 @@ def _repack(tree: Path, arch: str, scratch: Path) -> Path:
 def describe_archive(path: Path) -> Archive:
     """Read the build of an archive. Raises DeployError."""
     try:
-        with gzip.open(path) as file, open_tar(file, LIMITS) as archive:
-            entry = next(entry for entry in archive if entry.name == "kairos/BUILD" and entry.isfile())
-            stream = archive.extractfile(entry)
-            assert stream is not None
-            return Archive(path, sha256_of(path), stream.read(200).decode().strip())
-    except (OSError, EOFError, StopIteration, tarfile.TarError, zlib.error):
+        build = next(content for entry, content in entries(path) if entry.name == "kairos/BUILD" and entry.isfile())
+        return Archive(path, sha256_of(path), build[:200].decode().strip())
+    except (OSError, StopIteration, tarfile.TarError):
         raise DeployError(f"{path} is not a release archive of Kairos. Download or build it again.") from None

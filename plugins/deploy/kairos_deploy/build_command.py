@@ -6,19 +6,20 @@ from pathlib import Path
 
 import click
 
+from kairos_app.install.added_plugins import find_plugins
 from kairos_core import KairosError
 from kairos_deploy.archives import keep_if_fetched
 from kairos_deploy.builder import archive
 from kairos_deploy.builder.wheels import MACHINES
 from kairos_deploy.processes import DeployError
-from kairos_deploy.shipping.plugins import add_plugins, distribution_names
+from kairos_deploy.shipping.plugins import add_plugins
 
 without_option = click.option(
     "--without-plugin",
     "without",
     multiple=True,
     metavar="NAME",
-    help="Keep a third-party plugin off the machines; may be repeated.",
+    help="Keep a plugin off the machines; may be repeated.",
 )
 
 
@@ -35,7 +36,7 @@ def build_archive(arch: str, without: tuple[str, ...] = (), official: bool = Fal
     if official:
         click.echo(_official_archive(arch))
         return
-    left_out = distribution_names(without)
+    left_out = find_plugins(without)
     shipment = add_plugins(_official_archive(arch), arch, dropped=left_out)
     for line in shipment.plan:
         click.echo(line, err=True)

@@ -150,7 +150,7 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
         given["source"] = given["source"] or _opened(given["k3s_url"], "--k3s-url")
         given["k3s_url"] = None
     release = _release_for(given["source"], given.pop("release"), given.pop("release_key"))
-    names = ("bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall", "enable_cgroup", "without")
+    names = ("bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall", "enable_cgroup")
     own = {name: given.pop(name) for name in names}
     own["dry_run"] = given.pop("dry_run", False)
     if given["masters"] == AUTO:

@@ -18,9 +18,10 @@ import click
 from kairos_app.cli.output import printable
 from kairos_app.cli.plugin_commands import plugin_command_names
 from kairos_app.doctor.plugin_settings import check_plugin_settings
+from kairos_app.install.bundled_plugins import agreed_plugins
 from kairos_core import KairosError
 from kairos_deploy.bridge import Bridge
-from kairos_deploy.cluster_plugins import ClusterPlugins
+from kairos_deploy.cluster_plugins import read_master_inventories
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles
 from kairos_deploy.facts import CONFIG
@@ -40,7 +41,6 @@ from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.replacements import confirm_replacements
 from kairos_deploy.restic_supply import bring_restic
-from kairos_deploy.shipping.plugins import distribution_names
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.releases import Release
 
@@ -70,7 +70,6 @@ class Options:
     open_firewall: bool = False
     enable_cgroup: bool = False
     has_automatic_masters: bool = False
-    without: tuple[str, ...] = ()
     dry_run: bool = False
 
 
@@ -80,8 +79,8 @@ class Deployment:
     def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
         self._machines = machines
         self._options = options
-        self._kairos = KairosSupply(options.release, distribution_names(options.without), scratch)
-        self._cluster_plugins = ClusterPlugins()
+        self._kairos = KairosSupply(options.release, options.choices.without, scratch)
+        self._inventories: list[object] = []  # of the masters
         self._k3s_choices = options.choices
         self._cgroups = MemoryCgroups(is_allowed=options.enable_cgroup, timeout=options.timeout)
         self._masters = Masters(machines, is_automatic=options.has_automatic_masters)
@@ -135,7 +134,7 @@ class Deployment:
             changing = [machine for machine in self._machines if self._needs_change(machine, config)]
             self._confirm(changing, config)
             if has_cluster and not all(map(is_installed, changing)):
-                self._cluster_plugins = await ClusterPlugins.read(bridge)
+                self._inventories = await read_master_inventories(bridge)
             kept = await ClusterRelease.read(bridge) if has_cluster else ClusterRelease()
             k3s = K3sSupply(config, self._k3s_choices, always_bring=self._options.bring_k3s, cluster=kept)
             await self._stage(changing, config, k3s, has_cluster=has_cluster)
@@ -301,9 +300,9 @@ class Deployment:
         could_split = has_cluster and config.summary.quorum and len(newcomers) >= config.summary.nodes_to_start
 
         async def stage(machine: Machine) -> None:
-            await self._kairos.stage(machine, self._cluster_plugins.omitted)
-            if self._cluster_plugins.installed and not is_installed(machine):
-                await machine.warn_of_missing_plugins(self._cluster_plugins.installed)
+            await self._kairos.stage(machine, agreed_plugins(self._inventories, "omitted_plugins"))
+            if (wanted := agreed_plugins(self._inventories, "plugins")) and not is_installed(machine):
+                await machine.warn_of_missing_plugins(wanted)
             files = {"kairos.yaml": config.text}  # the agent reads the others later, because "_" sorts after "."
             files |= self._masters.files_for(machine)
             if await k3s.stage(machine):

@@ -25,7 +25,6 @@ from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.new_config import resolve_k3s_version
 from kairos_deploy.processes import DeployError, own_command
 from kairos_deploy.restic_supply import fetch_restic
-from kairos_deploy.shipping.plugins import distribution_names
 from kairos_sdk.engine.release_directory import Summary
 from kairos_sdk.engine.release_source import ReleaseSource
 from kairos_sdk.host.checksums import parse_checksums
@@ -117,11 +116,10 @@ def _fetch(writer: DirectoryWriter, request: Request) -> None:
     upgrader = _upgrader_for(request)
     earlier = writer.summary()
     summary = _plan(request, upgrader, earlier)
-    kairos_without = distribution_names(request.without)
     # The tag of an image may have moved, but a run that continues another one keeps what that has saved.
     outdated = set(map(full_name, request.images)) if writer.is_complete else set()
     with download_directory(f"fetch {summary.engine} {summary.version}") as scratch:
-        kairos = KairosSupply(request.release, kairos_without, scratch)
+        kairos = KairosSupply(request.release, request.without, scratch)
         place = request.url or request.setting("url") or upgrader.url
         source = ReleaseSource(place, scratch, on_download=announce_download, option="--k3s-url")
         for arch in summary.architectures:

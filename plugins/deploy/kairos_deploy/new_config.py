@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -15,6 +15,7 @@ import click
 from kairos_app.api.clusters import new_cluster_file, selected_name
 from kairos_app.cli.options import cluster_option
 from kairos_app.cli.token import new_cloud_config
+from kairos_app.install.added_plugins import find_plugins
 from kairos_core import ConfigError, load_yaml
 from kairos_core.registry.registry import Kind, load_plugins
 from kairos_deploy.config_file import RELEASE, START_ALONE, ConfigFile
@@ -99,6 +100,7 @@ class Choices:
     k3s_channel_url: str | None = None
     source: ReleaseSource | None = None  # the directory of `kairos deploy --from`
     adopted: str = ""  # the id of the running k3s cluster, for `kairos deploy --adopt`
+    without: tuple[str, ...] = ()  # the values of --without-plugin
 
     def check(self) -> None:
         """Raise ConfigError if the command-line options for a new cluster are invalid or contradict each other."""
@@ -181,7 +183,7 @@ def new_config(
     """
     choices = replace(choices, name=choices.name or name_from_selection(path))
     base = load_yaml(new_cloud_config(choices.nodes or 1, avoid))
-    missing = set() if has_release else _missing_features()
+    missing = _missing_features(choices.without) - (_missing_features(()) if has_release else set())
     lines = (
         *_network_lines(base["p2p"], choices, peers, missing),
         *_engine_lines(() if choices.adopted else base.get("k3s", {}).get("args", ()), choices),
@@ -194,9 +196,9 @@ def adoption_mark(cluster: str) -> str:
     return f"# Written by kairos deploy --adopt, for the k3s cluster {cluster}."
 
 
-def _missing_features() -> set[str]:
+def _missing_features(without: Collection[str]) -> set[str]:
     """Return the features that a new file turns off, so that no machine with more plugins starts to use them."""
-    plugins = load_plugins()
+    plugins = load_plugins(sorted(find_plugins(without)))
     if any(record.state in ("failed", "refused") for record in plugins.records):  # it may work on the machines
         return set()
     offers = [*plugins.offers(Kind.DISCOVERY).values(), *plugins.offers(Kind.NETWORK).values()]

@@ -23,11 +23,11 @@ from kairos_deploy.archives import archive_name, find_archive
 from kairos_deploy.builder import bytecode
 from kairos_deploy.builder.conda import Package, pinned_packages, relocated, stripped
 from kairos_deploy.builder.runtime import CONTENTS, FILES
-from kairos_deploy.builder.tarball import ELF, pack
 from kairos_deploy.builder.wheels import MACHINES, constraints, pinned
 from kairos_deploy.processes import DeployError
 
 from kairos_app.cli import kairos
+from kairos_app.install.tarball import ELF, pack
 from kairos_sdk.host.releases import NAMESPACE, Release, is_signed
 
 NAME = archive_name("arm64")

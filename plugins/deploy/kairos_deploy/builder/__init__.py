@@ -7,7 +7,6 @@ runtime.py   Python, the C library and the Python dependencies: the part that ra
 conda.py     downloads and reads the pinned packages of conda-forge
 wheels.py    downloads and reads the wheels of the dependencies
 bytecode.py  compiles modules
-tarball.py   reproducible tar files
 cache.py     the cache
 files/       the list of pinned packages, and scripts that are copied into the archive
 """

@@ -9,12 +9,12 @@ from pathlib import Path
 
 from kairos_app.cli.manual import manuals
 from kairos_app.install.added_plugins import is_own
+from kairos_app.install.tarball import Tree, pack
 from kairos_core.version import __version__, commit
 from kairos_deploy.archives import archive_name, sha256_of
 from kairos_deploy.builder.bytecode import CAN_COMPILE, with_bytecode
 from kairos_deploy.builder.cache import cached, digest
 from kairos_deploy.builder.runtime import FILES, PYTHON, SITE, launcher, runtime, runtime_key
-from kairos_deploy.builder.tarball import Tree, pack
 from kairos_deploy.builder.wheels import constraints, pinned
 from kairos_deploy.processes import DeployError
 

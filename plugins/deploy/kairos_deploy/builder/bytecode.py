@@ -8,7 +8,7 @@ import warnings
 from importlib.util import MAGIC_NUMBER, source_hash
 from pathlib import PurePosixPath
 
-from kairos_deploy.builder.tarball import Tree
+from kairos_app.install.tarball import Tree
 
 PYTHON_VERSION = "3.11"
 """The archive's Python. Later versions need more memory, and third-party plugins may have compiled code for this."""

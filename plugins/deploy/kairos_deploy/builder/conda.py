@@ -15,9 +15,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kairos_app.install.tarball import ELF
 from kairos_deploy.archives import sha256_of
 from kairos_deploy.builder.cache import cached, digest, shelf
-from kairos_deploy.builder.tarball import ELF
 from kairos_deploy.builder.wheels import constraints, download_wheels
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_sdk.host.download import Downloader

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import posixpath
 import re
 import tempfile
@@ -11,10 +12,10 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path, PurePosixPath
 
+from kairos_app.install.tarball import ELF, Tree, pack
 from kairos_deploy.builder.bytecode import CAN_COMPILE, PYTHON_VERSION, with_bytecode
 from kairos_deploy.builder.cache import cached, digest
 from kairos_deploy.builder.conda import Package, pinned_packages, provide_rattler, read_package, stripped
-from kairos_deploy.builder.tarball import ELF, Tree, pack
 from kairos_deploy.builder.wheels import constraints, download_wheels, metadata
 
 PYTHON = f"python{PYTHON_VERSION}"
@@ -25,7 +26,7 @@ _UNUSED_MODULES = (
     "__pycache__|site-packages|config-3|test/|pydoc_data|ensurepip|distutils|lib2to3|idlelib|turtle|_?tkinter|_?curses|"
     r"readline|nis\.|_crypt|_test|_?xx|_ctypes_test|_sysconfigdata.*(conda|orig)"
 )
-_GLIBC_PARTS = "c|m|dl|rt|util|pthread|resolv|nss_files|nss_dns|nss_compat"
+_GLIBC_PARTS = "c|m|mvec|dl|rt|anl|nsl|util|pthread|resolv|nss_files|nss_dns|nss_compat"
 
 CONTENTS = {
     "python": rf"bin/{PYTHON}|lib/{PYTHON}/(?!(.*/)?({_UNUSED_MODULES})).*",
@@ -44,6 +45,7 @@ _SOURCES = "The directory info/recipe in each package names its sources. Debuggi
 def runtime_key(arch: str, requirements: Sequence[str]) -> str:
     """Return a hash of everything that determines the runtime."""
     code = sorted((*Path(__file__).parent.glob("*.py"), FILES / "launcher.sh", FILES / "conda-packages.txt"))
+    code.append(Path(inspect.getfile(pack)))
     return digest(arch, constraints(), *requirements, *(file.read_text(encoding="utf-8") for file in code))
 
 

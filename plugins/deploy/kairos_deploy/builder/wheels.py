@@ -6,15 +6,16 @@ import os
 import subprocess
 import sys
 import zipfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Mapping
 from email import message_from_string
 from email.message import Message
 from importlib.resources import files
 from pathlib import Path
 
-from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from kairos_app.install.third_party import pip_command, pip_variables
+from kairos_core.registry.requirements import applicable, walk_requirements
 from kairos_deploy.builder.bytecode import PYTHON_VERSION
 from kairos_deploy.processes import DeployError
 
@@ -34,9 +35,10 @@ def constraints() -> str:
 
 def pinned(requirements: Iterable[str], arch: str) -> dict[str, str]:
     """Return the requirements that apply on a node, by name, each narrowed to its tested version."""
-    lines = (line for line in constraints().splitlines() if not line.startswith("#"))
-    tested = dict(_on_a_node(lines, arch))
-    return {name: tested.get(name, wanted) for name, wanted in _on_a_node(requirements, arch)}
+    node = node_environment(arch)
+    tested = {each.name: each.specifier for each in applicable(constraints().splitlines(), node)}
+    wanted = applicable(requirements, node)
+    return {each.name: f"{each.name}{tested.get(each.name, each.specifier)}" for each in wanted}
 
 
 def node_environment(arch: str) -> dict[str, str]:
@@ -48,25 +50,24 @@ def node_environment(arch: str) -> dict[str, str]:
         "platform_machine": MACHINES[arch],
         "implementation_name": "cpython",
         "platform_python_implementation": "CPython",
-        "extra": "",
+        "platform_release": "6.1",  # unknown, but this computer's would be wrong too
         "python_version": PYTHON_VERSION,
         "python_full_version": f"{PYTHON_VERSION}.99",
+        "implementation_version": f"{PYTHON_VERSION}.99",
     }
 
 
 def platforms(arch: str) -> list[str]:
     """Return the platform tags of the wheels that run on a node, the newest first."""
     newest = int(GLIBC.partition(".")[2])
-    systems = [*(f"manylinux_2_{minor}" for minor in range(newest, 16, -1)), "manylinux2014"]
-    return [f"{system}_{MACHINES[arch]}" for system in systems]
+    systems = [*(f"manylinux_2_{minor}" for minor in range(newest, 4, -1)), "manylinux2014"]
+    return [f"{system}_{MACHINES[arch]}" for system in (*systems, "manylinux2010", "manylinux1")]
 
 
-def _on_a_node(requirements: Iterable[str], arch: str) -> Iterator[tuple[str, str]]:
-    node = node_environment(arch)
-    for requirement in map(Requirement, requirements):
-        name = canonicalize_name(requirement.name)
-        if not requirement.marker or requirement.marker.evaluate(node):
-            yield name, f"{name}{requirement.specifier}"
+def node_options(arch: str) -> list[str]:
+    """Return the options with which pip selects wheels for a node."""
+    systems = (f"--platform={each}" for each in platforms(arch))
+    return ["--only-binary=:all:", "--implementation=cp", f"--python-version={PYTHON_VERSION}", *systems]
 
 
 def download_wheels(requirements: Iterable[str], arch: str, directory: Path) -> list[Path]:
@@ -74,12 +75,19 @@ def download_wheels(requirements: Iterable[str], arch: str, directory: Path) -> 
 
     pip would select the dependencies for the system that it runs on, so it gets one level of them at a time.
     """
-    done: dict[str, str] = {}
-    while missing := {name: pin for name, pin in pinned(requirements, arch).items() if name not in done}:
-        download(missing.values(), arch, directory)
-        done |= missing
-        found = map(metadata, directory.glob("*.whl"))
-        requirements = [requirement for each in found for requirement in each.get_all("Requires-Dist", ())]
+    found = {"": list(requirements)}
+    wanted: dict[str, str] = {}
+
+    def requires(name: str) -> list[str]:
+        if name not in found:
+            missing = [pin for each, pin in wanted.items() if each not in found]
+            run_pip("download", "--quiet", "--no-deps", *node_options(arch), f"--dest={directory}", *missing)
+            for each in map(metadata, directory.glob("*.whl")):
+                found[canonicalize_name(each["Name"])] = each.get_all("Requires-Dist", [])
+        return found[name]
+
+    for _, requirement in walk_requirements("", requires, node_environment(arch)):
+        wanted |= pinned([f"{requirement.name}{requirement.specifier}"], arch)
     return sorted(directory.glob("*.whl"), key=lambda wheel: wheel.name)
 
 
@@ -90,21 +98,15 @@ def metadata(wheel: Path) -> Message:
         return message_from_string(members.read(name).decode())
 
 
-def download(pins: Iterable[str], arch: str, directory: Path) -> None:
-    """Download the wheels of these requirements, without their dependencies. Raises DeployError."""
-    environment = {**os.environ, "PIP_CONSTRAINT": os.devnull}  # the user's own constraints might conflict
-    for ours, theirs in (("PIP_CERT", "SSL_CERT_FILE"), ("PIP_INDEX_URL", "UV_DEFAULT_INDEX")):
-        if value := os.environ.get(theirs):
-            environment.setdefault(ours, value)
-    bundled = Path(sys.prefix, "lib/pip.whl")  # of an installed archive
-    pip = [f"{bundled}/pip"] if bundled.exists() else ["-m", "pip"]
-    command = [
-        *(sys.executable, "-P", *pip, "download", "--quiet", "--disable-pip-version-check", "--no-input"),
-        *("--no-deps", "--only-binary=:all:", "--implementation=cp", f"--python-version={PYTHON_VERSION}"),
-        *(f"--platform={each}" for each in platforms(arch)),
-        *(f"--dest={directory}", *pins),
-    ]
+def run_pip(*arguments: str, variables: Mapping[str, str] | None = None) -> str:
+    """Run pip, and return its output. Raises DeployError."""
+    if not (pip := pip_command()):
+        raise DeployError(f"this Python has no pip. Run: {sys.executable} -m ensurepip")
+    environment = pip_variables() | {"PIP_CONSTRAINT": os.devnull, **(variables or {})}  # the user's might conflict
+    command = [*pip, "--no-input", *arguments]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, errors="replace", check=False)
     if done.returncode:
-        reason = done.stderr.strip().rpartition("\n")[2].removeprefix("ERROR: ").rstrip(".")
-        raise DeployError(f"pip cannot download the dependencies: {reason}. To use a mirror, set PIP_INDEX_URL.")
+        lines = [line for line in done.stderr.splitlines() if line.lower().startswith("error:")]
+        reason = (lines or done.stderr.strip().split("\n"))[-1].removeprefix("ERROR: ").rstrip(".")
+        raise DeployError(f"pip {arguments[0]} failed: {reason}. To use a mirror, set PIP_INDEX_URL.")
+    return done.stdout

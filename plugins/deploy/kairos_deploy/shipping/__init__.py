@@ -2,6 +2,7 @@
 
 plugins.py       chooses the plugins, and reports the result
 requirements.py  follows a plugin's requirements
-packages.py      finds the files of one distribution for an architecture
-repacking.py     reads an archive, and writes it again with more files
+packages.py      reads the files of a distribution on this computer
+sources.py       gets the machines' wheel from the place that the installed files came from
+repacking.py     reads an archive, and keeps its copies with more files
 """

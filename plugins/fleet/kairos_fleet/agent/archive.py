@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import gzip
 import re
 import tarfile
-import zlib
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from kairos_app.install.bundled_plugins import distribution_name, third_party_versions
+from kairos_app.install.tarball import entries
 from kairos_core.registry.registry import GROUP
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.host.checksums import parse_checksums
-from kairos_sdk.host.tar_reader import TarLimits, open_tar
 
 KIND = "agent"
 
@@ -26,12 +24,10 @@ _MACHINES = {62: "x86_64", 183: "aarch64"}
 """The names that uname(2) gives to the values of `e_machine` in an ELF header. Source: elf(5)."""
 
 _BUILD = re.compile(r"\d[\w.+-]{0,79}", re.ASCII)
-_ENTRY_POINTS = re.compile(r"kairos/lib/python3/[^/]+/([\w.+!-]+\.dist-info)/entry_points\.txt", re.ASCII)
-_MAX_ENTRY_POINTS = 1 << 20
+_ENTRY_POINTS = re.compile(
+    r"kairos/lib/python3/[^/]+/(?!kairos_core-)([\w.+!-]+\.dist-info)/entry_points\.txt", re.ASCII
+)
 _BLOCK = 4096
-
-LIMITS = TarLimits(size=2 << 30, entries=100_000)
-"""Over ten times the bytes and the entries of a release."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,15 +76,14 @@ def read_archive(path: Path, checksums: Collection[str]) -> Archive:
     unpacked = 0
     plugins = set()
     try:
-        with gzip.open(path) as file, open_tar(file, LIMITS) as archive:
-            for entry in archive:
-                unpacked += -(-max(entry.size, 1) // _BLOCK) * _BLOCK
-                name = entry.name.rstrip("0123456789.")  # the version of Python
-                if name in heads and entry.isfile() and (content := archive.extractfile(entry)):
-                    heads[name] = content.read(100)
-                elif plugin := _plugin_of(archive, entry):
-                    plugins.add(plugin)
-    except (OSError, EOFError, tarfile.TarError, zlib.error):
+        for entry, content in entries(path):
+            unpacked += -(-max(entry.size, 1) // _BLOCK) * _BLOCK
+            name = entry.name.rstrip("0123456789.")  # the version of Python
+            if name in heads and entry.isfile():
+                heads[name] = content[:100]
+            elif (found := _ENTRY_POINTS.fullmatch(entry.name)) and f"[{GROUP}]".encode() in content:
+                plugins.add(found[1])
+    except tarfile.TarError:
         heads = dict.fromkeys(heads, b"")
     build = heads["kairos/BUILD"].decode(errors="replace").strip()
     arch = _MACHINES.get(int.from_bytes(heads["kairos/libexec/python"][18:20], "little"))
@@ -102,15 +97,6 @@ def read_archive(path: Path, checksums: Collection[str]) -> Archive:
         plugins=frozenset(map(distribution_name, plugins)),
         plugin_versions=third_party_versions(plugins),
     )
-
-
-def _plugin_of(archive: tarfile.TarFile, entry: tarfile.TarInfo) -> str | None:
-    """Return the name of a distribution's `.dist-info` if this entry declares it to be a plugin."""
-    found = _ENTRY_POINTS.fullmatch(entry.name)
-    if not found or not entry.isfile() or not (content := archive.extractfile(entry)):
-        return None
-    is_plugin = f"[{GROUP}]".encode() in content.read(_MAX_ENTRY_POINTS)
-    return found[1] if is_plugin and distribution_name(found[1]) != "kairos-core" else None
 
 
 def _listed_checksums(path: Path) -> list[str]:

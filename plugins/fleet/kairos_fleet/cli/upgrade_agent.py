@@ -15,11 +15,11 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.downloads import DownloadPrinter
 from kairos_app.cli.options import api_option
 from kairos_app.cli.plugin_commands import archive_for_upgrade
-from kairos_app.install.added_plugins import added_plugins
+from kairos_app.install.bundled_plugins import agreed_plugins
 from kairos_core import PeerId
 from kairos_fleet.agent.action import ADVICE
 from kairos_fleet.agent.archive import KIND, Archive, read_archive, release_of
-from kairos_fleet.agent.plugin_changes import PluginChanges, find_plugins, reported
+from kairos_fleet.agent.plugin_changes import PluginChanges, named_plugins
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
@@ -113,36 +113,38 @@ def _with_choice(
     client: RolloutClient, paths: Mapping[Archive, Path], added: tuple[str, ...], dropped: tuple[str, ...]
 ) -> tuple[dict[Archive, Path], list[str]]:
     """Return archives that add and drop these plugins, and the lines for the plan. Raises FleetError."""
-    inventories = client.api.get("inventory").values()
-    known = {name for each in paths for name in each.plugins} | {each.name for each in added_plugins()}
+    by_peer = client.api.get("inventory")
+    inventories = by_peer.values()
+    masters = [by_peer.get(str(each.peer), {}) for each in client.machines() if each.is_master]
+    known = {name for each in paths for name in each.plugins}
     changes = PluginChanges(
-        added=find_plugins(added, known, inventories), dropped=find_plugins(dropped, known, inventories)
+        added=named_plugins(added, known, masters, inventories),
+        dropped=named_plugins(dropped, known, masters, inventories),
     )
-    paths, brought = _with_local_plugins(paths, changes, inventories)
+    without = changes.dropped | (agreed_plugins(masters, "omitted_plugins") - changes.added)
+    paths, brought = _with_local_plugins(paths, without, inventories)
     for each in paths:
-        changes.refuse_downgrade(each, inventories)
+        changes.refuse_downgrade(each, masters)
     offered = {name for each in paths for name in each.plugins}
     scratch = Path(click.get_current_context().with_resource(tempfile.TemporaryDirectory()))
     copies = dict(changes.write(archive, path, scratch) for archive, path in paths.items())
-    return copies, [*brought, *changes.describe(offered, inventories)]
+    return copies, [*brought, *changes.describe(offered, masters)]
 
 
 def _with_local_plugins(
-    given: Mapping[Archive, Path], changes: PluginChanges, inventories: Collection[Mapping[str, Any]]
+    given: Mapping[Archive, Path], without: Collection[str], inventories: Collection[Mapping[str, Any]]
 ) -> tuple[dict[Archive, Path], list[str]]:
     """Return archives with this computer's third-party plugins, and the lines for the plan. Raises KairosError.
 
     If no archive is given, one is built for each architecture of the machines.
     """
     upgradable = [each for each in inventories if each.get("install") == "archive"]
-    omitted = reported(upgradable, "omitted_plugins") - reported(upgradable, "plugins")
-    without = tuple(sorted(changes.dropped | (omitted - changes.added)))
     originals = {archive.arch: path for archive, path in given.items()}
     described = {path: archive for archive, path in given.items()}
     paths = {}
     lines: list[str] = []
     for arch in originals or sorted({each["arch"] for each in upgradable}):
-        path, plan = archive_for_upgrade(arch, originals.get(arch), without)
+        path, plan = archive_for_upgrade(arch, originals.get(arch), tuple(sorted(without)))
         paths[described.get(path) or read_archive(path, ())] = path
         lines += [line for line in plan if line not in lines]
     return paths, lines
