@@ -205,6 +205,13 @@ class ClusterBridge(OnDemandBridge):
         self.has_started = True
 
 
+def outdate_bridges() -> None:
+    """Let the next command restart each of this user's bridges that were started on demand, unless it is in use."""
+    with suppress(OSError):
+        for record in on_demand_directory(os.environ).glob("*/bridge.json"):
+            record.unlink()
+
+
 def bridged_network(endpoint: Endpoint) -> tuple[str, str] | None:
     """Return the `network_hash` and `network_id` of the bridge at a socket; None for an agent, or without an answer."""
     with suppress(OSError, HTTPException, ValueError, LookupError), closing(endpoint.connection(10.0)) as connection:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from kairos_app.api.on_demand import outdate_bridges
 from kairos_app.cli.command_table import ALIASES, COMMANDS
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import config_option, json_option
@@ -112,6 +113,7 @@ def install_plugins(sources: tuple[str, ...], official: bool = False) -> None:
     if official:
         sources = tuple(map(official_plugin, sources))
     names = plugin_location().install(sources)
+    outdate_bridges()
     click.echo(f"installed the plugins {', '.join(names)}. On a node, restart the agent to use the change.")
     click.echo("To bring them from a laptop to the cluster's machines, run: kairos upgrade agent")
 
@@ -124,6 +126,7 @@ def remove_plugins(distributions: tuple[str, ...]) -> None:
     If another plugin or this machine's configuration needs one of them, nothing is changed.
     """
     plugin_location().remove(distributions)
+    outdate_bridges()
     click.echo(f"removed the plugins {', '.join(distributions)}. Restart the agent to use the change.")
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import platform
 import shutil
 import subprocess
 import tempfile
@@ -17,6 +18,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab
 from tests.system.conftest import make_venv, pip_install
 from tests.system.deploy.conftest import ARCH, Site, erase, new_site
+from tests.test_plugin_how_to import README, examples
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]
 
@@ -41,19 +43,24 @@ UNDECLARED = "sortedcontainers"
 """Two libraries that the laptop has, and a release does not."""
 
 
-def install_plugin(venv: Path, name: str, version: str, library: str = DECLARED) -> None:
+def write_wheel(directory: Path, name: str, version: str, code: str) -> Path:
     info = f"acme_{name}-{version}.dist-info"
     files = {
-        f"acme_{name}.py": JOB.format(name=name, version=version, library=library),
+        f"acme_{name}.py": code,
         f"{info}/METADATA": f"Metadata-Version: 2.1\nName: acme-{name}\nVersion: {version}\nRequires-Dist: {DECLARED}",
         f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
         f"{info}/entry_points.txt": f"[kairos.plugins]\n{name} = acme_{name}\n",
     }
     files[f"{info}/RECORD"] = "".join(f"{each},,\n" for each in (*files, f"{info}/RECORD"))
-    path = venv / f"acme_{name}-{version}-py3-none-any.whl"
+    path = directory / f"acme_{name}-{version}-py3-none-any.whl"
     with zipfile.ZipFile(path, "w") as wheel:
         for each in files.items():
             wheel.writestr(*each)
+    return path
+
+
+def install_plugin(venv: Path, name: str, version: str, library: str = DECLARED) -> None:
+    path = write_wheel(venv, name, version, JOB.format(name=name, version=version, library=library))
     pip_install(venv, path)
     path.unlink()
 
@@ -161,3 +168,15 @@ async def test_the_machines_have_the_chosen_plugins_after_each_step(release: Pat
     assert "replacing the offline node-2" in await deploy(site, f"node-2 --release {release.parent}")
     await check("2")
     await eventually(lambda: site.sh("kairos status | grep 'all 2 machines are ready'"), 60)
+
+
+async def test_the_plugin_of_the_readme_shows_up_although_the_bridge_was_running(site: Site, venv: Path) -> None:
+    await site.add("node-1")
+    await deploy(site, "node-1")
+    wheel = write_wheel(site.file(""), "kernels", "1", examples(README)[0])
+    await site.laptop.run("chown", "-R", "admin", str(venv))
+
+    await site.sh(f"kairos plugins install ./{wheel.name}")
+    await site.sh("kairos upgrade agent --yes")
+
+    await eventually(lambda: site.sh(f"kairos status --verbose | grep '^kernels .*{platform.release()}'"), 60)
