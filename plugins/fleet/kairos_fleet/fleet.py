@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
+import threading
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
@@ -66,6 +67,8 @@ class Fleet:
         self.directory = host.state_directory / "fleet" / scope
         self.settings = settings
         self._offsite = offsite or OffsiteSettings()
+        # Guards the beginning and the end of a trial. A rollout and a first start of Kubernetes may both want one.
+        self.trial_lock = threading.Lock()
         self.loaded_settings = b""
         with suppress(OSError):  # what this agent has started with; the file may be edited later
             self.loaded_settings = (host.state_directory / APPLIED_SETTINGS).read_bytes()

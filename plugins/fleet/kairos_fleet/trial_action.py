@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import threading
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
@@ -50,9 +49,6 @@ VALIDATION_TIMEOUT = 120.0
 _NOT_READY = "Kubernetes is not ready: "
 
 _T = TypeVar("_T")
-
-_HANDOVER = threading.Lock()
-"""Guards the beginning and the end of a trial. A rollout and a first start of Kubernetes may both want one."""
 
 
 async def on_disk(work: Callable[..., _T], *arguments: Any) -> _T:
@@ -144,7 +140,7 @@ class TrialAction(Action):
         return self._trial.step not in (TrialStep.PENDING, TrialStep.FAILED)
 
     def _if_free(self, work: Callable[..., None], *arguments: Any) -> bool:
-        with _HANDOVER:
+        with self._fleet.trial_lock:
             if is_free := self._is_free():
                 work(*arguments)
             return is_free

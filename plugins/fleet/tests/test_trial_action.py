@@ -1,6 +1,7 @@
 """When a restarted agent confirms a change, and the reason that a rollout gives if it does not."""
 
 import asyncio
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -19,6 +20,7 @@ from kairos_core import APPLIED_SETTINGS, EngineState, EngineStatus, Member
 def settings_action(host, kind=ApplySettings):
     definitions = SimpleNamespace(current=lambda: Definition(uid="ours"))
     fleet = SimpleNamespace(host=host, directory=host.state_directory, loaded_settings=b"", definitions=definitions)
+    fleet.trial_lock = threading.Lock()
     return kind(fleet)
 
 
