@@ -279,6 +279,8 @@ def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
     yield f"  - take its name{and_role}"
     if plan["is_in_place"]:
         yield f"  - keep its own Node {own} and its VPN address, because it is the only master"
+        if request["node"] not in ("", own):
+            yield f"  - lack the labels and taints of the Node {request['node']}. Set yours again with kubectl"
     else:
         if own:
             yield f"  - have its own Node {own} drained and deleted, and erase its Kubernetes data"

@@ -340,7 +340,9 @@ class AgentControl(Control):
         address = held_by(dead.peer, leases.node_addresses()) or leases.last_address(dead.peer)
         plan = replacement.describe_replacement(it, dead, heir, str(address or ""), has_etcd=self._has_etcd(it))
         lists = (read_topic(self._driver, SAVED_LABELS).get(master, {}).get("machines") for master in it.serving)
-        if plan["state"] == "replaced" and any(isinstance(each, list) and plan["peer"] in each for each in lists):
+        has_saved_labels = any(isinstance(each, list) and plan["peer"] in each for each in lists)
+        keeps_other_node = plan["is_in_place"] and heir.node.lower() != dead.node.lower()  # labels stay with their name
+        if plan["state"] == "replaced" and has_saved_labels and not keeps_other_node:
             plan |= {"state": "replacing", "message": "a master is restoring the Node's labels and taints"}
         return {**plan, "guests": sorted(guests_of(self._driver, dead.peer))}
 
