@@ -65,6 +65,13 @@ def test_an_adopted_life_that_once_failed_keeps_the_invariants(runner, seed, lif
     assert not result.failure, result.describe()
 
 
+@pytest.mark.thorough
+def test_the_only_master_takes_over_from_a_lost_node_with_labels(runner):
+    life = moves("move-master:700 lasting-full-disk:619+second-power-cut restore-on-new:194+wrong-clock")
+    result = play_virtual(runner, 11630, life, conditions=["small", "adopted"])
+    assert not result.failure, result.describe()
+
+
 def test_volume_backups_that_were_turned_on_after_an_adoption_stay_on_if_the_ledger_is_lost(runner):
     result = play_virtual(runner, 11603, moves("volume-backup:1 restore-on-new:594"), conditions=["adopted"])
     assert not result.failure, result.describe()
