@@ -11,8 +11,9 @@ from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
 
 import pytest
-from kairos_deploy.builder import tarball
 from release.tools import native_architecture
+
+from kairos_app.install import tarball
 
 NAME = f"kairos-9.9.9-linux-{native_architecture()}.tar.gz"
 
