@@ -106,7 +106,7 @@ async def _use_a_volume(script):
 async def _notify(script):
     hook = await Webhook.start(await script.lab.add("provider"))
     script.examples |= {"https://hooks.example/kairos": hook.url, "node-3": "node-2", "ntfy": "webhook"}
-    await script.run("kairos notify add https://hooks.example/kairos --format json")
+    await _add_webhook(script)
     assert hook.messages()
     await script.run("kairos notify mute node-3 --for 2d")
     await script.read("kairos notify list")
@@ -186,4 +186,12 @@ async def _set_up(script):
     script.file("shop.tar").write_bytes(oci_archive("shop:1", [{"/app": b"shop"}]))
     await script.run("kairos image push shop.tar --name shop:1")
     await script.run("kairos https enable", "--yes")
-    await script.run("kairos notify add https://hooks.example/kairos --format json")
+    await _add_webhook(script)
+
+
+async def _add_webhook(script):
+    if script.manual.version in ("0.4.0", "0.5.0"):
+        await script.run("kairos notify add https://hooks.example/kairos --format json")
+    else:  # the manual names the option in its text
+        script.examples["https://ntfy.example/TOPIC"] = script.examples["https://hooks.example/kairos"]
+        await script.run("kairos notify add https://ntfy.example/TOPIC", "--format", "json")
