@@ -140,7 +140,7 @@ def _check_sources(sources: Iterable[str]) -> None:
             _refuse_core([requirement.name])
             if requirement.name in own:
                 raise PluginError(
-                    f"Kairos' own packages are on no package index, so {source} could be a stranger's code. "
+                    f"Kairos' own packages are on no package index, so {source} could be untrusted code. "
                     f"Run: kairos plugins install --official {own[requirement.name]}"
                 )
         if source.endswith("]") or (requirement and requirement.extras):

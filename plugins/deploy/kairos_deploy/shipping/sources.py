@@ -79,7 +79,7 @@ def _places(installed: Package) -> Iterator[Mapping[str, str]]:
 
 
 def _has_files(place: Mapping[str, str], installed: Package) -> bool:
-    """Only wheels are compared: to build a stranger's source, pip would run it. Raises DeployError."""
+    """Only wheels are compared: to build untrusted source, pip would run it. Raises DeployError."""
     with tempfile.TemporaryDirectory() as work:
         run_pip(*INSTALL, f"--target={work}", "--only-binary=:all:", exact_version(installed), variables=place)
         return package_in(Path(work), installed.name).files == installed.files
