@@ -14,7 +14,7 @@ from ipaddress import ip_network
 from typing import Any
 
 from kairos_core import API_PORT, NodePlan, Role
-from kairos_core.yaml.verbatim import dump_yaml
+from kairos_core.yaml.verbatim import dump_yaml, load_verbatim
 from kairos_engine_k0s.arguments import is_on
 from kairos_sdk.service.nested_settings import value_at
 
@@ -22,6 +22,7 @@ METRICS_PORT = 9090
 """The port where kube-router serves its metrics. k0s' default, 8080, is the port of Kairos' own API."""
 
 _HEADER = "# Written by Kairos; changes are overwritten. See the k0s block of its configuration.\n"
+_MAPPINGS_OF_TEXT = ("extraArgs", "envVars")
 
 
 def cluster_config(plan: NodePlan, given: Mapping[str, Any]) -> str:
@@ -42,7 +43,16 @@ def cluster_config(plan: NodePlan, given: Mapping[str, Any]) -> str:
         "metadata": {"name": "k0s"},
         "spec": {"api": api, "storage": _storage(plan), "network": network},
     }
-    return _HEADER + dump_yaml(merged(ours, given))
+    return _HEADER + dump_yaml(merged(ours, _with_short_booleans(given)))
+
+
+def _with_short_booleans(value: Any) -> Any:
+    """Keep `y` and `n` without quotes. They are booleans to k0s, but Kairos' own parser has read them as text."""
+    if isinstance(value, Mapping):
+        return {key: each if key in _MAPPINGS_OF_TEXT else _with_short_booleans(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [_with_short_booleans(each) for each in value]
+    return load_verbatim(value) if value in ("y", "Y", "n", "N") else value
 
 
 def merged(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> dict[str, Any]:

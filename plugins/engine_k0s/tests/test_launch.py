@@ -9,6 +9,7 @@ from kairos_engine_k0s.launch import HOME, launch_of
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 
 from kairos_core import Attachment, EngineError, Join, Manifest, NodePlan, Role, SecretStr
+from kairos_core.yaml.verbatim import as_go_reads, load_verbatim
 from kairos_sdk.service.definition import File, Home, Service
 
 Make = Callable[..., str]
@@ -133,8 +134,16 @@ def test_the_k0s_config_setting_is_merged_into_k0s_yaml_key_by_key() -> None:
 
 def test_text_that_go_would_read_as_a_number_or_a_boolean_has_quotes_in_k0s_yaml() -> None:
     texts = ("12e34", "089", "0o17", "y")
-    text = cluster_config(NodePlan(Role.MASTER, "node", Attachment(node_ip="10.1.0.2")), {"texts": list(texts)})
-    assert all(f"- '{each}'\n" in text for each in texts)
+    given = {"spec": {"api": {"extraArgs": {f"flag-{each}": each for each in texts}}}}
+    text = cluster_config(NodePlan(Role.MASTER, "node", Attachment(node_ip="10.1.0.2")), given)
+    assert all(f"flag-{each}: '{each}'\n" in text for each in texts)
+
+
+def test_y_and_n_are_booleans_in_k0s_yaml() -> None:
+    given = {"spec": {"telemetry": {"enabled": "n"}, "featureGates": [{"name": "Example", "enabled": "Y"}]}}
+    text = cluster_config(NodePlan(Role.MASTER, "node", Attachment(node_ip="10.1.0.2")), given)
+    spec = as_go_reads(load_verbatim(text))["spec"]
+    assert (spec["telemetry"], spec["featureGates"]) == ({"enabled": False}, [{"name": "Example", "enabled": True}])
 
 
 def test_the_repr_of_the_settings_hides_the_k0s_config_value() -> None:
