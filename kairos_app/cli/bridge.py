@@ -112,6 +112,8 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
 
     Without --token and --config, the bridge reads ~/.config/kairos/kairos.yaml, or the file of --cluster.
     Commands and kubectl start a bridge without a tunnel by themselves.
+
+    If sudo does not find kairos, run: sudo "$(command -v kairos)" bridge
     """
     from kairos_core.registry.registry import load_plugins
 
