@@ -18,7 +18,8 @@ Design decisions:
 - Workers join with an agent token (the servers' `K3S_AGENT_TOKEN`), which cannot join a server. Every k3s with etcd
   supports it, and it is known before the first start; bootstrap tokens came in February 2023 and need a running API
   server. All servers must have the same agent token. They read it at startup, and a change does not restart them.
-- Servers with an external datastore get neither `--cluster-init` nor `--server`.
+- Servers with an external datastore get neither `--cluster-init` nor `--server`, and only the token's password. Up to
+  v1.21.2, a server with another form of the token does not find the cluster's CA there, and creates its own.
 - A joining node gets the full token, with K10 and the hash of the cluster's certificate authority (CA), so k3s never
   sends it to another cluster. The hash does not depend on an address, so it also works through the VPN and an elastic
   IP. The first master gets only the password: there is no CA at its first start, and later the CA is on its disk.
@@ -426,7 +427,7 @@ def with_token(plan: NodePlan, token: str) -> NodePlan:
 
 def _join_environment(plan: NodePlan) -> dict[str, str]:
     token = token_of(plan)
-    joins = plan.join is not None or plan.rejoin is not None
+    joins = (plan.join is not None or plan.rejoin is not None) and not _datastore(plan)
     environment = {}
     if token:
         environment["K3S_TOKEN"] = token if joins else password(token)

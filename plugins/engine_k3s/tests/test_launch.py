@@ -42,6 +42,19 @@ def test_an_additional_master_with_an_external_database_needs_the_token() -> Non
         launch_of(plan, ServerSettings(), AgentSettings())
 
 
+def test_all_masters_with_an_external_database_get_the_same_form_of_the_token() -> None:
+    def token_for(role: Role, **given: object) -> str:
+        plan = NodePlan(role, "a", Attachment(), datastore=SecretStr("postgres://db/k3s"), **given)
+        return launch_of(plan, ServerSettings(), AgentSettings()).environment["K3S_TOKEN"].get_secret_value()
+
+    full = f"K10{'a' * 64}::server:password"
+    join = Join("https://10.1.0.2:6443", SecretStr(full))
+    assert token_for(Role.CLUSTER_INIT, cluster_token=SecretStr("password")) == "password"
+    assert token_for(Role.CLUSTER_INIT, cluster_token=SecretStr(full), rejoin=join.server) == "password"
+    assert token_for(Role.HA, join=join) == "password"
+    assert token_for(Role.WORKER, join=join) == full
+
+
 @pytest.mark.parametrize("name", ["../../etc/passwd.yaml", "script.sh", "a/b.yaml"])
 def test_a_manifest_name_cannot_escape_the_manifest_directory(name: str) -> None:
     plan = NodePlan(Role.MASTER, "a", Attachment(manifests=(Manifest(name, ""),)))
