@@ -95,3 +95,23 @@
   kairos volume list shop/db:
     boolean: .[].is_by_owner .[].is_credible
     string: .[].author .[].before_break .[].break_reason .[].digest .[].group .[].kind .[].missing
+
+0.5.0:
+  kairos notify list:
+    boolean: .destinations[].senders[].alive
+    string: .destinations[].senders[].error .destinations[].senders[].name .destinations[].senders[].peer
+  kairos open:
+    boolean: .[].is_probe_failing
+  kairos status:
+    number: .machines[].details.boot_time .machines[].details.cpus .machines[].details.disk .machines[].details.memory
+    string: .machines[].details.arch .machines[].details.engine .machines[].details.kernel
+      .machines[].details.kubernetes .machines[].details.os .searching
+
+0.6.0:
+  kairos backup list --outside:
+    boolean: .is_complete .machines.node-1.has_edited_files .machines.node-1.has_former_key .machines.node-1.is_online
+    number: .machines.node-1.checked .machines.node-1.position .machines.node-1.since .machines.node-1.time
+    string: .machines.node-1.backup .machines.node-1.damaged .machines.node-1.destination .machines.node-1.error
+      .machines.node-1.files .machines.node-1.progress .machines.node-1.setup .machines.node-1.undeleted
+  kairos status:
+    boolean: .machines[].lacks_pod_network .me.lacks_pod_network
