@@ -103,25 +103,32 @@ class FleetJob(Job):
             each.id in own and each.status not in ("aborted", "complete") for each in rollouts.summaries()
         )
 
+    def _fleet_for_status(self) -> Fleet | None:
+        """Return the `Fleet` if it is due. A command may ask a new bridge before `run` has noticed the cluster."""
+        host = self._host
+        return self.open() if host and host.engine is None and host.cluster is not None else self._fleet
+
     def examine(self) -> Sequence[Finding]:
         notes = (_NO_BACKUPS,) if self._lacks_backups() else ()
-        return (*(self._fleet.examine() if self._fleet else ()), *notes)
+        fleet = self._fleet_for_status()
+        return (*(fleet.examine() if fleet else ()), *notes)
 
     def facts(self) -> Mapping[str, str]:
         notes = {"backup": "none, because automatic roles are off"} if self._lacks_backups() else {}
-        if (fleet := self._fleet) is None:
+        if (fleet := self._fleet_for_status()) is None:
             return notes
         local = {**fleet.renewal.facts(), **fleet.turns.facts(), **notes}
         versions = {**fleet.inventory.facts(), **fleet.definitions.facts()}
         return {**versions, **fleet.backup_facts(), **fleet.rollouts.facts(), **local}
 
     def activities(self) -> Sequence[Activity]:
-        if (fleet := self._fleet) is None:
+        if (fleet := self._fleet_for_status()) is None:
             return ()
         return (*fleet.rollouts.activities(), *fleet.turns.activities())
 
     def machine_details(self) -> Mapping[PeerId, Mapping[str, str | int]]:
-        return {peer: each.details for peer, each in self._fleet.inventory.machines().items()} if self._fleet else {}
+        fleet = self._fleet_for_status()
+        return {peer: each.details for peer, each in fleet.inventory.machines().items()} if fleet else {}
 
     def metrics(self) -> Sequence[Metric]:
         if (fleet := self._fleet) is None:
