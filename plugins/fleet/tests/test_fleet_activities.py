@@ -1,8 +1,10 @@
 """Which rollouts and restores are in progress, and whether they advance."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
+from kairos_fleet.job import FleetJob
 from kairos_fleet.restore.activities import restore_activity
 from kairos_fleet.restore_requests import Operation, Progress, Request, Task
 from kairos_fleet.rollout import state
@@ -10,8 +12,10 @@ from kairos_fleet.rollout.activities import rollout_activities
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.state import Step
 from kairos_fleet.rollout.view import View
+from kairos_fleet.settings import BackupSettings, FleetSettings
 
 from kairos_core import ClusterInfo, Member, PeerId
+from kairos_testing.jobs import FakeJobHost, running
 
 MASTER = PeerId(b"\1" * 32)
 WORKER = PeerId(b"\2" * 32)
@@ -75,3 +79,21 @@ def test_a_change_of_masters_is_listed_until_they_have_been_ready(cluster, sent,
     parsed = sent and Request.from_json(sent.to_json())
     found = restore_activity(cluster, parsed, members, {MASTER: Progress(generation=2), WORKER: progress})
     assert (found and (found.kind, found.state)) == expected
+
+
+async def test_a_bridge_lists_a_rollout_before_its_job_has_noticed_the_cluster(tmp_path):
+    order = Order(kind="restart", id="1", title="Reboot", time=1, batches=(key_of(MASTER),))
+
+    class Bridge(FakeJobHost):
+        def signed_values(self, prefix):
+            return {"restart": order.to_json()} if prefix.startswith("rollout/") else {}
+
+    host = Bridge(tmp_path)
+    host.others = [Member(MASTER, "master", "kairos")]
+    host.topics["peers"] = {MASTER: {"kind": "node"}}
+    job = FleetJob(FleetSettings(), BackupSettings())
+    async with running(job, host):
+        await asyncio.sleep(0)
+        assert not job.activities()
+        host.cluster = BEFORE
+        assert [each.title for each in job.activities()] == ["Rollout 'Reboot'"]
