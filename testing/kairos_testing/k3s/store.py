@@ -56,7 +56,8 @@ class Store:
         self._advanced: dict[str, float] = {}
         self.histories: dict[str, Any] = {}  # of each resource, for watches; a restart loses them
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        self._state = self._read()
+        self._state = _parse(self._read())
+        self._parsed: str | None = None  # the text of a shared file, while the state is known to equal it
         self._leases = read_leases(path) if self._has_real_format and path.exists() else {}
         self._opened = clock()
         self._run = time.time_ns()  # a restart counts the writes from zero
@@ -323,7 +324,10 @@ class Store:
         """
         with self._lock, self._file_lock():
             if self.shared:
-                self._state = self._read()
+                text = self._read()
+                if text != self._parsed:
+                    self._state = _parse(text)
+                self._parsed = text if read_only else None
             before = None if read_only else self._lasting(only_nodes)
             yield self._state
             for name, node in self._state["nodes"].items():
@@ -332,10 +336,15 @@ class Store:
                 self._ages[name] = _age(node)
             if not read_only and self._lasting(only_nodes) != before:
                 self._write()
+            elif self.shared and only_nodes:
+                self._save()  # the other servers need each heartbeat, but no watch does
 
     def _write(self) -> None:
         self.writes += 1
         self._written.notify_all()
+        self._save()
+
+    def _save(self) -> None:
         if self._has_real_format:
             namespace = self._state["records"].get("namespaces//kube-system", {}).get("object") or {}
             uid = namespace.get("metadata", {}).get("uid", "")
@@ -346,20 +355,16 @@ class Store:
     def _lasting(self, only_nodes: bool) -> str:
         """Serialize the cluster state or only its nodes, so that the caller can detect whether it has changed.
 
-        Heartbeat counts and renewals are omitted unless other servers read them from a shared file.
+        Heartbeat counts and renewals are omitted.
         """
-        nodes = self._state["nodes"]
-        if not self.shared:
-            nodes = {name: {**node, "beats": 0, "renewed": 0} for name, node in nodes.items()}
+        nodes = {name: {**node, "beats": 0, "renewed": 0} for name, node in self._state["nodes"].items()}
         return json.dumps(nodes if only_nodes else {**self._state, "nodes": nodes})
 
-    def _read(self) -> dict[str, Any]:
-        empty: dict[str, Any] = {"nodes": {}, "members": {}, "cordons": {}, "addons": {}, "records": {}}
+    def _read(self) -> str:
         try:
-            text = read_database(self._path) if self._has_real_format else self._path.read_text()
-            return {**empty, **json.loads(text)}
+            return read_database(self._path) if self._has_real_format else self._path.read_text()
         except FileNotFoundError:
-            return empty
+            return "{}"
 
     @contextmanager
     def _file_lock(self) -> Iterator[None]:
@@ -369,6 +374,10 @@ class Store:
         with self._path.with_suffix(".lock").open("w") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             yield
+
+
+def _parse(text: str) -> dict[str, Any]:
+    return {"nodes": {}, "members": {}, "cordons": {}, "addons": {}, "records": {}, **json.loads(text)}
 
 
 def _set_taints(state: dict[str, Any], name: str, taints: list[Any]) -> None:

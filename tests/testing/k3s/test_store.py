@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -97,3 +98,23 @@ def test_a_server_sends_its_whole_state_only_after_a_write(stores: tuple[Store, 
     two.add_member("c", "https://c:6443")
     one.take_news(two.news_since(revision))
     assert "c" in one.members()
+
+
+def test_a_heartbeat_in_a_shared_file_reaches_the_other_server_and_wakes_no_watch(tmp_path):
+    one, two = (Store(tmp_path / "database", shared=True) for _ in range(2))
+    one.beat(beat("a"), is_first=True)
+    assert names(two) == ["a"]
+    writes = one.writes
+    one.beat(beat("a"), is_first=False)
+    assert [node["beats"] for _, node, _ in two.nodes(10.0)] == [2]
+    assert one.writes == writes
+
+
+def test_a_failed_change_of_a_shared_file_is_forgotten(tmp_path):
+    store = Store(tmp_path / "database", shared=True)
+    assert names(store) == []
+    with suppress(KeyError), store.records() as records:
+        records["half"] = {}
+        del records["missing"]
+    with store.records(read_only=True) as records:
+        assert records == {}
