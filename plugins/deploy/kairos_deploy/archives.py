@@ -13,11 +13,11 @@ import tarfile
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 import click
 
-from kairos_app.install.tarball import entries
+from kairos_app.install.tarball import Tree, entries, pack
 from kairos_core import KairosError, __version__
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.processes import DeployError, run_kairos
@@ -156,10 +156,16 @@ def _choose(names: Collection[str], arch: str, place: str) -> str:
     return found[0]
 
 
-def _repack(tree: Path, arch: str, scratch: Path) -> Path:
+def _repack(installation: Path, arch: str, scratch: Path) -> Path:
+    tree: Tree = {}
+    for file in installation.rglob("*"):
+        name = file.relative_to(installation).as_posix()
+        if file.is_symlink():
+            tree[name] = PurePosixPath(file.readlink())
+        elif file.is_file() and name != "PACKAGED":
+            tree[name] = file.read_bytes()
     path = scratch / f"kairos-{arch}.tar.gz"
-    with tarfile.open(path, "w:gz", compresslevel=3) as archive:
-        archive.add(tree.resolve(), "kairos", filter=lambda entry: None if entry.name == "kairos/PACKAGED" else entry)
+    path.write_bytes(pack(tree))
     return path
 
 

@@ -6,6 +6,7 @@ import functools
 import gzip
 import hashlib
 import io
+import platform
 import shutil
 import subprocess
 import sys
@@ -24,6 +25,7 @@ from kairos_deploy.builder import bytecode
 from kairos_deploy.builder.conda import Package, pinned_packages, relocated, stripped
 from kairos_deploy.builder.runtime import CONTENTS, FILES
 from kairos_deploy.builder.wheels import MACHINES, constraints, pinned
+from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.processes import DeployError
 
 from kairos_app.cli import kairos
@@ -45,6 +47,17 @@ def test_a_packed_tree_has_modes_links_and_directories_whatever_the_order() -> N
         "kairos/lib/link": "../BUILD",
         "kairos/BUILD": (False, 0o644),
     }
+
+
+async def test_an_installed_archive_is_packed_again_without_the_laptops_modes(tmp_path, monkeypatch):
+    packed = pack({"BUILD": b"1.0-abc\n", "bin/run": b"#!/bin/sh", "programs": PurePosixPath("bin")})
+    subprocess.run(["tar", "-xzC", tmp_path], input=packed, check=True)
+    (tmp_path / "kairos/PACKAGED").touch()
+    (tmp_path / "kairos/bin/run").chmod(0o700)
+    (tmp_path / "current").symlink_to("kairos")
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / "current"))
+    archive = await find_archive(ARCHITECTURES[platform.machine()], None, tmp_path)
+    assert archive.path.read_bytes() == packed
 
 
 def test_a_stripped_program_is_smaller_and_still_runs(tmp_path: Path) -> None:
