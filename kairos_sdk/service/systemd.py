@@ -203,8 +203,10 @@ class Systemd(Supervisor):
         _, output = await unit.command("show", "-p", _PROPERTIES).run()
         found = dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
         process = process_identity(found.get("MainPID", ""))
-        if found.get("SubState") == "auto-restart":  # the next start counts this exit, and erases its status
-            self._last_exits[service] = Exits(_restarts(found) + 1, _exit_status(found))
+        if found.get("SubState") == "auto-restart":  # the next start erases the status of this exit
+            # systemd counts the exit when it queues the job. Source: service_enter_restart in its src/core/service.c.
+            count = _restarts(found) if found.get("Job") else _restarts(found) + 1
+            self._last_exits[service] = Exits(count, _exit_status(found))
         elif not _restarts(found):
             self._last_exits.pop(service, None)
 

@@ -128,6 +128,14 @@ async def test_systemd_keeps_the_status_of_an_exit_only_for_the_restart_that_fol
         assert await systemd.exits("example") == Exits(count, status)
 
 
+async def test_an_exit_keeps_its_status_if_systemd_is_asked_while_the_restart_is_queued(tmp_path, answer):
+    systemd = Systemd(tmp_path)
+    answer(unit("activating", "auto-restart") + " NRestarts=1 Job=70 ExecMainCode=2 ExecMainStatus=9")
+    assert not await systemd.is_running("example")
+    answer(unit("active", "running") + " NRestarts=1 ExecMainCode=0 ExecMainStatus=0")
+    assert await systemd.exits("example") == Exits(1, -9)
+
+
 async def test_under_openrc_a_new_child_of_the_same_supervisor_is_an_exit(tmp_path, process):
     openrc = OpenRc(Home("/var/lib/kairos/engine_example", "/etc/example"), tmp_path)
     one, other = os.getpid(), process.pid
