@@ -73,21 +73,24 @@ async def test_a_compromised_worker_cannot_perform_administrator_actions(fleet: 
     assert "kairos/1" in await kairos(fleet.laptop, "operator orders")
     assert "kairos operator recover" in await kairos(attacker, f"role set {attacker.name} master", 1)
 
-    # With the attacker's own key in its config, the agent accepts and spreads whatever the attacker signs.
+    # With the attacker's own key in its config, a bridge offers the machines whatever the attacker signs.
     own = yaml.safe_load(await kairos(attacker, "operator create"))["p2p"]
     await attacker.stop()
     attacker.configure(fleet.network.cloud_config(**own))
     await bridge(attacker)
     before = await until([*honest, attacker], settled, DEADLINE, "the attacker's bridge")
-    assert "no master has shared" in await kairos(attacker, "get-kubeconfig", 1)
+    assert "the request was rejected" in await kairos(attacker, "get-kubeconfig", 1)
     assert "only master" in await kairos(attacker, f"role set {fleet.master.name} none", 1)
-    await kairos(attacker, f"role set {fleet.worker.name} none")
+    assert "the request was rejected" in await kairos(attacker, f"role set {fleet.worker.name} none", 1)
     await attacker.stop()
+
+    # An agent asks nobody, and spreads such orders through the ledger.
     attacker.configure(fleet.network.cloud_config(role="master", **own))
     await attacker.start()
     await until([attacker], lambda seen: bool(seen[0]["cluster_id"]), DEADLINE, "the attacker's agent")
     peer = (await kairos(attacker, "uuid")).strip()
     assert "has a single master" in await kairos(attacker, f"role set {peer} master", 1)
+    await kairos(attacker, f"role set {fleet.worker.name} none")
     await kairos(attacker, f"role spare {peer}")
     await kairos(attacker, "cluster new-generation --yes --force")
     for agent in honest:
