@@ -28,7 +28,7 @@ class DeployedFiles:
     """The record of one configuration file. A missing or damaged record only causes questions."""
 
     def __init__(self, config: Path) -> None:
-        self._file = config.with_name(f".{config.name}.machines")
+        self._file = config.with_name(f".{config.name}.checksums")
         self._digests: dict[str, str] = {}
         self._unrecorded_until = 0.0  # the end of the last deployment by a Kairos that kept no record
         try:

@@ -13,6 +13,7 @@ from kairos_deploy.builder.runtime import SITE
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles, deployed_mark
 from kairos_deploy.facts import CONFIG, Facts
+from kairos_deploy.growth import remember
 from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.machine import Machine
 from kairos_deploy.processes import DeployError
@@ -116,7 +117,7 @@ def test_after_a_deployment_without_a_record_only_a_later_change_needs_consent(u
 @pytest.mark.parametrize("record", [None, b"", b"[]", b'{"digests": 1}'])
 def test_without_a_usable_record_any_other_file_needs_consent(update, path, record):
     if record is not None:
-        path.with_name(".kairos.yaml.machines").write_bytes(record)
+        path.with_name(".kairos.yaml.checksums").write_bytes(record)
     update()
     with pytest.raises(DeployError, match="may be outdated"):
         update(("config-age", "1"), theirs=ALICES)
@@ -142,3 +143,11 @@ def test_a_machine_reports_the_versions_of_third_party_plugins_only(tmp_path):
     output = subprocess.run(["sh", "-s"], input=script, capture_output=True, text=True, check=True).stdout
     facts = Facts([line.removeprefix("kairos:").partition("=")[::2] for line in output.splitlines()])
     assert facts.plugin_versions == {"greeter": "2.0", "acme-dns": "1.1"}
+
+
+def test_the_checksums_and_the_measurements_do_not_replace_each_other(tmp_path):
+    config = ConfigFile.parse(tmp_path / "kairos.yaml", FIRST)
+    remember(config, {"A": "slow"})
+    DeployedFiles(config.path).record({"n1": FIRST})
+    assert remember(config, {"B": ""}) == {"A": "slow", "B": ""}
+    assert DeployedFiles(config.path).is_own("n1", FIRST, None)
