@@ -38,7 +38,7 @@ def output(*command: str | Path, cwd: Path | None = None) -> str:
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("dist")
-    key = directory.with_name("release-key")
+    key = directory.with_suffix(".key")
     output("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
     output(ROOT / "run", "dist", "--arch", native_architecture(), "--no-refresh", "--output", directory, "--sign", key)
     return directory
@@ -52,7 +52,7 @@ def only(directory: Path, pattern: str) -> Path:
 def test_the_checksums_are_signed_and_cover_every_file(dist: Path) -> None:
     checked = output("sha256sum", "--check", "SHA256SUMS", cwd=dist).splitlines()
     assert set(checked) == {f"{file.name}: OK" for file in dist.iterdir() if file.stem != "SHA256SUMS"}
-    assert len(Release(str(dist), dist.with_name("release-key.pub")).checksums()) == len(checked)
+    assert len(Release(str(dist), dist.with_suffix(".key.pub")).checksums()) == len(checked)
 
 
 def test_the_release_includes_third_party_licenses_and_a_man_page_with_subcommands(dist: Path) -> None:
