@@ -231,12 +231,13 @@ class Signer:
     def adopt(self, orders: Iterable[Order]) -> None:
         """Sign verified orders of another network for this one. Raises ControlError.
 
-        Each keeps its serial, so it replaces only what is older than itself, however often it is adopted.
+        Each keeps its serial, so it replaces only what is older than itself, however often it is adopted. A removal
+        with nothing to remove is left out, because it would block the order in an earlier backup.
         """
         newer = []
         for order in orders:
             held = self.book.get(order.kind, order.subject)
-            if held.serial < order.serial if held else order.body:
+            if held.serial < order.serial if held else not _is_removal(order):
                 has_author = AUTHOR in order.body
                 newer.append(sign_order(order, self.key, self.network) if has_author else self._sign(order))
         self.send(*newer)
@@ -288,3 +289,8 @@ class Signer:
         if draft := self.client.get("drafts", "cluster"):
             order = Order(GENERATION, draft["subject"], (1 << 40) - int(time.time()), unpack(b64decode(draft["body"])))
             self.send(self._sign(order))
+
+
+def _is_removal(order: Order) -> bool:
+    """Return True for an empty order, and for an empty value that expires."""
+    return not order.body or (order.body.get("value") == {} and "until" in order.body)

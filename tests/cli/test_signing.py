@@ -51,3 +51,12 @@ def test_the_largest_value_still_fits(signer):
 def test_an_adopted_order_keeps_its_author(signer):
     signer.adopt([Order(VALUE, "a", 1, {"value": 1, "author": ["bob@desk", 5]})])
     assert signer.book.get(VALUE, "a").body["author"] == ["bob@desk", 5]
+
+
+@pytest.mark.parametrize("body", [{}, {"value": {}, "until": 1 << 40}], ids=["lasting", "expiring"])
+def test_a_removal_is_adopted_only_if_there_is_something_to_remove(signer, body):
+    signer.adopt([Order(VALUE, "a", 2, body)])
+    signer.adopt([Order(VALUE, "a", 1, {"value": 1})])
+    assert signer.book.get(VALUE, "a").body["value"] == 1
+    signer.adopt([Order(VALUE, "a", 2, body)])
+    assert not signer.book.get(VALUE, "a").body.get("value")
