@@ -62,7 +62,7 @@ def publish(site, version):
 
 async def publish_next_build(site):
     """Give the laptop another build of the same Kairos, and return the build's name and its archive there."""
-    archive = await asyncio.to_thread(repack, site.archive, site.archive.parent.name, {"NEXT": b""}, ARCH)
+    archive = await asyncio.to_thread(repack, site.archive, {"NEXT": b""}, set(), ARCH)
     await asyncio.to_thread(shutil.copytree, archive.parent, site.file("next"))
     await site.laptop.run("chown", "-R", "admin", f"{site.home}/next")
     build = await site.sh(f"tar -xzOf next/{archive.name} kairos/BUILD")
