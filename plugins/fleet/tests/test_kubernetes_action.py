@@ -2,14 +2,17 @@
 
 import platform
 import time
+from contextlib import nullcontext
 from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from kairos_engine_k3s.engine import K3sEngine
 from kairos_fleet.definition.kubernetes_target import Target, architecture_of
 from kairos_fleet.errors import FleetError
+from kairos_fleet.inventory.publisher import TOPIC, Inventory
 from kairos_fleet.kubernetes.action import KubernetesUpgrade
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
@@ -91,6 +94,20 @@ async def test_a_worker_can_skip_a_minor_version_after_missing_two_upgrades(tmp_
     engine.service = engine.installed
     await engine.upgrader().stage(OLD, {"k3s": write_k3s(tmp_path / "download/k3s", OLD)})
     assert await action.prepare(UNDO) is Need.DRAIN
+
+
+async def test_a_machine_publishes_its_new_version_however_short_the_restart_was(tmp_path, monkeypatch):
+    monkeypatch.setattr("kairos_fleet.kubernetes.action.wait_until_ready", AsyncMock())
+    monkeypatch.setattr("kairos_fleet.kubernetes.action.has_pod_network", AsyncMock())
+    write_k3s(tmp_path / "usr/local/bin/k3s", "v1.33.1+k3s1")
+    engine, published = K3sEngine(root=tmp_path), {}
+    await engine.upgrader().stage(OLD, {"k3s": write_k3s(tmp_path / "download/k3s", OLD)})
+    host = SimpleNamespace(engine=engine, cluster=None, me=Member(ME), state_directory=tmp_path)
+    host.engine_maintenance, host.publish = nullcontext, published.__setitem__
+    fleet = SimpleNamespace(host=host, directory=tmp_path, rollouts=SimpleNamespace(orders=dict))
+    fleet.inventory = Inventory(host, holds_backups=False)
+    await KubernetesUpgrade(fleet).apply(UNDO)
+    assert published[TOPIC]["kubernetes"] == OLD
 
 
 def order_with_lost_files(source=""):

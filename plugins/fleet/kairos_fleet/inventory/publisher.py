@@ -88,6 +88,10 @@ class Inventory:
             retry = 2 * retry if is_ready and self._is_ready() else FIRST_RETRY
             await self._host.wait_until(self._is_ready)
 
+    async def refresh(self) -> None:
+        """Publish the inventory after a change of version. `run` misses a restart between two of its checks."""
+        self._publish(await self._read_version())
+
     def add(self, name: str, value: Any) -> None:
         """Add a field to the inventory that this machine publishes."""
         self._added[name] = value

@@ -287,6 +287,7 @@ class KubernetesUpgrade(Action):
         await wait_until_ready(
             self._host, READY_TIMEOUT, longest_failure=LONGEST_FAILURE, needs_pod_network=had_pod_network
         )
+        await self._fleet.inventory.refresh()
         return True
 
     async def _stage(self, order: Order | None, target: Target, *, waits: bool = False) -> None:
