@@ -116,8 +116,9 @@ class Installer:
             return await self._copied(source)
         if install.is_download:
             return await self._downloaded()
+        names = "k3s" if self._assets.program == "k3s" else f"{self._assets.program} or k3s"
         raise EngineError(
-            f"{install.source} holds no k3s binary (neither {self._assets.program} nor k3s). Add the binary, or set "
+            f"{install.source} holds no k3s binary (a file named {names}). Add the binary, or set "
             "k3s.install.version or k3s.install.channel to download it."
         )
 
