@@ -54,6 +54,8 @@ async def restore_elsewhere(world: World) -> None:
     if variant == "one is reinstalled":
         version = world.model.version_after(backup)
         can_fetch = version in (world.model.definition.version, *world.model.sent)  # the lab has no downloads
+        if world.engine.is_kept_by_cluster and not world.live:
+            can_fetch = False  # all machines were masters, so none is left that has the release
         is_first = world.random.random() < 0.5
         await membership.install(world, target, version="" if can_fetch else version, is_first=is_first)
     await restore(world, backup, target)
