@@ -100,7 +100,7 @@ class Deployment:
         if not existing and choices.masters is None:
             masters = await self._masters.recommend(engine, self._nodes, may_ask=not options.yes)
             choices = replace(choices, masters=masters)
-        await self._find_archives()
+        await self._find_archives(existing)
         config = existing or await self._create_config(choices)
         for warning in config.summary.warnings:
             click.echo(f"Warning: {printable(warning)}", err=True)
@@ -216,8 +216,8 @@ class Deployment:
         if measured and self._options.choices.masters is None and not self._masters.is_settled:
             print_lines(advise(await bridge.get("fleet/masters"), obstacles, bridge.shell_command))
 
-    async def _find_archives(self) -> None:
-        needing = [machine for machine in self._machines if self._options.update or not is_installed(machine)]
+    async def _find_archives(self, config: ConfigFile | None) -> None:
+        needing = [each for each in self._machines if self._options.update or _is_incomplete(each, config)]
         await self._kairos.prepare_for(needing)
 
     async def _create_config(self, choices: Choices) -> ConfigFile:
@@ -276,7 +276,7 @@ class Deployment:
         return config
 
     def _needs_change(self, machine: Machine, config: ConfigFile) -> bool:
-        if not is_installed(machine):
+        if _is_incomplete(machine, config):
             return True
         differs = machine.facts.files.get(CONFIG) != config.text
         if self._options.update:
@@ -365,3 +365,13 @@ def _check_plugins(config: ConfigFile) -> None:
         raise DeployError("\n".join(problems.errors))
     for warning in (*problems.warnings, *problems.missing):
         click.echo(f"Warning: {warning}", err=True)
+
+
+def _is_incomplete(machine: Machine, config: ConfigFile | None) -> bool:
+    """Return True if a machine lacks Kairos, or has failed to get k3s. The master that kept its files may be lost."""
+    if not is_installed(machine):
+        return True
+    if config is None or machine.facts.files.get(CONFIG) != config.text:  # only --update replaces another file
+        return False
+    is_pinned = config.summary.engine == "k3s" and bool(config.install_setting("version"))
+    return is_pinned and machine.status.has_failed and not machine.facts.get("k3s")
