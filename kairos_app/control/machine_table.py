@@ -33,6 +33,7 @@ class MachineTable:
         self._view = situation.view
         self._expired = situation.expired
         self._decision = situation.decision
+        self._masters = situation.masters
         self._names = driver.replica.names
         self._members = driver.gossip.membership.members
         self._leases = node.leases.node_addresses()
@@ -77,8 +78,12 @@ class MachineTable:
         )
 
     def _role(self, node: NodeEntry, report: Report) -> Role | None:
-        if report.role in set(Role):
+        if report.role in set(Role) and not self._was_master_of_another_cluster(node.peer, Role(report.role)):
             return Role(report.role)
         if self._decision is not None and node.kind == "node":
             return roles.role_of(self._view, self._decision, node.peer)
         return None
+
+    def _was_master_of_another_cluster(self, peer: PeerId, role: Role) -> bool:
+        """The last report of an offline machine can be older than the cluster, as after `cluster new-generation`."""
+        return role.is_master and self._states.get(peer) is MachineState.SILENT and peer not in self._masters

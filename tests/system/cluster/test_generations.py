@@ -69,6 +69,7 @@ async def test_a_new_cluster_generation_replaces_a_permanently_lost_master(lab: 
     after = await until(others, moved, FORMED, "a new cluster")
     assert sorted(status["me"]["role"] for status in after) == ["master", "worker"]
     assert {status["generation"] for status in after} == {2}
+    assert [each["role"] for each in after[0]["machines"] if each["name"] == name] == ["worker"]
     [new] = [a for a, status in zip(others, after, strict=True) if status["me"]["role"] == "master"]
 
     async def nodes() -> str:
