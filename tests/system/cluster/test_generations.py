@@ -63,13 +63,15 @@ async def test_a_new_cluster_generation_replaces_a_permanently_lost_master(lab: 
     assert json.loads(answer.stdout) == {"generation": 2}
 
     def moved(seen: list[Status]) -> bool:
+        renewed = [status for status in seen if status["cluster_id"] not in (before[0]["cluster_id"], None)]
+        rows = [row for status in renewed for row in status["machines"]]
+        assert ("master", "silent") not in [(row["role"], row["state"]) for row in rows]  # the lost one is not awaited
         clusters = {status["cluster_id"] for status in seen}
         return all_ready(seen) and len(clusters) == 1 and not clusters & {before[0]["cluster_id"], None}
 
     after = await until(others, moved, FORMED, "a new cluster")
     assert sorted(status["me"]["role"] for status in after) == ["master", "worker"]
     assert {status["generation"] for status in after} == {2}
-    assert [each["role"] for each in after[0]["machines"] if each["name"] == name] == ["worker"]
     [new] = [a for a, status in zip(others, after, strict=True) if status["me"]["role"] == "master"]
 
     async def nodes() -> str:
