@@ -82,6 +82,7 @@ class Deployment:
         self._kairos = KairosSupply(options.release, options.choices.without, scratch)
         self._inventories: list[object] = []  # of the masters
         self._k3s_choices = options.choices
+        self._incomplete: list[Machine] = []  # chosen once, because a status can change during the run
         self._cgroups = MemoryCgroups(is_allowed=options.enable_cgroup, timeout=options.timeout)
         self._masters = Masters(machines, is_automatic=options.has_automatic_masters)
 
@@ -100,7 +101,8 @@ class Deployment:
         if not existing and choices.masters is None:
             masters = await self._masters.recommend(engine, self._nodes, may_ask=not options.yes)
             choices = replace(choices, masters=masters)
-        await self._find_archives(existing)
+        self._incomplete = [machine for machine in self._machines if _is_incomplete(machine, existing)]
+        await self._find_archives()
         config = existing or await self._create_config(choices)
         for warning in config.summary.warnings:
             click.echo(f"Warning: {printable(warning)}", err=True)
@@ -216,9 +218,8 @@ class Deployment:
         if measured and self._options.choices.masters is None and not self._masters.is_settled:
             print_lines(advise(await bridge.get("fleet/masters"), obstacles, bridge.shell_command))
 
-    async def _find_archives(self, config: ConfigFile | None) -> None:
-        needing = [each for each in self._machines if self._options.update or _is_incomplete(each, config)]
-        await self._kairos.prepare_for(needing)
+    async def _find_archives(self) -> None:
+        await self._kairos.prepare_for(self._machines if self._options.update else self._incomplete)
 
     async def _create_config(self, choices: Choices) -> ConfigFile:
         if choices.engine in (None, "k3s"):
@@ -276,7 +277,7 @@ class Deployment:
         return config
 
     def _needs_change(self, machine: Machine, config: ConfigFile) -> bool:
-        if _is_incomplete(machine, config):
+        if machine in self._incomplete:
             return True
         differs = machine.facts.files.get(CONFIG) != config.text
         if self._options.update:
