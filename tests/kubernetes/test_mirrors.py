@@ -144,8 +144,9 @@ async def test_a_watch_of_the_node_that_does_not_end_restarts_all_watches(cluste
         await until(lambda: not current_pool().watches)
         await asyncio.wait(tasks)
         assert len(tasks) == 2
+        cluster.seen.clear()
         assert not (await kubelet.after(0)).trouble
-        assert cluster.seen[-1].path == "/api/v1/nodes/one"
+        assert "/api/v1/nodes/one" in [each.path for each in cluster.seen]  # beside the list of the new watch
 
 
 @pytest.mark.parametrize(("is_metered", "seconds"), [(False, "10"), (True, "60")])
