@@ -27,8 +27,8 @@ from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address, PeerId
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.runtime.plugin_hosts import NodeTransportHost
 from kairos_core.runtime.sessions import Sessions
+from kairos_core.runtime.transport_host import NodeTransportHost
 from kairos_testing.memory import MemoryNetwork, MemoryTransport
 from kairos_testing.transports import token_for_test
 

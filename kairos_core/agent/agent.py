@@ -52,6 +52,7 @@ from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.belongings import inherited_address, publish_set_aside_data
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.connectivity import publish_reach
+from kairos_core.runtime.discovery_host import NodeDiscoveryHost, SharedResources
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.jobs import JobRunner, NodeJobHost
 from kairos_core.runtime.leases import Leases
@@ -62,10 +63,11 @@ from kairos_core.runtime.nat_traversal import GOSSIP, NatTraversal
 from kairos_core.runtime.networks import NetworkRunner
 from kairos_core.runtime.node_ip import wanted_addresses
 from kairos_core.runtime.peer_services import PeerServices
-from kairos_core.runtime.plugin_hosts import NodeCallbacks, NodeDiscoveryHost, NodeTransportHost, SharedResources
+from kairos_core.runtime.plugin_hosts import NodeCallbacks
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 from kairos_core.runtime.restarts import SafeRestarts
 from kairos_core.runtime.sessions import Sessions
+from kairos_core.runtime.transport_host import NodeTransportHost
 from kairos_core.version import __version__
 
 if TYPE_CHECKING:

@@ -16,8 +16,9 @@ from kairos_core.host import netlink
 from kairos_core.interfaces import Network
 from kairos_core.model import Attachment
 from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.runtime.network_host import NodeNetworkHost
 from kairos_core.runtime.node_ip import NodeAddress
-from kairos_core.runtime.plugin_hosts import BARE, NodeCallbacks, NodeNetworkHost
+from kairos_core.runtime.plugin_hosts import BARE, NodeCallbacks
 
 logger = logging.getLogger(__name__)
 

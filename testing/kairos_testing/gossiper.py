@@ -42,8 +42,8 @@ from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.runtime.plugin_hosts import NodeTransportHost
 from kairos_core.runtime.sessions import Sessions
+from kairos_core.runtime.transport_host import NodeTransportHost
 
 DIAL_AGAIN = 5.0
 """Seconds between dials of the seed addresses, as in an agent."""

@@ -15,9 +15,10 @@ from kairos_core.gossip.wire import Life
 from kairos_core.ledger.buckets import HOLDERS, LEASES, PEERS
 from kairos_core.ledger.entry import LEASE
 from kairos_core.runtime import leases as leases_module
-from kairos_core.runtime import plugin_hosts as hosts_module
+from kairos_core.runtime import network_host
 from kairos_core.runtime.leases import Leases
-from kairos_core.runtime.plugin_hosts import NodeCallbacks, NodeNetworkHost
+from kairos_core.runtime.network_host import NodeNetworkHost
+from kairos_core.runtime.plugin_hosts import NodeCallbacks
 from kairos_testing.transports import token_for_test
 
 POOL = IPv4Network("10.1.0.0/30")
@@ -26,8 +27,8 @@ FIRST, SECOND = POOL.hosts()
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch):
-    monkeypatch.setattr(hosts_module, "INTRODUCTION", 0.01)
-    monkeypatch.setattr(hosts_module, "LEASE_PAUSE", 0.01)
+    monkeypatch.setattr(network_host, "INTRODUCTION", 0.01)
+    monkeypatch.setattr(network_host, "LEASE_PAUSE", 0.01)
     monkeypatch.setattr(leases_module, "SETTLE", 0.0)
     monkeypatch.setattr(leases_module, "UPDATE_PAUSE", 0.002)
 

@@ -10,9 +10,9 @@ from kairos_core.errors import NetworkError
 from kairos_core.interfaces import Network, NetworkHost
 from kairos_core.ledger.buckets import LEASES
 from kairos_core.model import Attachment
+from kairos_core.runtime import network_host
 from kairos_core.runtime import networks as networks_module
 from kairos_core.runtime import node_ip as node_address_module
-from kairos_core.runtime import plugin_hosts as hosts_module
 from kairos_core.runtime.networks import NetworkRunner
 from kairos_core.runtime.plugin_hosts import NodeCallbacks
 from kairos_testing.transports import token_for_test
@@ -40,8 +40,8 @@ class FakeNetwork(Network):
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch):
-    monkeypatch.setattr(hosts_module, "INTRODUCTION", 0.01)
-    monkeypatch.setattr(hosts_module, "LEASE_PAUSE", 0.001)
+    monkeypatch.setattr(network_host, "INTRODUCTION", 0.01)
+    monkeypatch.setattr(network_host, "LEASE_PAUSE", 0.001)
     monkeypatch.setattr(networks_module, "ATTACH_AGAIN", 0.01)
     monkeypatch.setattr(node_address_module, "lan_attachment", lambda towards: LAN)
 

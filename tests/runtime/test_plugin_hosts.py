@@ -8,8 +8,10 @@ from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import NetworkError, ProtocolError
 from kairos_core.ledger.buckets import LEASES
 from kairos_core.model import Address, PodNetworks
-from kairos_core.runtime import plugin_hosts as hosts_module
-from kairos_core.runtime.plugin_hosts import NodeCallbacks, NodeDiscoveryHost, NodeNetworkHost, SharedResources
+from kairos_core.runtime import network_host
+from kairos_core.runtime.discovery_host import NodeDiscoveryHost, SharedResources
+from kairos_core.runtime.network_host import NodeNetworkHost
+from kairos_core.runtime.plugin_hosts import NodeCallbacks
 from kairos_testing.stores import MemoryStore
 from kairos_testing.transports import token_for_test
 
@@ -19,8 +21,8 @@ KEYRING = Keyring(token_for_test())
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch):
-    monkeypatch.setattr(hosts_module, "INTRODUCTION", 0.01)
-    monkeypatch.setattr(hosts_module, "LEASE_PAUSE", 0.01)
+    monkeypatch.setattr(network_host, "INTRODUCTION", 0.01)
+    monkeypatch.setattr(network_host, "LEASE_PAUSE", 0.01)
 
 
 def host_of(peer, tmp_path) -> NodeNetworkHost:
@@ -167,7 +169,7 @@ async def test_a_node_without_peers_also_announces_a_time_independent_discovery_
     one, two = await world.peer("one"), await world.peer("two")
     discovery_host = NodeDiscoveryHost(KEYRING, one.driver, 1, lambda _: None)
     assert discovery_host.names().announce == KEYRING.rendezvous(time.time()).announce
-    monkeypatch.setattr(hosts_module, "ALONE", -1.0)
+    monkeypatch.setattr("kairos_core.runtime.discovery_host.ALONE", -1.0)
     assert len(discovery_host.names().announce) == 2
     await world.meet(one, two)
     assert len(discovery_host.names().announce) == 1

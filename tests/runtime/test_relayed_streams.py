@@ -23,7 +23,7 @@ from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.jobs import NodeJobHost
 from kairos_core.runtime.peer_services import PeerServices, request_status
-from kairos_core.runtime.plugin_hosts import NodeTransportHost
+from kairos_core.runtime.transport_host import NodeTransportHost
 from kairos_testing.transports import token_for_test, within
 
 pytestmark = pytest.mark.integration
