@@ -75,7 +75,7 @@ class Node(FakeJobHost):
         return self.network.cluster
 
     def members(self) -> list[Member]:
-        return [replace(node.me, alive=node.task is not None) for node in self.network.nodes.values()]
+        return [node.me if node.task else replace(node.me, alive=False) for node in self.network.nodes.values()]
 
     def wake(self) -> None:
         for node in self.network.nodes.values():
