@@ -19,8 +19,9 @@ LIMITS = {
     "Gossip._nonces": 2 * REPLAY_MEMORY + 2,  # a pair of sets
     "MemberState.overdue": 3 * 4 * 3,  # for each of three peers, four pairs; those of former peers would exceed it
     "SystemClock._heard": MAX_CLOCKS,
+    "ledger.db-wal": 1100 * 4120,  # SQLite checkpoints after the commit that reaches 1,000 pages (sqlite.org/wal.html)
 }
-"""The most items in the containers that Kairos limits. Below that, their size at a visit says nothing."""
+"""The largest size of each container or file that has a limit. Below that, their size at a visit says nothing."""
 
 _CYCLIC = (*LIMITS, "Shelf.uses", "/var/lib/kairos/volumes/holder/files")
 """The places that are compared only by themselves. In a machine's sum, their high peaks would hide a leak."""

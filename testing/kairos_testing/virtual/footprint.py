@@ -18,6 +18,9 @@ from kairos_testing.virtual.system.kernel import kernel
 Footprint = Counter[tuple[str, str]]
 """Amounts by their unit and place."""
 
+LEDGER_WAL = "ledger.db-wal"
+"""A place of its own: this file grows with each commit until SQLite starts it again, whatever the ledger holds."""
+
 _ID = re.compile(r"(?<=/)([0-9a-f]{2}|bridge-\w{8}|[^/]*[0-9][^/]{6,})(?=/|$)")
 _CONTAINERS = (dict, list, set, frozenset, deque, tuple)
 _SHARED = (type, ModuleType, CodeType, logging.Logger)  # all simulated processes have the same ones
@@ -83,5 +86,6 @@ def _files_in(root: str) -> Footprint:
             directories.remove("proc")
         place = _ID.sub("*", directory.removeprefix(root))
         found["files", place] += len(names) + len(directories)
-        found["bytes", place] += sum(os.lstat(f"{directory}/{name}").st_size for name in names)
+        for name in names:
+            found["bytes", LEDGER_WAL if name == LEDGER_WAL else place] += os.lstat(f"{directory}/{name}").st_size
     return found

@@ -43,6 +43,7 @@ async def plant_leaks(lab):
     [loop] = [loop for each in kernel.processes.values() if "start" in each.command for loop in each.loops]
     task = loop.create_task(hoard([0] * 5000))
     machine.path("/var/log/leak").write_bytes(bytes(700))
+    machine.path("/var/log/ledger.db-wal").write_bytes(bytes(90))
     gained = footprint_of(machine) - before
     task.cancel()
     return dict(gained)
@@ -51,4 +52,9 @@ async def plant_leaks(lab):
 def test_the_footprint_shows_a_planted_task_with_its_items_and_a_file(runner):
     gained = runner.run(plant_leaks).result
     assert gained.pop(("items", "the event loop")) >= 5000
-    assert gained == {("tasks", ""): 1, ("files", "/var/log"): 1, ("bytes", "/var/log"): 700}
+    assert gained == {
+        ("tasks", ""): 1,
+        ("files", "/var/log"): 2,
+        ("bytes", "/var/log"): 700,
+        ("bytes", "ledger.db-wal"): 90,
+    }
