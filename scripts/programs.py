@@ -91,7 +91,8 @@ class DeclaredPrograms:
             return f"If '{name}' is a program, add it to scripts/programs.txt. Tests find only those that it lists."
         if set(groups).isdisjoint(allowed):
             return f"scripts/programs.txt lists '{name}' only for [{' '.join(groups)}]. Move it to [test]."
-        return f"'{name}' is not installed. Install it, or run this test with `sudo ./run test`, which does that."
+        command = "sudo ./run test --thorough" if "thorough" in groups else "sudo ./run test"
+        return f"'{name}' is not installed. Install it, or run this test with `{command}`, which does that."
 
     @contextmanager
     def _path(self, groups: tuple[str, ...]) -> Iterator[None]:

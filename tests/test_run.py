@@ -26,7 +26,8 @@ env
 """
 PREPARED = """
 is_prepared() { :; }
-need_programs() { :; }
+need_programs() { export PROGRAMS="${PROGRAMS-} $*"; }
+has_program() { :; }
 is_root() { [ "${USER-}" = root ]; }
 """
 
@@ -103,3 +104,8 @@ def test_the_default_is_the_unit_and_smoke_tests_with_a_note_on_the_rest(clone: 
 @pytest.mark.parametrize("words", ["tests/cli", "-x tests/test_run.py", "-k quorum", "-kquorum", "--lf", "--only="])
 def test_arguments_that_select_tests_choose_among_all_kinds(clone: Path, words: str) -> None:
     assert selected(clone, f"test {words}") == [test for test in TESTS if "vm" not in test]
+
+
+def test_the_programs_of_thorough_tests_are_installed_only_with_that_option(clone: Path) -> None:
+    assert "thorough" in run(clone, "test tests/cli --thorough", USER="root")["PROGRAMS"].split()
+    assert "thorough" not in run(clone, "test tests/cli", USER="root")["PROGRAMS"].split()
