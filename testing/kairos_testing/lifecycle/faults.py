@@ -72,7 +72,7 @@ async def long_absence(world: World, command: Process | None, bystanders: list[H
 
 
 async def long_power_cut(world: World, command: Process | None, bystanders: list[Host]) -> None:
-    """One of at least three machines is off for so long that its pod must be replaced."""
+    """One of at least three machines is off for so long that failover, if it is on, must replace its pod."""
     masters = await world.masters()
     workers = await ensure_workers(world, max(1, 3 - len(masters)))
     host = world.random.choice([*workers, *(masters if len(masters) >= 3 else ())])
@@ -83,9 +83,12 @@ async def long_power_cut(world: World, command: Process | None, bystanders: list
     await switch_off(world, host)
     await asyncio.sleep(LONG_OUTAGE)
     if world.engine.reports_replaced_pods and world.lab.is_virtual and has_majority and has_room:
-        if not any(pod in world.engine.replaced_pods(each.machine) for each in others):
+        is_replaced = any(pod in world.engine.replaced_pods(each.machine) for each in others)
+        if world.model.has_failover and not is_replaced:
             raise Violation(f"the pod of {host.name} is not replaced {LONG_OUTAGE:.0f} s after its loss was noticed")
-        world.terminal.note(f"  {host.name}: its pod is replaced")
+        if is_replaced and not world.model.has_failover:
+            raise Violation(f"the pod of {host.name} is replaced, although failover is off")
+        world.terminal.note(f"  {host.name}: its pod {'is replaced' if is_replaced else 'stays'}")
     world.terminal.note(f"  {host.name}: switched on")
     await host.power_on()
 

@@ -66,6 +66,14 @@ def test_an_adopted_life_that_once_failed_keeps_the_invariants(runner, seed, lif
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize(("seed", "outcome"), [(1, "stays"), (7, "is replaced")], ids=["off", "turned on"])
+def test_an_adopted_cluster_replaces_a_pod_only_if_failover_was_turned_on(runner, seed, outcome):
+    result = play_virtual(runner, seed, moves("long-power-cut:1"), conditions=["adopted"])
+    assert not result.failure, result.describe()
+    assert any(line.endswith(f"its pod {outcome}") for line in result.transcript)
+
+
+@pytest.mark.thorough
 def test_the_only_master_takes_over_from_a_lost_node_with_labels(runner):
     life = moves("move-master:700 lasting-full-disk:619+second-power-cut restore-on-new:194+wrong-clock")
     result = play_virtual(runner, 11630, life, conditions=["small", "adopted"])
