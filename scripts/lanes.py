@@ -201,8 +201,9 @@ class Controller:
         failed = list(dict.fromkeys(report.nodeid for report in reports if "::" in report.nodeid))
         if failed:
             terminalreporter.section("to rerun a failed test")
+        option = " --thorough" if terminalreporter.config.getoption("thorough", False) else ""
         for nodeid in failed[:MAX_RERUN_HINTS]:
-            terminalreporter.write_line(f"./run test '{nodeid}'")
+            terminalreporter.write_line(f"./run test '{nodeid}'{option}")
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -17,7 +17,7 @@ LANES = ("--dist=load", "--tx=popen//lane=system", "--tx=popen//lane=cpu")
 MARKERS = "[pytest]\nmarkers =\n    system\n    simulation\n"
 
 
-def run(directory: Path, source: str) -> subprocess.CompletedProcess[str]:
+def run(directory: Path, source: str, *options: str) -> subprocess.CompletedProcess[str]:
     """Run the tests of a module in lanes, with neither plugins nor options of this run.
 
     Without `--basetemp`, pytest ends by deleting the temporary files of earlier runs, which can take minutes.
@@ -26,7 +26,7 @@ def run(directory: Path, source: str) -> subprocess.CompletedProcess[str]:
     (directory / "test_module.py").write_text(f"import pytest\n{source}")
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
     environment |= {"PYTHONPATH": str(SCRIPTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-p", "lanes", "--basetemp=tmp", *LANES]
+    command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-p", "lanes", "--basetemp=tmp", *LANES, *options]
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
 
 
@@ -67,6 +67,13 @@ def test_a_failure_prints_the_command_that_reruns_the_test(tmp_path: Path) -> No
     assert "\n./run test 'test_module.py::test_one'\n" in done.stdout, done.stdout
     assert "test_other'" not in done.stdout
     assert done.returncode == 1
+
+
+def test_the_command_that_reruns_a_test_of_a_thorough_run_has_that_option(tmp_path: Path) -> None:
+    option = "def pytest_addoption(parser): parser.addoption('--thorough', action='store_true')"
+    (tmp_path / "conftest.py").write_text(option)
+    done = run(tmp_path, "def test_one(): assert False", "--thorough")
+    assert "\n./run test 'test_module.py::test_one' --thorough\n" in done.stdout, done.stdout
 
 
 def test_a_failure_is_printed_before_the_remaining_tests_end(tmp_path: Path) -> None:
