@@ -11,7 +11,7 @@ import pytest
 from kairos_fleet.backup import master, packing
 from kairos_fleet.backup.policy import DAY
 from kairos_fleet.backup.record import Listed, request_to_sign
-from kairos_fleet.cli.before_loss import last_backup_warning
+from kairos_fleet.cli.before_loss import goes_with, last_backup_warning
 from kairos_fleet.errors import FleetError
 from kairos_fleet.job import FleetJob
 from kairos_fleet.messages import ask
@@ -54,6 +54,10 @@ async def test_a_removal_warns_if_no_other_online_machine_has_a_backup(network) 
     assert not last_backup_warning([], worker.peer)
     assert "kairos backup download" in last_backup_warning([Listed(record, (worker.peer,))], worker.peer)
     assert "kairos backup create" in last_backup_warning([Listed(record, ())], worker.peer)
+    assert goes_with(Listed(record, (worker.peer,)), worker.peer)
+    assert goes_with(Listed(record, ()), worker.peer)
+    assert not goes_with(Listed(record, (boss.peer, worker.peer)), worker.peer)
+    assert not goes_with(Listed(record, (boss.peer,)), worker.peer)
 
 
 async def test_a_masters_first_backup_is_listed_before_its_announcement_has_arrived(network, monkeypatch) -> None:
