@@ -96,7 +96,8 @@ class ClusterChange:
     `after` is the current cluster generation. Nodes are given as names or peer IDs.
 
     `restore` becomes the only master, with the snapshot that a job offers as `origin`. The nodes in `add` become
-    additional masters. `pause` stops all API servers until the next generation.
+    additional masters. `pause` stops all API servers until the next generation. `trust` is a master whose list of
+    masters the cluster has forgotten, or is about to.
     """
 
     after: int
@@ -105,11 +106,12 @@ class ClusterChange:
     add: tuple[str, ...] = ()
     pause: bool = False
     dry_run: bool = False
+    trust: str = ""
 
 
 async def _continue(call: Call) -> Response:
     body = read_body(call)
-    defaults = {"restore": "", "origin": "", "add": [], "pause": False, "dry_run": False}
+    defaults = {"restore": "", "origin": "", "add": [], "pause": False, "dry_run": False, "trust": ""}
     match defaults | body if isinstance(body, dict) else None:
         case {
             "after": int(after),
@@ -118,11 +120,13 @@ async def _continue(call: Call) -> Response:
             "add": list(add),
             "pause": bool(pause),
             "dry_run": bool(dry_run),
+            "trust": str(trust),
             **others,
         } if not others and (not node or re.fullmatch("[0-9A-Za-z]{1,64}", origin)):
             restore = (resolve_peer(call.control, node), origin) if node else None
             added = tuple(resolve_peer(call.control, str(each)) for each in add)
-            change = Change(restore=restore, add=added, pause=pause)
+            trusted = resolve_peer(call.control, trust) if trust else None
+            change = Change(restore=restore, add=added, pause=pause, trust=trusted)
             return json_response(dict(await call.control.continue_cluster(change, after=after, dry_run=dry_run)))
     raise Refusal(400, "bad_body", 'the body must be like {"after": 1, "restore": NODE, "origin": LETTERS AND DIGITS}')
 

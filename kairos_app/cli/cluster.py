@@ -11,6 +11,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import Cluster, all_clusters, selected_name
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.cli import progress
+from kairos_app.cli.forgotten_masters import restore_masters
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json, print_result, printable
@@ -148,8 +149,14 @@ def _explain_new_generation(client: ApiClient, masters: str) -> None:
 @click.argument("node", shell_complete=complete_nodes)
 @api_option
 def confirm(node: str, api: str | None) -> None:
-    """Confirm that NODE's cluster is the valid one. Name a machine that you trust: other clusters are fenced off."""
-    signer = Signer.require(ApiClient(api), "confirm a cluster")
+    """Confirm that NODE's cluster is the valid one. Name a machine that you trust: other clusters are fenced off.
+
+    If the cluster has forgotten its masters, this restores them from the list of the master NODE.
+    """
+    client = ApiClient(api)
+    if restore_masters(client, node):
+        return
+    signer = Signer.require(client, "confirm a cluster")
     draft = signer.subject(node)["cluster"]
     if draft is None:
         raise ControlError(f"{node} is not in a cluster. Name a machine that runs Kubernetes: kairos role list")

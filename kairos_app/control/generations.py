@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kairos_app.control.refusals import NEEDS_ORDER
-from kairos_core.cluster import roles
+from kairos_core.cluster import forgotten_masters, roles
 from kairos_core.cluster.fencing import CONFIRM, abandoned_for, rivals, stronger
 from kairos_core.cluster.lost_cluster import check_is_lost
 from kairos_core.cluster.machine_names import safe_name
@@ -62,6 +62,8 @@ async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> Non
         raise ControlError("this node has no role, so it cannot choose a cluster. See: kairos doctor")
     if cluster_id == (ours.cluster_id if ours else "") and reconciler.actions.phase != Phase.WAITING and not is_choice:
         raise ControlError(f"this node is already in cluster {cluster_id}. See: kairos status")
+    if chosen == ours and not is_choice and view.me in forgotten_masters.unverified(view, chosen):
+        raise ControlError(f"this machine is a master, but {forgotten_masters.advice(view.me)}")
     _check_may_keep(view, chosen)
     await reconciler.adopt(chosen)
 

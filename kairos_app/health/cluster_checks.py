@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from kairos_app.health.rival_clusters import ONE_CLUSTER, rival_clusters
-from kairos_app.health.summary import REVOCATION, WATCH
-from kairos_core.cluster import datastore, master_departure, master_replacement, node_removal, roles
+from kairos_app.health.summary import LIST_OF_MASTERS, REVOCATION, WATCH
+from kairos_core.cluster import datastore, forgotten_masters, master_departure, master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.election import JOIN_ONLY, guarantee, is_quorum_too_large, is_stranded, largest_needed_to_start
 from kairos_core.cluster.paxos import Decision, read_quorum
@@ -76,6 +76,8 @@ def examine(facts: ClusterFacts) -> tuple[Finding, ...]:
     A disconnected machine reports nothing about other machines: see `health.summary`.
     """
     checks = [check for check in CHECKS if check not in OF_OTHERS or not facts.situation.is_cut_off]
+    if facts.actions.decision and forgotten_masters.are_forgotten(facts.view, facts.actions.decision):
+        checks = [check for check in checks if check not in OF_MASTERS]
     findings: list[Finding] = []
     for check in checks:
         found = check(facts)
@@ -193,6 +195,26 @@ def _one_cluster(it: ClusterFacts) -> Finding | None:
             code="several-manual-masters",
         )
     return None
+
+
+def _list_of_masters(it: ClusterFacts) -> Finding | None:
+    """Check that all machines know the current masters, although the first ones are gone."""
+    decision = it.actions.decision
+    view = it.view
+    if decision is None or rival_clusters(it.situation, decision, it.actions.fenced_by):
+        return None  # the administrator must first choose a cluster
+    if forgotten_masters.are_forgotten(view, decision):
+        masters = forgotten_masters.unverified(view, decision)
+        message = f"{forgotten_masters.FORGOTTEN}. The control plane is on {it.situation.names_of(masters)}"
+    elif older := forgotten_masters.forgetful(view, decision):
+        masters = roles.ready_masters(view, decision)
+        names = it.situation.names_of(older)
+        message = f"the first masters are gone, so Kairos 0.7.0 or earlier on {names} forgets the list of masters"
+    else:
+        return None
+    name = next((it.situation.unique_name_of(peer) for peer in masters if peer in view.alive), "NODE")
+    remedy = Remedy("name a master that you trust; nothing is erased: ", Command(f"kairos cluster confirm {name}"))
+    return Finding(LIST_OF_MASTERS, Severity.WRONG, message, remedy, code="masters-forgotten")
 
 
 def _initialiser(it: ClusterFacts) -> Finding | None:
@@ -346,6 +368,8 @@ def _held(it: ClusterFacts) -> Finding | None:
     if served == decision.cluster_id and not it.actions.is_held:  # a current master waits for something else
         return None
     remedy = Command(f"kairos cluster adopt {decision.cluster_id}")
+    if it.view.me in forgotten_masters.unverified(it.view, decision):
+        remedy = Command(f"kairos cluster confirm {it.view.me.short}")
     return Finding("this disk", Severity.WRONG, it.actions.message, remedy, kind=_OLD_CONTROL_PLANE)
 
 
@@ -420,6 +444,7 @@ CHECKS: tuple[Callable[[ClusterFacts], Finding | Iterable[Finding] | None], ...]
     _quorum,
     _memory,
     _one_cluster,
+    _list_of_masters,
     _initialiser,
     _pause,
     _further_masters,
@@ -438,3 +463,6 @@ CHECKS: tuple[Callable[[ClusterFacts], Finding | Iterable[Finding] | None], ...]
 
 OF_OTHERS = frozenset((_quorum, _initialiser, _further_masters, _engines))
 """Checks that depend on whether other machines answer."""
+
+OF_MASTERS = frozenset((_initialiser, _further_masters, _spares, _held))
+"""Checks whose advice is right only if the list of masters is."""

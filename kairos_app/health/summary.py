@@ -25,6 +25,9 @@ CABLE = "cable"
 REVOCATION = "revocation"
 """The `check` name for a revoked node that is not removed yet. It is shown even if machines are unresponsive."""
 
+LIST_OF_MASTERS = "list of masters"
+"""The `check` name for a forgotten list of masters. It comes first, because it makes the masters seem lost."""
+
 OUTAGES = "outages"
 """The `check` name for the problems of users' applications. The cluster works, so they do not change the summary."""
 
@@ -69,6 +72,9 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
     """Return the summary of the network, given the findings of the other checks."""
     if it.is_cut_off:
         return _cut_off(it)
+    for each in findings:
+        if each.check == LIST_OF_MASTERS and (it.lacks_master or not it.silent):
+            return replace(each, check=NETWORK)
     if it.silent:
         return _silence(it, findings)
     wrong = _problems_of_cluster(findings)

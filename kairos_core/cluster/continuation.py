@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import forgotten_masters, roles
 from kairos_core.cluster.actions import Actions, Publication
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.machine_names import safe_name
@@ -59,6 +59,8 @@ class Change:
     add: tuple[PeerId, ...] = ()
     """The nodes that become additional masters."""
     pause: bool = False
+    trust: PeerId | None = None
+    """The master whose list of masters the generation begins with; see `forgotten_masters`."""
 
 
 def has_current_data(decision: Decision, durable: DurableState) -> bool:
@@ -89,6 +91,8 @@ def draft(view: View, decision: Decision, change: Change, serial: int) -> Decisi
 
     Raises ControlError if a node could not take its new role.
     """
+    if change.trust is not None:
+        view = forgotten_masters.trusting(view, decision, change.trust)
     if change.restore is not None:
         first, origin = change.restore
         _check_can_be_master(view, decision, first)

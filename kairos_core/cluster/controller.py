@@ -13,6 +13,7 @@ from dataclasses import replace
 from kairos_core.cluster import (
     continuation,
     datastore,
+    forgotten_masters,
     master_departure,
     master_replacement,
     node_removal,
@@ -228,9 +229,9 @@ def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment
     initialises = role in (Role.MASTER, Role.CLUSTER_INIT)
     if role is None or (initialises and _is_other_disk(decision, base.local.durable)):
         # Ask as a master, because only the data of another cluster is an obstacle for every role.
-        why = _why_held(decision, Role.HA, base.local.durable) if view.me != decision.init else ""
+        why = _why_held(view, decision, Role.HA, base.local.durable) if view.me != decision.init else ""
         return replace(base, phase=Phase.WAITING, message=why or _why_no_role(view, decision), is_held=bool(why))
-    if why := _why_held(decision, role, base.local.durable):
+    if why := _why_held(view, decision, role, base.local.durable):
         return replace(base, phase=Phase.WAITING, message=why, is_held=True)
     base = replace(base, role=role)
     if role.is_master and decision.is_paused:
@@ -321,11 +322,13 @@ def _is_other_disk(decision: Decision, durable: DurableState) -> bool:
     return durable.incarnation != decision.incarnation
 
 
-def _why_held(decision: Decision, role: Role, durable: DurableState) -> str:
+def _why_held(view: View, decision: Decision, role: Role, durable: DurableState) -> str:
     """Return a message if deleting this machine's control plane needs an administrator's consent, otherwise ""."""
     served = durable.served
     if not served or (served == decision.cluster_id and role is not Role.WORKER):
         return ""
+    if view.me in forgotten_masters.unverified(view, decision):
+        return forgotten_masters.advice(view.me)
     advice = f"kairos cluster adopt {decision.cluster_id}"
     if served == decision.cluster_id:
         return (
@@ -386,9 +389,9 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
             removal = master_replacement.master_to_remove(view, decision, lost, has_etcd=has_etcd)
             base = replace(base, expel=(removal,) if removal else ())
     key = f"{decision.cluster_id}/{view.me}"
-    if last.epoch == 0:  # older versions would still read the list of an earlier generation
-        withdrawn = (Publication(buckets.ASSIGNMENTS, key, None),) if decision.continues else ()
-        return replace(base, publish=(*base.publish, *withdrawn))
+    # An unchanged list only replaces that of an earlier generation, which older versions would still read.
+    if last.epoch == 0 and decision.continues is None:
+        return base
     # Advisory: once the cluster is up, its etcd is authoritative. Generation and epoch identify the latest copy.
     value = {"ha": [peer.public_key for peer in last.ha], "generation": decision.generation, "epoch": last.epoch}
     if last.expelled:

@@ -20,12 +20,14 @@ def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> 
     servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
     first = view.nodes.get(decision.init)
     name = first.name if first else decision.init.short
+    awaited = f"the first master, {name}," if decision.init in masters else "a master"
     if not servers:
-        return None, f"waiting until the first master, {name}, is up"
+        return None, f"waiting until {awaited} is up"
     token = local.join_token.text if local.join_token else None
     token = (local.worker_token or token) if role is Role.WORKER else token
     if token is None:
-        return None, f"waiting for the join token, which {name} has not sealed to this node yet"
+        sealer = name if decision.init in masters else "a master"
+        return None, f"waiting for the join token, which {sealer} has not sealed to this node yet"
     # Prefer the initialiser while it is usable, otherwise another master. k3s balances its own load once it has joined,
     # so keep the choice while this process runs and a server known to k3s still has its address: k3s learns about moved
     # servers from that one.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kairos_core.cluster import forgotten_masters
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.roles import ready_masters
 from kairos_core.cluster.view import View
@@ -15,6 +16,9 @@ def check_is_lost(view: View, decision: Decision | None) -> None:
             f"the master election of cluster generation {view.generation} has not finished, so there is no cluster to "
             "replace. To see why, run: kairos doctor. If the election can never finish, use --force"
         )
+    if forgotten_masters.are_forgotten(view, decision):
+        repair = forgotten_masters.advice(forgotten_masters.unverified(view, decision)[0])
+        raise ControlError(f"{repair}. To abandon the cluster instead, use --force")
     ready = ready_masters(view, decision)
     if ready:
         names = ", ".join(view.nodes[peer].name or peer.short for peer in ready if peer in view.nodes)

@@ -81,7 +81,8 @@ def assigned(view: View, decision: Decision) -> Assignment:
     """Return the latest assignment of additional (HA) masters.
 
     An assignment counts if its author was a master at that time: the initialiser, a master of the decision, or one that
-    such a master has assigned. All masters repeat the last assignment under their own names, so it outlives its author.
+    such a master has assigned. All masters repeat the last assignment under their own names, and the ledger keeps the
+    last one of each former master. So the chain from the decision outlives all its authors.
     """
     last = Assignment(decision.ha)
     while view.epochs:

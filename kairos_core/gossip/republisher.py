@@ -21,7 +21,15 @@ from kairos_core.gossip.wire import tag_of
 from kairos_core.ledger.buckets import CARRIED
 from kairos_core.ledger.entry import Entry
 from kairos_core.ledger.ledger import Ledger
-from kairos_core.ledger.republished import MAX_BATCH_BYTES, batches, halves, is_halved, originals_in, weight
+from kairos_core.ledger.republished import (
+    MAX_BATCH_BYTES,
+    batches,
+    encode_batch,
+    halves,
+    is_halved,
+    originals_in,
+    weight,
+)
 from kairos_core.model import PeerId
 
 FIRST_CANDIDATES = 3
@@ -176,7 +184,7 @@ def _repack(mine: Mapping[str, tuple[OriginalHash, ...]], wanted: Mapping[Origin
             loose += left
     names = (name for name in map(str, count()) if name not in mine or name in changes)
     for name, batch in zip(names, batches(loose), strict=False):
-        changes[name] = [entry.raw for entry in batch]
+        changes[name] = encode_batch(batch)
     for entry in new:
         if weight(entry) > MAX_BATCH_BYTES:
             changes.update(halves(entry))

@@ -5,6 +5,9 @@
     carried/<id>.2/<peer id>      the rest of it
 
 Older versions treat it as a plugin's bucket: they verify each entry's author, forward it and otherwise ignore it.
+
+A list of masters is written as `[original]`. Versions up to 0.7.0 skip that, but would drop the rest of the batch at a
+plain original of a bucket that they do not archive.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from kairos_core.errors import ProtocolError
-from kairos_core.ledger.buckets import CARRIED
+from kairos_core.ledger.buckets import ASSIGNMENTS, CARRIED
 from kairos_core.ledger.entry import MAX_ENTRY, MAX_VALUE, Entry, unpack
 
 FRAME = 3
@@ -30,7 +33,12 @@ Held = Callable[[str, str], Entry | None]
 
 def weight(original: Entry) -> int:
     """Return the size of a republished ledger entry, as counted against the batch limit MAX_BATCH_BYTES."""
-    return len(original.raw) + FRAME
+    return len(original.raw) + FRAME + (original.bucket == ASSIGNMENTS)
+
+
+def encode_batch(originals: Iterable[Entry]) -> list[bytes | list[bytes]]:
+    """Return the ledger value that republishes these entries."""
+    return [[each.raw] if each.bucket == ASSIGNMENTS else each.raw for each in originals]
 
 
 def is_halved(name: str) -> bool:
@@ -64,7 +72,10 @@ def originals_in(entry: Entry, held: Held) -> Iterator[bytes]:
     """Yield the ledger entries in a republished batch. Skip a split entry that lacks one half. Never raises."""
     payload = _payload(entry)
     if isinstance(payload, list):
-        yield from (original for original in payload if isinstance(original, bytes))
+        for item in payload:
+            match item:
+                case bytes(original) | [bytes(original)]:
+                    yield original
     elif isinstance(payload, bytes):
         name, _, republisher = entry.key.partition("/")
         parts = [_payload(held(CARRIED, f"{name[:-2]}.{half}/{republisher}")) for half in (1, 2)]

@@ -16,7 +16,15 @@ from math import inf
 from random import Random
 from typing import Any
 
-from kairos_core.cluster import continuation, fencing, leave_requests, master_departure, roles, succession
+from kairos_core.cluster import (
+    continuation,
+    fencing,
+    forgotten_masters,
+    leave_requests,
+    master_departure,
+    roles,
+    succession,
+)
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.controller import reconcile
 from kairos_core.cluster.durable_state import DurableState, Leaving, adopted, forgotten
@@ -71,6 +79,7 @@ READS = (
     succession.FEATURE,
     sealed_secrets.FEATURE,
     fencing.FEATURE,
+    forgotten_masters.FEATURE,
 )
 """The newer secrets and ledger values that this version can read. Peers read only the first eight."""
 

@@ -126,7 +126,7 @@ def test_a_worker_can_be_added_as_master_unless_an_administrator_set_its_role() 
     grown = draft(view(A), FIRST, Change(add=(B, C)), 1)
     state = view(A, grown)
     state = replace(state, nodes={**state.nodes, B: replace(state.nodes[B], wish=Role.WORKER)})
-    assert not any(each.value for each in step(state, local(A)).publish if each.bucket == "assignments")
+    assert not any(each.value["epoch"] for each in step(state, local(A)).publish if each.bucket == "assignments")
     with pytest.raises(ControlError, match="kairos role set b auto"):
         draft(view(A, overrides={B: Role.WORKER}), FIRST, Change(add=(B, C)), 1)
 
@@ -164,4 +164,4 @@ def test_a_restored_master_adds_no_master_before_it_has_the_data(origin: str, is
     state = view(A, decision, overrides=forced, mandate=OrderedState(cluster=decision, roles=forced))
     before = local(A)
     actions = step(state, before, durable=replace(before.durable, origin=origin))
-    assert any(each.bucket == "assignments" and each.value for each in actions.publish) is is_assigned
+    assert any(each.bucket == "assignments" and each.value["epoch"] for each in actions.publish) is is_assigned

@@ -255,3 +255,19 @@ def test_archives_converge_regardless_of_the_order_in_which_entries_arrive(
             ledger.take(republish([raw], LATER, str(number)), LATER)
         seen.add(tuple(sorted((entry.key, entry.id) for entry in ledger.archive)))
     assert len(seen) == 1
+
+
+MASTERS = ("assignments", f"kairos-1/{ALICE.peer_id}")
+
+
+@pytest.mark.parametrize("is_deletion_first", [False, True])
+def test_a_list_of_masters_outlives_its_deletion_by_an_older_version(is_deletion_first: bool) -> None:
+    listed = wrote(Ledger(NETWORK), {"epoch": 1}, NOW, place=MASTERS).raw
+    deletion = sign_entry(replace(draft(ALICE.peer_id, *MASTERS, None), hlc=stamp(NOW + 1)), ALICE, NETWORK).raw
+    ledger = Ledger(NETWORK)
+    for raw in (deletion, republish([[listed]], NOW + 2)) if is_deletion_first else (listed, deletion):
+        ledger.take(raw, NOW + 2)
+    assert reads(ledger, NOW + 2, MASTERS) == {"epoch": 1}
+    ledger.expire(LATER)
+    assert reads(ledger, LATER, MASTERS) == {"epoch": 1}
+    assert listed in [entry.raw for entry in ledger.standing()]
