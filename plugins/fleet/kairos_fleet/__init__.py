@@ -65,3 +65,4 @@ def register_actions(register: Register[Sequence[Any]]) -> None:
 @hookimpl
 def register_loss_handler(register: Register[LossHandler]) -> None:
     register(NAME, lambda: import_module("kairos_fleet.cli.before_loss").FleetLossHandler())
+    register("fleet-offsite", lambda: import_module("kairos_fleet.cli.outside_copy_loss").OutsideCopyLossHandler())

@@ -25,7 +25,8 @@ from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
 from kairos_fleet.messages import Message
-from kairos_fleet.offsite.report import TOPIC as OFFSITE_TOPIC
+from kairos_fleet.offsite.expectation import TOPIC as OFFSITE_TOPIC
+from kairos_fleet.offsite.expectation import Expectation
 from kairos_fleet.offsite.report import State, offsite_findings, read_state
 from kairos_fleet.reachability import answer_ping
 from kairos_fleet.rollout.drain_losses import DrainLosses
@@ -80,6 +81,7 @@ class Fleet:
         callbacks = Callbacks(take_backup=self._take_backup, in_force=self._in_force)
         self.rollouts = Rollouts(host, self.directory, self.blobs, Actions(self, settings.accepts), callbacks)
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
+        self._expectation = Expectation(host, self.definitions, self.rollouts.actions)
         self.kept_release = KeptRelease(host, self.blobs, self.definitions, self.rollouts)
         holdings = Holdings(host, self.blobs, self.directory, BackupDefinition(self.definitions, store))
         self.backups = Backups(holdings, self.inventory, backup)
@@ -124,7 +126,7 @@ class Fleet:
         tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal, self.etcd)]
         tasks.append(asyncio.create_task(keep_mirror(self.backups)))
         tasks.append(asyncio.create_task(self._keep_offsite_copy()))
-        tasks += [asyncio.create_task(part.run()) for part in (self.key_holders, self.kept_release)]
+        tasks += [asyncio.create_task(part.run()) for part in (self.key_holders, self.kept_release, self._expectation)]
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -136,14 +138,15 @@ class Fleet:
 
     def examine(self) -> Sequence[Finding]:
         """Return the findings of all parts."""
-        backups = (*self.backups.health().findings(), *mirror_findings(self.host), *offsite_findings(self.backups))
+        outside = offsite_findings(self.backups, self.definitions.expected_copies())
+        backups = (*self.backups.health().findings(), *mirror_findings(self.host), *outside)
         parts = (self.backups, self.key_holders, self.etcd, self.rollouts, self.definitions, self.turns, self.renewal)
         versions = self.inventory.examine(is_upgrading=self.rollouts.is_running(KUBERNETES))
         return (*versions, *backups, *(finding for part in parts for finding in part.examine()))
 
     def outside_copy(self) -> State:
         """Return the state of the copy outside the cluster."""
-        return read_state(self.backups)
+        return read_state(self.backups, self.definitions.expected_copies())
 
     def backup_facts(self) -> Mapping[str, str]:
         """Return the line about backups for the status and the dashboard, with the age of the outside copy."""

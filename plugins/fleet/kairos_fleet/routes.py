@@ -27,11 +27,10 @@ _VERSIONS = ("arch", "engine", "kubernetes", "minor_upgrade_problem")
 
 
 async def _list(call: Call) -> Response:
-    from kairos_fleet.offsite.report import read_state  # noqa: PLC0415 - an idle agent loads only the routes
-
-    backups = (await fleet_of(call.control)).backups
+    fleet = await fleet_of(call.control)
+    backups = fleet.backups
     listed = [_document(each) for each in await backups.listing()]
-    offsite = read_state(backups).to_json()
+    offsite = fleet.outside_copy().to_json()
     paths = [os.path.abspath(each) for each in backups.host.config_paths]  # noqa: ASYNC240 - reads no file
     return json_response(
         {"scope": backups.holdings.scope, "backups": listed, "offsite": offsite, "config_paths": paths}

@@ -24,8 +24,10 @@ from kairos_core import (
     sync_to_disk,
 )
 from kairos_core.host.damaged_files import read_json
+from kairos_fleet.apply.applied_copies import applied_copies
 from kairos_fleet.apply.layers import Layer, Selector, format_file, is_protected, merge
 from kairos_fleet.apply.sealing import KIND, SealedLayer, blob_of, read_layers
+from kairos_fleet.definition.copies import ExpectedCopy
 from kairos_fleet.definition.master_settings import public
 from kairos_fleet.definition.observer import served_uid
 from kairos_fleet.errors import FleetError
@@ -112,6 +114,16 @@ class ApplySettings(TrialAction):
         if wanted != present:
             return f"{self._file} has other settings than kairos apply has set"
         return "" if self._loaded == wanted else "the agent has not started with the applied settings"
+
+    async def copies_in(self, target: Mapping[str, Any]) -> Sequence[ExpectedCopy] | None:
+        """Return the copies that a file of settings asks for, or None without all its keys. Raises KairosError."""
+        layers = []
+        if blob := blob_of(target):
+            for at, sealed in enumerate(read_layers(await on_disk((await self._fetch(blob, "")).read_bytes))):
+                if (key := await on_disk(self._known_key, blob, at, sealed)) is None:
+                    return None
+                layers.append(sealed.open(key))
+        return applied_copies(layers)
 
     async def _inherit(self) -> bool:
         """On one of several masters, take over the shared settings that it lacks. Return True if that changes any."""

@@ -127,6 +127,8 @@ def _roll_out(
     behind = _behind(client, is_complete=is_complete)
     # A reset also removes what no difference shows, such as the settings for a machine that has left.
     is_for_all = reset and (stored is None or not is_complete or _contents(old) != _contents(new))
+    # So does --unset, or the cluster would go on expecting what that machine has done.
+    is_for_all |= bool(layer.unset) and not any(changes.values()) and _contents(old) != _contents(new)
     if machines := [each for each, lines in changes.items() if lines or is_for_all or each.name in behind]:
         sealed = SettingsFile(signer, new, list(changes))
         client.start(_proposal(title, machines, sealed, base, _grouped(changes)), options)

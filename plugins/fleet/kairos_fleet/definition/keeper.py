@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -22,6 +22,7 @@ from typing import Any
 from kairos_core import ClusterInfo, EngineState, Finding, JobHost, PeerId, Role, Severity, Stream
 from kairos_core.host.damaged_files import read_json
 from kairos_fleet.definition import rules
+from kairos_fleet.definition.copies import ExpectedCopy
 from kairos_fleet.definition.differences import DATA, Difference, Report, differences, findings, kept_versions
 from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.master_settings import Table, decode, encode, public
@@ -63,6 +64,8 @@ class Definitions:
         self._saved = self._newest = self._load()
         self._read_from: object = None
         self.observer = Observer(host, directory, rollouts, self.current)
+        self.next_copies: Callable[[Definition], tuple[ExpectedCopy, ...] | None] = lambda each: each.copies
+        """Returns the copies that the next definition expects. Only the leading master calls it."""
 
     @property
     def host(self) -> JobHost:
@@ -71,9 +74,9 @@ class Definitions:
     async def run(self) -> None:
         """Follow the definition until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.observer.run(self._publish))
+            tasks.create_task(self.observer.run(self.publish))
             async for _ in self._host.changes():
-                self._publish()
+                self.publish()
                 if self._newest is not self._saved:
                     await finish_in_thread(self._save, self._newest)
 
@@ -84,6 +87,11 @@ class Definitions:
         if cluster is None:
             return Definition()
         return rules.authorized(rules.with_restore(self._latest(cluster), orders, cluster.origin), orders)
+
+    def expected_copies(self) -> tuple[ExpectedCopy, ...] | None:
+        """Return the `copies` of the definition."""
+        definition = self._recorded()
+        return definition.copies if definition else None
 
     def kept_releases(self) -> list[Target]:
         """Return what the masters keep of Kubernetes. It is empty in a cluster whose machines download that.
@@ -209,7 +217,7 @@ class Definitions:
         masters = [reports[peer] for peer in sorted(cluster.masters, key=lambda peer: (peer != me, peer))]
         return rules.authorized(rules.with_masters(definition, masters), view.orders)
 
-    def _publish(self) -> None:
+    def publish(self) -> None:
         """Publish what this machine runs. The leading master first advances the definition."""
         cluster = self._host.cluster
         me = self._host.me.peer
@@ -239,6 +247,7 @@ class Definitions:
         if definition is None and not self.observer.is_current and not self._rollouts.orders():
             return None
         following = self._next(definition, cluster)
+        following = replace(following, copies=self.next_copies(following))
         if following != definition:
             self._newest = following = replace(following, generation=cluster.generation, number=following.number + 1)
             logger.info("the cluster's definition now has the number %d", following.number)

@@ -10,6 +10,7 @@ from typing import Any
 
 from kairos_core import ProtocolError
 from kairos_core.interfaces.cluster_settings import SettingScope
+from kairos_fleet.definition.copies import ExpectedCopy, read_copies
 from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.messages import number
 from kairos_fleet.rollout.state import MAX_KINDS, MAX_REASON
@@ -73,6 +74,7 @@ class Definition:
     `cluster`, `generation` and `origin` are those of `ClusterInfo`. `uid` is the UID of the namespace kube-system.
     `targets` has the Kubernetes release and the applied settings, each as the target of that kind of rollout.
     `shared` is None until a master has been ready. `outcomes` describes the last rollout of each kind.
+    `copies` are those outside the cluster. It is None if there has never been one, or if an older master leads.
     """
 
     cluster: str = ""
@@ -84,6 +86,7 @@ class Definition:
     targets: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     shared: Mapping[str, Shared] | None = None
     outcomes: Mapping[str, Outcome] = field(default_factory=dict)
+    copies: tuple[ExpectedCopy, ...] | None = None
 
     @property
     def kubernetes(self) -> Target | None:
@@ -98,11 +101,17 @@ class Definition:
     @property
     def rank(self) -> tuple[int, int, str]:
         """Sorts definitions from old to new. A replaced master that still runs has an earlier generation."""
-        return self.generation, self.number, json.dumps(self.to_json(), sort_keys=True)
+        fields = self.to_json()
+        # Older agents must break a tie in the same way. They publish this definition again without its copies.
+        copies = json.dumps(fields.pop("copies"), sort_keys=True) if "copies" in fields else ""
+        return self.generation, self.number, json.dumps(fields, sort_keys=True) + copies
 
     def to_json(self) -> dict[str, Any]:
         """Return the definition in JSON types."""
-        return dict(json.loads(json.dumps(asdict(self))))
+        fields = dict(json.loads(json.dumps(asdict(self))))
+        if self.copies is None:
+            del fields["copies"]
+        return fields
 
     @classmethod
     def from_json(cls, value: Any) -> Definition | None:
@@ -116,6 +125,7 @@ class Definition:
                 targets=read_targets(value["targets"]),
                 shared=None if shared is None else read_shared(shared),
                 outcomes={clean(kind): _outcome(each) for kind, each in outcomes},
+                copies=read_copies(value["copies"]) if "copies" in value else None,
                 **{name: clean(value.get(name)) for name in ("cluster", "origin", "uid", "agent")},
             )
         except INVALID:

@@ -7,14 +7,17 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from kairos_core import Finding, JobHost, Metric, Role, Severity, safe_name
+from kairos_core import Finding, JobHost, Metric, PeerId, Role, Severity, safe_name
 from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.mirror import has_mirror
 from kairos_fleet.backup.record import Record
+from kairos_fleet.definition.copies import MIRROR, SETTINGS, ExpectedCopy
+from kairos_fleet.offsite.advice import how_to_continue, how_to_end, title_of
+from kairos_fleet.offsite.expectation import TOPIC, has_online_writer, is_ended, reported_copies
+from kairos_sdk.offsite_settings import SECTION
 from kairos_sdk.text import clean, format_age
 
-TOPIC = "fleet-offsite"
 CHECK = "outside copy"
 
 VOLUMES_TOPIC = "volume-offsite"
@@ -117,7 +120,10 @@ def _recency(when: int, now: float) -> tuple[bool, int]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class State:
-    """The outside copy as the ledger shows it. `reports` has the entries by the name of their machine."""
+    """The outside copy as the ledger shows it. `reports` has the entries by the name of their machine.
+
+    `writers` has a copy for each machine that reports one or should. Of the `abandoned` ones, no machine reports.
+    """
 
     now: float
     reports: Mapping[str, Report]
@@ -125,6 +131,8 @@ class State:
     offline: Collection[str] = ()
     is_catching_up: bool = False
     volumes: Volumes = field(default_factory=Volumes)
+    writers: Sequence[ExpectedCopy] = ()
+    abandoned: Sequence[ExpectedCopy] = ()
 
     @property
     def best(self) -> Report | None:
@@ -132,10 +140,16 @@ class State:
         return max(self.reports.values(), key=lambda each: (_recency(each.time, self.now), each.since), default=None)
 
     @property
+    def _unwritten(self) -> ExpectedCopy | None:
+        return next((each for each in self.abandoned if each.setting == SECTION), None)
+
+    @property
     def is_late(self) -> bool:
         """True if the copy lacks the last two scheduled backups. Missing backups have a finding of their own."""
         best = self.best
-        if best is None or self.newest is None or self.is_catching_up or best.backup == self.newest.id:
+        if best is None:
+            return self._unwritten is not None
+        if self.newest is None or self.is_catching_up or best.backup == self.newest.id:
             return False
         copied = best.time or best.since
         if copied > max(self.now, self.newest.time) + SLACK:  # its clock was ahead, so the age is unknown
@@ -145,7 +159,8 @@ class State:
     def summary(self) -> str:
         """Return the age of the copy's oldest part, and its place, or "" if none is set up."""
         if (best := self.best) is None:
-            return ""
+            copy = self._unwritten
+            return f"late in {copy.destination}: no machine writes it, because {_absence(copy)}" if copy else ""
         if (age := self._age()) is None:
             return f"none yet in {best.destination}"
         late = " (late)" if self.is_late else ""
@@ -154,7 +169,7 @@ class State:
 
     def to_json(self) -> dict[str, Any]:
         """Return the state for the API. Values are null until the copy has a backup."""
-        best = self.best or Report()
+        best = self.best or Report(destination=self._unwritten.destination if self._unwritten else "")
         machines = {
             name: {**each.to_json(), "is_online": name not in self.offline} for name, each in self.reports.items()
         }
@@ -167,11 +182,12 @@ class State:
             "is_late": self.is_late,
             "is_complete": bool(best.time) and self.volumes.is_complete,
             "machines": machines,
+            "writers": [asdict(each) for each in self.writers],
         }
 
     def metrics(self) -> Sequence[Metric]:
         """Return the Prometheus gauges, or none if no copy is set up."""
-        if not self.reports:
+        if not (self.reports or self.abandoned):
             return ()
         wrong = sum(each.verdict is Severity.WRONG for each in self.findings())
         metrics = [Metric("backup_offsite_problems", "Serious findings about the outside copy of the backups", wrong)]
@@ -190,7 +206,8 @@ class State:
         is_urgent = self.is_late or self._age() is None
         for name, each in self.reports.items():
             yield from _problems(name, each, is_urgent=is_urgent)
-        if self.is_late and not any(each.error for each in self.reports.values()):
+        yield from map(_no_writer, self.abandoned)
+        if self.reports and self.is_late and not any(each.error for each in self.reports.values()):
             names = ", ".join(self.reports)
             remedy = Remedy(f"check that {names} is online, and how fast it can upload: ", Command("kairos status"))
             message = f"the copy outside the cluster is late: {self.summary()}"
@@ -201,6 +218,25 @@ class State:
             message = f"the outside copy has the cluster's file from before an edit on {', '.join(edited)}"
             remedy = Remedy("make the same edit in the file on your computer, if it applies there. Then run: ", _SET_UP)
             yield Finding(CHECK, Severity.NOTE, message, remedy, code="backup-offsite-old-file")
+
+
+def _absence(copy: ExpectedCopy) -> str:
+    if not copy.peer:
+        return "the machines that should are offline"
+    return f"{copy.name} is offline, or is no longer {'a master' if copy.is_bucket else 'in the cluster'}"
+
+
+def _no_writer(copy: ExpectedCopy) -> Finding:
+    message = f"no machine writes {title_of(copy)}, because {_absence(copy)}"
+    remedy = Remedy(
+        f"start {copy.name or 'them'}, if you can. Otherwise, to give the copy up, run `",
+        how_to_end(copy),
+        "`. To continue it, ",
+        how_to_continue(copy),
+    )
+    # The code stays the same when the writer's entry expires, so that no notification calls a late copy resolved.
+    code = "backup-mirror-late" if copy.setting == MIRROR else "backup-offsite-late"
+    return Finding(CHECK, Severity.WRONG, message, remedy, code=code)
 
 
 def _problems(name: str, report: Report, *, is_urgent: bool) -> Iterator[Finding]:
@@ -242,7 +278,16 @@ NO_COPY = Finding(
 )
 
 
-def _read_reports(host: JobHost) -> tuple[dict[str, Report], set[str]]:
+def _is_outdated(report: Mapping[str, Any], peer: PeerId, expected: Sequence[ExpectedCopy] | None) -> bool:
+    """Return True if the copy of an offline machine was turned off or moved, which it cannot report."""
+    destination = clean(report.get("destination"), MAX_TEXT)
+    return expected is not None and not any(
+        each.setting == SECTION and each.destination == destination and (each.is_bucket or each.peer == str(peer))
+        for each in expected
+    )
+
+
+def _read_reports(host: JobHost, expected: Sequence[ExpectedCopy] | None) -> tuple[dict[str, Report], set[str]]:
     """Return the entries by the name of their machine, and the names of those that are offline.
 
     If masters have any entries, a worker cannot contradict them.
@@ -253,6 +298,7 @@ def _read_reports(host: JobHost) -> tuple[dict[str, Report], set[str]]:
         return reports, offline
     masters = host.cluster.masters if host.cluster else frozenset()
     members = [each for each in host.cluster_members() if each.peer in entries]
+    members = [each for each in members if each.alive or not _is_outdated(entries[each.peer], each.peer, expected)]
     members = [each for each in members if each.peer in masters] or members
     for each in sorted(members, key=lambda each: not each.alive)[:MAX_REPORTS]:
         name = safe_name(each.name, each.peer)
@@ -266,17 +312,38 @@ def _read_reports(host: JobHost) -> tuple[dict[str, Report], set[str]]:
     return reports, offline
 
 
-def read_state(backups: Backups) -> State:
-    """Return the state of the outside copy, from the ledger alone."""
+def _writers(host: JobHost, expected: Sequence[ExpectedCopy] | None) -> list[ExpectedCopy]:
+    """Return the expected copies, and those of the other machines that report one."""
+    writers = list(expected or ())
+    known = {(each.setting, each.peer) for each in writers}
+    for setting in SETTINGS:
+        others = (each for each in reported_copies(host, setting) if (setting, each.peer) not in known)
+        writers += [each for each in others if expected is None or host.is_online(PeerId.parse(each.peer))]
+    return writers
+
+
+def _abandoned(host: JobHost, expected: Sequence[ExpectedCopy], *, has_reports: bool) -> list[ExpectedCopy]:
+    """Return the expected copies on which no machine reports, and for which none is about to."""
+    is_reported = {SECTION: has_reports, MIRROR: bool(reported_copies(host, MIRROR))}
+    unreported = (each for each in expected if not is_reported[each.setting])
+    return [each for each in unreported if not (has_online_writer(host, each) or is_ended(host, each))]
+
+
+def read_state(backups: Backups, expected: Sequence[ExpectedCopy] | None = None) -> State:
+    """Return the state of the outside copy, from the ledger and from the copies that the definition expects."""
     host = backups.host
     backups.announcements.update()
-    reports, offline = _read_reports(host)
+    reports, offline = _read_reports(host, expected)
+    # A bridge may start with each command. What a master tells it about offline machines is not about to change.
+    is_informed = host.is_bridge and offline == reports.keys() and bool(host.online_masters())
     state = State(
         now=time.time() + host.clock_offset,
         reports=reports,
         offline=offline,
         newest=backups.announcements.best(),
-        is_catching_up=host.is_catching_up,
+        is_catching_up=host.is_catching_up and not is_informed,
+        writers=_writers(host, expected),
+        abandoned=_abandoned(host, expected or (), has_reports=bool(reports)),
     )
     if state.best is None:
         return state
@@ -288,11 +355,11 @@ def read_state(backups: Backups) -> State:
     return replace(state, volumes=Volumes.of(entries, state.now))
 
 
-def offsite_findings(backups: Backups) -> list[Finding]:
+def offsite_findings(backups: Backups, expected: Sequence[ExpectedCopy] | None = None) -> list[Finding]:
     """Return the findings about the outside copy. Without one, a master notes that all backups are at one site."""
     host = backups.host
-    state = read_state(backups)
-    if state.reports:
+    state = read_state(backups, expected)
+    if state.reports or state.abandoned:
         return list(state.findings())
     if not (backups.settings.enable and backups.announcements.is_master(host.me.peer)) or has_mirror(host):
         return []

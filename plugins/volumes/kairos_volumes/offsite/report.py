@@ -16,6 +16,7 @@ from typing import Any
 
 from kairos_core import Finding, JobHost, Metric, PeerId, Severity, safe_name
 from kairos_core.model import Command, FindingKind, Remedy
+from kairos_sdk.offsite_settings import SECTION
 from kairos_sdk.text import clean, format_age
 from kairos_volumes.record import CLAIM
 from kairos_volumes.topics import OFFSITE, is_node
@@ -35,6 +36,9 @@ MAX_TEXT = 300
 _AHEAD = 1800
 """Seconds in the future from which the time of a run counts as wrong."""
 
+_DEFINITION_TOPIC = "fleet-definition"
+"""The topic in which the plugin fleet names the copies that the cluster expects."""
+
 _CHECK = "outside copy"
 _CHANGE = Command("kairos backup mirror DESTINATION")
 
@@ -46,8 +50,26 @@ _VOLUME_OFFSITE_DAMAGED = FindingKind("volume-offsite-damaged", delay=900)
 def candidates(host: JobHost) -> dict[PeerId, Mapping[str, Any]]:
     """Return the entries that count. If a master has one, no worker can contradict it, or take over its work."""
     entries = {peer: entry for peer, entry in host.cluster_entries(OFFSITE).items() if is_node(host, peer)}
+    entries = {peer: entry for peer, entry in entries.items() if host.is_online(peer) or _is_expected(host, peer)}
     masters = host.cluster.masters if host.cluster else frozenset()
     return {peer: entry for peer, entry in entries.items() if peer in masters} or entries
+
+
+def _is_expected(host: JobHost, writer: PeerId) -> bool:
+    """Return False if the copy was turned off or moved while its writer was offline, and could not say so."""
+    entries = host.cluster_entries(_DEFINITION_TOPIC)
+    masters = host.online_masters()
+    match entries.get(masters[0]) if masters else None:
+        case {"definition": {"copies": list(copies)}}:
+            return any(_is_written_by(each, writer) for each in copies)
+    return True  # an older master does not tell
+
+
+def _is_written_by(copy: object, writer: PeerId) -> bool:
+    match copy:
+        case {"setting": setting, "destination": str(destination), "peer": peer} if setting == SECTION:
+            return destination.startswith("s3://") or peer == str(writer)
+    return False
 
 
 def last_run(entries: Mapping[PeerId, Mapping[str, Any]], now: float = math.inf) -> tuple[PeerId, Mapping[str, Any]]:
