@@ -133,6 +133,7 @@ async def drill_and_two_fires(lab):
     assert "Not restored" not in await restore(drill, "--drill")
     assert (data(drill).read_text(), await held_images(drill)) == ("db", ["shop:1"])
     await drill.back_up()
+    assert (await drill.outside())["writers"] == []
     await asyncio.sleep(30)
     spares = {str(each.machine.ipv4) for each in (drill.laptop, *drill.nodes)}
     assert not [each for each in live.s3.changes() if each.source in spares]

@@ -17,7 +17,8 @@ from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
 from kairos_fleet.offsite.cluster_file import fingerprint_of_files, is_sealed_by
 from kairos_fleet.offsite.copy import Copy, Outcome
-from kairos_fleet.offsite.report import MAX_TEXT, TOPIC, Report
+from kairos_fleet.offsite.expectation import TOPIC
+from kairos_fleet.offsite.report import MAX_TEXT, Report
 from kairos_fleet.offsite.setup_files import SetupFiles
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import IndexKey
