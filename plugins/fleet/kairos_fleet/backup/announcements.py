@@ -1,8 +1,9 @@
 """The ledger topic `fleet-backups`, in which each machine announces the newest backup that it stores.
 
     {"newest": signed record}
-    a master adds: "interval" (if it takes backups), "error", "copy_error", and the list of `KnownMasters`: "earlier"
-    (former masters) and "until" (their last valid serials)
+    a master adds: "interval" (if it takes backups), "error", "copy_error", "fetching" (until it has taken over the
+    backups of former masters), and the list of `KnownMasters`: "earlier" (former masters) and "until" (their last valid
+    serials)
 
 The whole catalogue is not in the ledger: `Backups.listing` asks the announcing machines for it.
 """

@@ -124,7 +124,9 @@ class Backups:
         records = {record.blob: record for record in seen.newest.values()}
         for peer, record in ((peer, record) for peer, found in held.items() for record in found):
             copies.setdefault(record.blob, {})[peer] = record
-            if record.blob not in records or peer == record.master:
+            known = records.get(record.blob)
+            # After a master has taken over a former master's backup, some holders still have the first record.
+            if known is None or (peer == record.master and (seen.is_master(peer) or not seen.is_master(known.master))):
                 records[record.blob] = record
         names = self._member_names()
         listed = []
@@ -219,7 +221,7 @@ class Backups:
         if self._duties is None:
             from kairos_fleet.backup.master import MasterDuties  # noqa: PLC0415 - only masters need it
 
-            self._duties = MasterDuties(self.holdings, self.inventory, self.settings)
+            self._duties = MasterDuties(self.holdings, self.inventory, self.settings, self.listing)
         return self._duties
 
     async def _records_of(self, peer: PeerId) -> list[Record]:

@@ -64,6 +64,14 @@ class Catalogue:
             for expired in set(self._records.values()).difference(self._retained()):
                 self._remove(expired)
 
+    def has_place_for(self, record: Record) -> bool:
+        """Return True if a copy of this backup would not expire at once, and would make no stored one expire."""
+        records = (self._records | {record.blob.digest: record}).values()
+        newest_first = sorted(records, key=lambda each: each.rank, reverse=True)
+        stored = {record.blob, *(each.blob for each in self.held())}
+        kept = retained(without_readable(newest_first, self.shared_key), lambda each: each.blob in stored)
+        return stored <= {each.blob for each in kept}
+
     def make_room(self, record: Record) -> None:
         """Delete older backups to free disk space for a new one. The newest local backup stays. Raises FleetError.
 

@@ -7,13 +7,15 @@ import logging
 import math
 import os
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from kairos_core import ClusterInfo, Datastore, EngineState, ExternalDatastoreError, KairosError, seal_for
 from kairos_fleet.backup import packing
 from kairos_fleet.backup.copying import Copier
+from kairos_fleet.backup.earlier import EarlierBackups
 from kairos_fleet.backup.holdings import Holdings
-from kairos_fleet.backup.record import KEY_CONTEXT, Record, describe_omitted
+from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, describe_omitted
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
@@ -52,11 +54,18 @@ LONGEST_BACKUP = 1800.0
 class MasterDuties:
     """Takes and copies this master's backups."""
 
-    def __init__(self, holdings: Holdings, inventory: Inventory, settings: BackupSettings) -> None:
+    def __init__(
+        self,
+        holdings: Holdings,
+        inventory: Inventory,
+        settings: BackupSettings,
+        listing: Callable[[], Awaitable[list[Listed]]],
+    ) -> None:
         self._holdings = holdings
         self._host = holdings.host
         self._settings = settings
         self._copier = Copier(holdings, inventory)
+        self._earlier = EarlierBackups(holdings, listing)
         self._is_scheduled = settings.enable
         self._lock = asyncio.Lock()
         self._created = asyncio.Event()
@@ -83,6 +92,7 @@ class MasterDuties:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._schedule())
                 tasks.create_task(self._copy())
+                tasks.create_task(self._keep_earlier())
 
     async def note_passed_test(self) -> None:
         """Remember and announce that a backup has passed `kairos backup test` now."""
@@ -97,6 +107,7 @@ class MasterDuties:
             "error": self._error[:400] if self._failures > TOLERATED_FAILURES else "",
             "copy_error": self._copier.error[:400],
             **({"tested": self._tested} if self._tested else {}),
+            **({"fetching": True} if self._will_fetch_earlier() else {}),
             **({"external": True} if self._is_external else {}),
         }
         self._holdings.master_report = report
@@ -144,6 +155,28 @@ class MasterDuties:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOOK):
                     await self._created.wait()
+
+    async def _keep_earlier(self) -> None:
+        while True:
+            self._announce_fetching()
+            if self._earlier.is_due:
+                await self._earlier.take_over()
+                self._announce_fetching()
+            await asyncio.sleep(LOOK)
+
+    def _announce_fetching(self) -> None:
+        if self._will_fetch_earlier() != ("fetching" in self._holdings.master_report):
+            self._announce()
+
+    def _will_fetch_earlier(self) -> bool:
+        """Return True if a removal should wait for this master. It begins only after its own first backup."""
+        seen = self._holdings.announcements
+        if self._earlier.is_pending:
+            return True
+        if not self._is_scheduled or self._failures:
+            return False
+        newest = seen.best()
+        return newest is not None and not seen.is_master(newest.master) and newest.serial <= MAX_ADOPTED_SERIAL
 
     async def wait_for_copies(self, timeout: float) -> None:
         """Wait until all copies that are possible now exist, or until the timeout."""
