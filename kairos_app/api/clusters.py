@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Cluster",
     "all_clusters",
+    "cluster_of",
     "known_clusters",
     "new_cluster_file",
     "remember_cluster",

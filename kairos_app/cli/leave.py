@@ -16,6 +16,7 @@ from kairos_app.cli.output import print_result, printable, text_beside_json
 from kairos_app.cli.progress import Progress, ignore_budgets_option, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.removal_checks import (
     Removal,
+    belongings,
     confirm_on_terminal,
     find_drain,
     find_removal,
@@ -95,6 +96,7 @@ def _print_plan(client: ApiClient, loss: Loss, removal: Removal | None, obstacle
     lines = (
         "The removal of this machine will:",
         *(node_lines(client, removal) if removal else ()),
+        *(belongings(removal) if removal else ()),
         "  - erase Kubernetes, its data and the identity on the machine",
         *obstacles,
     )

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import click
 
@@ -11,7 +12,14 @@ from kairos_app.cli.plugin_commands import create_loss_handler, loss_handler_nam
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.interfaces.loss import Exposure, KeyChange, Loss, LossHandler, Recovery
 
-__all__ = ["after_loss_command", "before_loss_command", "grants_access", "is_left_out", "recover"]
+__all__ = [
+    "after_loss_command",
+    "before_loss_command",
+    "grants_access",
+    "is_left_out",
+    "recover",
+    "warning_if_unchecked",
+]
 
 
 def plan_loss(loss: Loss) -> None:
@@ -33,6 +41,15 @@ def warn_of_losses(api: str | None, peer: str) -> None:
             create_loss_handler(name).plan(Loss(api=api, peer=peer))
         except KairosError as error:
             click.echo(printable(f"Warning: the plugin {name} cannot say what is lost: {error}"), err=True)
+
+
+@contextmanager
+def warning_if_unchecked(subject: str) -> Iterator[None]:
+    """Turn a KairosError in one part of a plan into a warning. The other parts and the command continue."""
+    try:
+        yield
+    except KairosError as error:
+        click.echo(printable(f"{subject} could not be checked: {error}"), err=True)
 
 
 def recover(recovery: Recovery) -> None:

@@ -18,7 +18,7 @@ from kairos_app.cli.loss_handlers import plan_loss, recover, save_before_loss
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, print_result, printable, text_beside_json
 from kairos_app.cli.progress import Progress, confirm, ignore_budgets_option, no_wait_option, timeout_option, yes_option
-from kairos_app.cli.removal_checks import Removal, find_drain, volume_lines
+from kairos_app.cli.removal_checks import Removal, belongings, find_drain, find_removal, volume_lines
 from kairos_app.cli.signing import Signer
 from kairos_app.control.refusals import NOT_HEARD_YET
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
@@ -133,13 +133,16 @@ def _plan(removal: Removal) -> Iterator[str]:
 
 
 def _losses(client: ApiClient, removal: Removal) -> Iterator[str]:
-    """Yield the plan's lines about what goes with a machine. Agents of older versions report only a part."""
-    if guests := removal.get("guests"):
-        yield f"  - end the VPN access of its guests: {', '.join(guests)}"
-    if paths := removal.get("set_aside"):
-        yield f"  - erase the control plane data that was set aside on it: {', '.join(paths)}"
+    """Yield the plan's lines about what goes with a machine."""
+    yield from belongings(removal)
     yield from _volumes(client, removal["node"], "leave its local volumes behind", is_online=removal["alive"])
-    if not removal["alive"] and (reason := key_holder_reason(client, removal["peer"])):
+    if not removal["alive"]:
+        yield from _keys_on_disk(client, removal["peer"])
+
+
+def _keys_on_disk(client: ApiClient, peer: str) -> Iterator[str]:
+    """Yield the plan's line about an offline machine, which cannot erase its own keys."""
+    if reason := key_holder_reason(client, peer):
         yield f"It {reason}, so its disk may have the cluster's keys. Erase that disk before you give it away."
 
 
@@ -221,7 +224,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
         signer = Signer.find(client, "replace a machine")
         with text_beside_json(as_json):
             click.echo("\n".join(map(printable, (*_replacement_plan(client, plan), *drain.plan()))))
-            plan_loss(Loss(api=api, peer=plan["peer"]))
+            plan_loss(Loss(api=api, peer=plan["peer"], successor=plan["successor"]))
         warn_of_activities(client, [plan["peer"], plan["successor"]])
         if not dry_run:
             confirm(f"Replace {_label(plan)}?", yes=yes)
@@ -294,6 +297,9 @@ def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
         yield f"  - take over these guests, which need a new file from `kairos vpn peer show`: {', '.join(guests)}"
     yield f"Any member can take a name. Check that `kairos uuid` on the new machine ends in {plan['successor'][-8:]}."
     yield "If the old machine returns, it erases Kubernetes, its data and its identity, and leaves the network."
+    if paths := (find_removal(client, plan["peer"]) or {}).get("set_aside"):
+        yield f"That includes the control plane data that was set aside on it: {', '.join(paths)}"
+    yield from _keys_on_disk(client, plan["peer"])
 
 
 def _request_replacement(client: ApiClient, signer: Signer | None, plan: Removal) -> None:

@@ -78,6 +78,14 @@ def node_lines(client: ApiClient, removal: Removal, volumes: str = "leave its lo
         yield from volume_lines(client, removal["node"], volumes, is_online=removal["alive"])
 
 
+def belongings(removal: Removal) -> Iterator[str]:
+    """Yield the plan's lines about a machine's guests and old data. Agents of older versions report neither."""
+    if guests := removal.get("guests"):
+        yield f"  - end the VPN access of its guests: {', '.join(guests)}"
+    if paths := removal.get("set_aside"):
+        yield f"  - erase the control plane data that was set aside on it: {', '.join(paths)}"
+
+
 def find_drain(client: ApiClient, *nodes: str, ignore_budgets: bool) -> Drain:
     """Return the drain of these Nodes. Empty names are left out. Raises ControlError."""
     from kairos_app.cli.drains import Drain
@@ -91,7 +99,8 @@ def warn_of_erasure(client: ApiClient, removal: Removal | None) -> None:
         return
     if refusal := master_refusal(removal, "erase"):
         click.echo(printable(f"Warning: --force overrides this check: {refusal}"), err=True)
-    if lines := list(volume_lines(client, removal["node"], "lose its local volumes", is_online=False)):
+    volumes = volume_lines(client, removal["node"], "lose its local volumes", is_online=False)
+    if lines := [*belongings(removal), *volumes]:
         click.echo("\n".join(map(printable, ("Without the machine, the cluster will:", *lines))), err=True)
 
 

@@ -209,6 +209,7 @@ class Node:
             jobs=self.parts.jobs,
         )
         host.config_paths = self.config.paths
+        host.seeds = tuple(map(str, assembly.network_block(self.config).peers))
         host.is_bridge = self.kind == "operator"
         host.introduce = self._introduce
         host.secrets = cache(self._secrets)

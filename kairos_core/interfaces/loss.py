@@ -19,6 +19,8 @@ class Loss:
     """False if no call of `save` follows. The machine may then be offline, or stolen."""
     timeout: float = 0
     """The seconds that `save` may take."""
+    successor: str = ""
+    """In `kairos node replace`, the peer ID of the machine that gets its name, its settings and its VPN address."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

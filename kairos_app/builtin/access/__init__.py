@@ -6,6 +6,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from kairos_core import Register, hookimpl
+from kairos_core.interfaces.loss import LossHandler
 
 if TYPE_CHECKING:
     import click
@@ -15,3 +16,8 @@ if TYPE_CHECKING:
 def register_commands(register: Register[click.Command]) -> None:
     register("access", lambda: import_module("kairos_app.builtin.access.commands").access)
     register("get-kubeconfig.user", lambda: import_module("kairos_app.builtin.access.commands").issue_kubeconfig)
+
+
+@hookimpl
+def register_loss_handler(register: Register[LossHandler]) -> None:
+    register("access", lambda: import_module("kairos_app.builtin.access.loss_handler").AccessLossHandler())

@@ -20,6 +20,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.builtin.access.accounts import Access
 from kairos_app.builtin.access.connection import ledger_bucket
+from kairos_app.cli.machine_hosts import MachineHosts
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError
@@ -31,8 +32,7 @@ def record_issue(client: ApiClient, granted: Access, server: str) -> None:
     """Record a new kubeconfig, whose API server has the URL `server`. A failure only prints a warning."""
     with _warning_that("`kairos restore` cannot tell whether this kubeconfig still works"):
         host = urlsplit(server).hostname or ""
-        machines = client.status()["machines"]
-        is_machine = any(_is_named(each, host) for each in machines if each["kind"] == "node")
+        is_machine = bool(MachineHosts(client).machines_at(host))
         value = {"user": granted.user, "expires": granted.expires, "host": host if is_machine else "", "revoked": False}
         _Records(client).set(granted.service_account, value)
 
@@ -50,6 +50,21 @@ def record_revocation(client: ApiClient, user: str, accounts: Iterable[Access], 
         for name in known.keys() - {keep}:
             records.set(name, {"user": user, "expires": known[name], "host": "", "revoked": True})
         records.delete_expired()
+
+
+def valid_records(client: ApiClient) -> dict[str, Mapping[str, Any]]:
+    """Return the records of this cluster's kubeconfigs that still work, by ServiceAccount. Raises KairosError."""
+    values = ledger_bucket(client, "values").items()
+    plain = {key.removeprefix(PREFIX): value for key, value in values if key.startswith(PREFIX)}
+    now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
+    cluster = client.status()["network_id"]
+    found = {}
+    for name, value in {**plain, **Signer.signed_values(client, PREFIX)}.items():
+        match value:
+            case {"user": str(), "host": str(), "expires": str(expires), "revoked": False}:
+                if not "" < expires <= now and value.get("cluster") in (None, cluster):
+                    found[name] = value
+    return found
 
 
 class _Records:
@@ -97,8 +112,3 @@ def _warning_that(consequence: str) -> Iterator[None]:
         yield
     except KairosError as error:
         click.echo(printable(f"Warning: {consequence}, because the agent did not record it: {error}"), err=True)
-
-
-def _is_named(machine: Mapping[str, Any], host: str) -> bool:
-    lan = (machine["underlay"] or "").rpartition(":")[0].strip("[]")
-    return host in (machine["address"], lan) or host.partition(".")[0] == machine["name"].lower()

@@ -97,8 +97,8 @@ class Node(FakeJobHost):
                 await task
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
-        target = self.network.nodes[peer]
-        if target.task is None:
+        target = self.network.nodes.get(peer)
+        if target is None or target.task is None:
             raise TransportError("it does not answer")
 
         def sent(message: bytes) -> bytes:

@@ -11,7 +11,7 @@ import pytest
 from kairos_fleet.backup import master, packing
 from kairos_fleet.backup.policy import DAY
 from kairos_fleet.backup.record import Listed, request_to_sign
-from kairos_fleet.cli.before_loss import goes_with, last_backup_warning
+from kairos_fleet.cli.lost_backups import goes_with, last_backup_warning
 from kairos_fleet.errors import FleetError
 from kairos_fleet.job import FleetJob
 from kairos_fleet.messages import ask

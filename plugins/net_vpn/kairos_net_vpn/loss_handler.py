@@ -1,4 +1,4 @@
-"""Names the WireGuard guests of a lost machine, and lets a rebuilt cluster admit those that are still approved."""
+"""Names the guests and routes of a lost machine, and lets a rebuilt cluster admit the guests that are approved."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from shlex import quote
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.loss_handlers import warning_if_unchecked
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, GuestAccess
 from kairos_core.interfaces.loss import Exposure, KeyChange, Loss, LossHandler, Recovery
 from kairos_net_vpn.approval import GUEST, guests_by_node
+from kairos_net_vpn.lost_routes import describe_routes
 from kairos_sdk.overlay.guests import MAX_GUESTS
 
 
@@ -21,6 +23,9 @@ class GuestsLossHandler(LossHandler):
     def plan(self, loss: Loss) -> None:
         for name in guests_by_node(ApiClient(loss.api)).get(loss.peer, ())[:MAX_GUESTS]:
             click.echo(f"It has added the WireGuard guest {name}. To end its approval: kairos vpn peer remove {name}")
+        with warning_if_unchecked("The routes that it advertises"):
+            for line in describe_routes(ApiClient(loss.api), loss.peer):
+                click.echo(printable(line))
 
     def exposures(self, change: KeyChange) -> list[Exposure]:
         approvals = Signer.require(ApiClient(change.api), "list the guests").book.of(GUEST).values()

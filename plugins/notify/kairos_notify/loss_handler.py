@@ -1,4 +1,4 @@
-"""Warns of the URLs that a lost machine knows, and gives the destinations new senders after a rebuild."""
+"""Names the destinations of a lost sender, and gives the destinations new senders after a rebuild."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import replace
 import click
 
 from kairos_app.api.client import ApiClient, NotFoundError
-from kairos_app.cli.loss_handlers import before_loss_command
+from kairos_app.cli.loss_handlers import before_loss_command, warning_if_unchecked
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.signing import Signer
 from kairos_core.interfaces.loss import Exposure, KeyChange, Loss, LossHandler, Recovery
@@ -21,8 +21,10 @@ class NotifyLossHandler(LossHandler):
     """A destination is sealed for its senders, so a rebuild cannot sign it again as it is."""
 
     def plan(self, loss: Loss) -> None:
-        if loss.will_save:  # the machine is online, and deletes its keys
-            return
+        with warning_if_unchecked("The notifications that it sends"):
+            self._describe(loss)
+
+    def _describe(self, loss: Loss) -> None:
         client = ApiClient(loss.api)
         try:
             listing = client.get(NAME)
@@ -33,8 +35,13 @@ class NotifyLossHandler(LossHandler):
         signed = parse_destinations(Signer.signed_values(client, f"{prefix_of(listing['cluster'])}to/"))
         names = {each.name for each in signed if peer in map(str, each.sealed_keys)}
         names |= {each["name"] for each in listing["destinations"] if any(it["peer"] == peer for it in each["senders"])}
-        for each in signed:
-            if each.name in names:
+        staying = {each["name"]: {it["peer"] for it in each["senders"]} - {peer} for each in listing["destinations"]}
+        for each in (each for each in signed if each.name in names):
+            if not staying.get(each.name):
+                click.echo(
+                    f"No other machine sends to the destination {each.name}. Afterwards run: {add_command(each)}"
+                )
+            if not loss.will_save:  # otherwise the machine is online, and deletes its keys
                 click.echo(
                     f"It knows the URL of the destination {each.name}. If others can get at its disk, make a new URL, "
                     f"and afterwards run: {add_command(each)}"

@@ -13,7 +13,7 @@ const RESTART_EFFECTS = {
   engine: "Kubernetes restarts on this machine.",
   reboot: "The machine is drained, and then reboots.",
 };
-const NO_COPIES = "Its local volumes and the backups that it holds are lost. To list them, and to copy the backups first, run “kairos node remove” instead.";
+const NO_COPIES = "Its local volumes and the backups that it holds are lost. To list all that goes with it, and to copy the backups first, run “kairos node remove” instead.";
 const MAX_PENDING = 10; // pending machines that the dialog lists
 
 export async function openAddMachine() {

@@ -46,6 +46,9 @@ FIRST_RETRY = 10.0
 MAX_PLUGINS = 200
 """Names that are read from each of a peer's lists of plugins."""
 
+MAX_SEEDS = 16
+"""Addresses of a machine's `p2p.peers` that are published, for the plan of a removal."""
+
 
 class Inventory:
     """The versions and resources (inventory) of the cluster's machines. Only agents with this plugin report any."""
@@ -164,6 +167,7 @@ class Inventory:
             "minor_upgrade_problem": problem,
             "holds_backups": self._holds_backups,
             "accepts": list(self._accepts),
+            **({"seeds": list(host.seeds[:MAX_SEEDS])} if host.seeds else {}),
             "os": _system_name(),
             **dict(zip(("install", "build"), describe_installation(), strict=True)),
             **describe_plugins(),
@@ -191,6 +195,7 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
     expiry = read_expiry(entry.get("certificates"))
     details = _details(entry)
     needs_reboot = entry.get("needs_reboot") is True
+    seeds = entry.get("seeds")
     return Machine(
         name,
         agent,
@@ -205,6 +210,7 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
         plugins=_plugin_names(entry.get("plugins")),
         omitted_plugins=_plugin_names(entry.get("omitted_plugins")),
         plugin_versions=_plugin_versions(entry.get("plugin_versions")),
+        seeds=tuple(clean(each, 260) for each in seeds[:MAX_SEEDS]) if isinstance(seeds, list) else (),
         details=details,
         **texts,
     )

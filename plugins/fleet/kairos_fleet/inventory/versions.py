@@ -51,6 +51,7 @@ class Machine:
     needs_reboot: bool = field(default=False, kw_only=True)
     plugins: tuple[str, ...] = field(default=(), kw_only=True)
     omitted_plugins: tuple[str, ...] = field(default=(), kw_only=True)
+    seeds: tuple[str, ...] = field(default=(), kw_only=True)  # its p2p.peers
     plugin_versions: Mapping[str, str] = field(default_factory=dict, kw_only=True, hash=False)
     details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)
 
