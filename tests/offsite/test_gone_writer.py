@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from kairos_testing.agents import Agent
+from kairos_testing.agents import CONFIG, Agent, Network
 from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from kairos_testing.webhook import Webhook
@@ -172,8 +172,16 @@ def test_the_warning_ends_when_the_copy_is_turned_off_or_moved(how):
     run(turn_off, how, seed=1)
 
 
-async def lose_a_mirror(lab):
-    site = await Site.form(lab, 1)
+async def lose_a_mirror(lab, has_key):
+    site = await Site.form(lab, 0)
+    if not has_key:
+        site.network = Network.new(1)
+        site.environment = {}
+        await site.laptop.stop(signal.SIGTERM)
+        site.laptop.configure(site.network.cloud_config())
+        site.laptop.process = await site.laptop.machine.start("kairos", "bridge", "--config", CONFIG)
+        await asyncio.sleep(5)
+    await site.add_node()
     first = await site.add_node(backup={"mirror": "/var/lib"})
     await first.stop(signal.SIGTERM)
     first.configure(site.network.cloud_config())
@@ -185,7 +193,7 @@ async def lose_a_mirror(lab):
 
     second = await site.add_node(backup={"mirror": "/var/lib"})
     assert "set p2p.backup.mirror in the files of" in await site.kairos("node", "remove", second.name, "--yes")
-    await site.pass_time(2 * DAY)
+    await site.pass_time(365 * DAY, jump=100 * DAY)
     [command] = (await site.problems())["backup-mirror-late"]["commands"]
     await site.follow(command)
     await asyncio.sleep(30)
@@ -194,5 +202,6 @@ async def lose_a_mirror(lab):
 
 
 @pytest.mark.thorough
-def test_a_copy_from_a_machines_own_files_is_expected_until_the_owner_gives_it_up():
-    run(lose_a_mirror, seed=1)
+@pytest.mark.parametrize("has_key", [True, False])
+def test_a_copy_from_a_machines_own_files_is_expected_until_the_owner_gives_it_up(has_key):
+    run(lose_a_mirror, has_key, seed=1)
