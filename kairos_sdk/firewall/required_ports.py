@@ -24,12 +24,15 @@ from kairos_sdk.host.ufw import is_let_in
 _STRANGERS = {4: "203.0.113.1", 6: "2001:db8::1"}
 """The sources of sample packets from the internet (RFC 5737, RFC 3849). They are evaluated, not sent."""
 
+_TUNNELS = tuple(f"{port}/udp" for port in TUNNEL_PORTS)
+
 
 @dataclass(frozen=True, slots=True)
 class RequiredPorts:
     """The ports to open on the LAN ("6443/tcp", "2379-2380/tcp"), and the interface and networks to trust fully.
 
-    `inside` lists the ports that are used on that interface.
+    `inside` lists the ports that are used on that interface. `for_nodes` are those of `ports` that Kubernetes uses
+    outside the VPN, and that the internet must not reach. `api` are those of them that kubectl needs too.
     """
 
     ports: tuple[str, ...]
@@ -37,6 +40,8 @@ class RequiredPorts:
     inside: tuple[str, ...] = ()
     networks: tuple[str, ...] = ()
     member: str = field(default="", kw_only=True)  # a sample address of another node on that interface
+    for_nodes: tuple[str, ...] = field(default=(), kw_only=True, compare=False)
+    api: tuple[str, ...] = field(default=(), kw_only=True, compare=False)
 
 
 def openings_of(peers: Sequence[str], previews: Sequence[tuple[NodePlan, Preview]]) -> RequiredPorts:
@@ -47,10 +52,12 @@ def openings_of(peers: Sequence[str], previews: Sequence[tuple[NodePlan, Preview
     kubernetes = tuple(dict.fromkeys(port for _, each in previews for port in each.inbound.ports))
     trusted = tuple(dict.fromkeys(network for _, each in previews for network in each.inbound.networks))
     interface = next((plan.attachment.interface for plan, _ in previews if plan.attachment.interface), None)
-    if interface is None or is_lan_interface(interface):
-        return RequiredPorts((*peers, *kubernetes), networks=trusted)
     # An elastic IP is a LAN address, and clients of the API come through the LAN.
     endpoint = dict.fromkeys(port for plan, each in previews if plan.attachment.endpoint for port in each.inbound.api)
+    if interface is None or is_lan_interface(interface):
+        for_nodes = tuple(port for port in kubernetes if port not in endpoint)
+        api = tuple(port for port in for_nodes if any(port in each.inbound.api for _, each in previews))
+        return RequiredPorts((*peers, *kubernetes), networks=trusted, for_nodes=for_nodes, api=api)
     return RequiredPorts((*peers, *endpoint), interface, kubernetes, trusted)
 
 
@@ -67,11 +74,18 @@ def examine_firewall(ruleset: Ruleset | None, ufw: str, openings: RequiredPorts,
             code="firewall-unreadable",
         )
     allowed = Allowance(openings.ports, openings.interface, openings.networks, lan[0].interface if lan else "")
-    found = examine_packets("firewall", ruleset, list(_packets(openings, lan)), allowed, ufw)
+    packets = list(_packets(openings, lan))
+    found = examine_packets("firewall", ruleset, packets, allowed, ufw)
     if found.verdict is Severity.OK:
         return _public_mdns(ruleset, ufw, lan) or found
-    if refusal := _public_tunnel(ruleset, ufw, openings, lan):
-        return refusal
+    if public := _public_address(lan):
+        private = _private_ports(openings)
+        verdicts = {name: _verdict(ruleset, ufw, packet) for name, packet in packets if name in private}
+        if blocked := [name for name, verdict in verdicts.items() if verdict is Severity.WRONG]:
+            return _refusal(blocked, openings, public)
+        # The user's rules may admit only the nodes, and a command for another port must not widen them.
+        allowed = replace(allowed, ports=tuple(port for port in openings.ports if port not in private))
+        found = examine_packets("firewall", ruleset, packets, allowed, ufw)
     if found.verdict is Severity.WRONG and openings.networks:
         return _with_forwarding(found, ruleset, openings)
     return found
@@ -100,29 +114,37 @@ def _public_mdns(ruleset: Ruleset, ufw: str, lan: Sequence[LanAddress]) -> Findi
     return None
 
 
-def _public_tunnel(ruleset: Ruleset, ufw: str, openings: RequiredPorts, lan: Sequence[LanAddress]) -> Finding | None:
-    """Return a finding without commands if they would open the pods' tunnel to the internet.
+def _public_address(lan: Sequence[LanAddress]) -> str | None:
+    """Return a public address of this machine, in the IP version that the nodes use.
 
-    Only the user knows the addresses of the other nodes.
+    Most homes have public IPv6 addresses, behind the firewall of their router.
     """
-    # The tunnel uses IPv4 if the machine has it.
     used = [each for each in lan if ":" not in each.host] or lan
-    public = next((each for each in used if ip_address(each.host).is_global), None)
-    if public is None:
-        return None
-    for port in (each for each in TUNNEL_PORTS if f"{each}/udp" in openings.ports):
-        packet = Packet("udp", port, lan[0].interface, lan[0].host, destination=lan[0].host)
-        if _verdict(ruleset, ufw, packet) is Severity.WRONG:
-            return Finding(
-                "pod network",
-                Severity.WRONG,
-                f"the firewall blocks {port}/udp, which pods need without the VPN. That port has no authentication, "
-                f"and this machine has the public address {public.host}",
-                f"use the VPN, or allow {', '.join(each for each in openings.ports if each != MDNS)} only from the "
-                "addresses of all nodes, including this one",
-                code="tunnel-port-public",
-            )
-    return None
+    return next((each.host for each in used if ip_address(each.host).is_global), None)
+
+
+def _private_ports(openings: RequiredPorts) -> list[str]:
+    """Return the ports that no command opens at a public address."""
+    return [port for port in openings.ports if port in openings.for_nodes or port in _TUNNELS]
+
+
+def _refusal(blocked: Sequence[str], openings: RequiredPorts, public: str) -> Finding:
+    """Return a finding without commands, because only the user knows the addresses of the other nodes."""
+    ports = ", ".join(_private_ports(openings))
+    remedy = f"use the VPN, or allow {ports} only from the addresses of all nodes, including this one"
+    if openings.api:
+        remedy += f". Allow {', '.join(openings.api)} also from the computers that run kubectl"
+    if tunnel := next((port for port in blocked if port in _TUNNELS), None):
+        message = (
+            f"the firewall blocks {tunnel}, which pods need without the VPN. That port has no authentication, and "
+            f"this machine has the public address {public}"
+        )
+        return Finding("pod network", Severity.WRONG, message, remedy, code="tunnel-port-public")
+    message = (
+        f"the firewall blocks {', '.join(blocked)}, which Kubernetes needs without the VPN. This machine has the "
+        f"public address {public}, so Kairos does not open that to everybody"
+    )
+    return Finding("Kubernetes ports", Severity.WRONG, message, remedy, code="kubernetes-ports-blocked")
 
 
 def _with_forwarding(found: Finding, ruleset: Ruleset, openings: RequiredPorts) -> Finding:

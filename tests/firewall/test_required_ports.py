@@ -159,3 +159,37 @@ def test_no_command_opens_the_pods_tunnel_at_a_public_address() -> None:
 def test_the_pods_tunnel_may_be_opened_for_the_nodes_only() -> None:
     script = listed("policy drop; ip saddr { 192.88.99.7, 192.88.99.8 } accept;")
     assert examined(script, openings("eth0"), lan=SERVER).code == "firewall-blocks"  # the pods' ranges are left
+
+
+def without_vxlan(endpoint: str | None = None) -> RequiredPorts:
+    plan = NodePlan(Role.MASTER, "a", Attachment("eth0", endpoint=endpoint))
+    inbound = Inbound(("6443/tcp", "2379-2380/tcp", "10250/tcp", "51820/udp"))
+    return openings_of(PEERS, [(plan, Preview("k3s", "k3s server", (), inbound))])
+
+
+@pytest.mark.parametrize("lan", [SERVER, SERVER[1:], [*LAN, *SERVER]])
+def test_no_command_opens_kubernetes_ports_at_a_public_address(lan: list[LanAddress]) -> None:
+    found = examine_firewall([{"chain": DROPPING}], "", without_vxlan(), lan)
+    assert (found.verdict, found.code, found.commands) == (Severity.WRONG, "kubernetes-ports-blocked", ())
+    assert found.check != "firewall", "deploy runs the remedy of that check"
+    assert "6443/tcp, 2379-2380/tcp, 10250/tcp, 51820/udp only from" in found.remedy
+    assert "6443/tcp also from the computers that run kubectl" in found.remedy
+    assert "7373" not in found.remedy, "a laptop's bridge may have any address"
+
+
+def test_a_private_lan_and_the_api_at_an_elastic_ip_are_still_opened() -> None:
+    ruleset = [{"chain": DROPPING}]
+    for lan in (LAN, [*LAN, SERVER[1]]):
+        assert "6443, 2379-2380, 10250" in examine_firewall(ruleset, "", without_vxlan(), lan).commands[0]
+    assert "7373, 6443" in examine_firewall(ruleset, "", openings("kairos0", "192.88.99.9"), SERVER).commands[0]
+    assert "6443" not in examine_firewall(ruleset, "", without_vxlan("192.88.99.9"), SERVER).remedy
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("needed", [openings("eth0"), without_vxlan()], ids=["vxlan", "wireguard"])
+def test_the_commands_for_other_ports_keep_kubernetes_ports_for_the_nodes_only(needed: RequiredPorts) -> None:
+    script = listed("policy drop; ip saddr { 192.88.99.7, 192.88.99.8 } th dport != 7373 accept;")
+    found = examined(script, needed, lan=SERVER)
+    assert found.code == "firewall-blocks"
+    assert not any(port in found.remedy for port in ("6443", "2379", "10250", "8472", "51820"))
+    assert examined(f"{script}\n{found.remedy}", needed, lan=SERVER).verdict is Severity.OK
