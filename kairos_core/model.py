@@ -268,6 +268,7 @@ class Inbound:
     `api` are the ports that clients and joining nodes use at an elastic IP.
     `has_custom_cni` means that the user installs the pod network, so that `ports` lacks those of its tunnels.
     `bindings` are the settings that choose an address or an interface for traffic between nodes, each with its value.
+    `server_port` is the port that a master reports as `EngineStatus.port`, and so the one in `Join.server`.
     """
 
     ports: tuple[str, ...] = ()
@@ -275,6 +276,7 @@ class Inbound:
     api: tuple[str, ...] = (f"{API_PORT}/tcp",)
     has_custom_cni: bool = field(default=False, kw_only=True)
     bindings: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)
+    server_port: int = field(default=API_PORT, kw_only=True, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,8 +16,9 @@ from kairos_core.agent.assembly import (
 )
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.config import Config
-from kairos_core.errors import PluginError
+from kairos_core.errors import EngineError, PluginError
 from kairos_core.host.lan_addresses import attachment_of, lan_attachment
+from kairos_core.interfaces import Engine
 from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.model import API_PORT, Attachment, Inbound, Join, NodePlan, Preview, Role
 from kairos_core.registry.builtin_names import elastic_ips, feature_of, is_used_by_kubernetes, overlay_settings
@@ -53,7 +54,18 @@ def preview_roles(
         remedy = remedy_for_absent(Kind.ENGINE, plugins, "engine_k3s")
         raise PluginError(f"{why_absent(Kind.ENGINE, plugins)}, so this machine would not run Kubernetes. {remedy}")
     engine = offer.create(config.settings)
-    return tuple((plan, engine.preview(plan)) for plan in plans_of(config, plugins, roles))
+    attachment = preview_attachment(config, plugins)
+    port = _server_port(engine, plan_of(config, Role.MASTER, attachment))
+    plans = (plan_of(config, role, attachment, port=port) for role in roles if role is not Role.NONE)
+    return tuple((plan, engine.preview(plan)) for plan in plans)
+
+
+def _server_port(engine: Engine, master: NodePlan) -> int:
+    """Return the port at which nodes join a master that has this machine's configuration."""
+    try:
+        return engine.preview(master).inbound.server_port
+    except EngineError:  # a worker's configuration need not suit a master
+        return API_PORT
 
 
 def plans_of(config: Config, plugins: PluginRegistry, roles: Iterable[Role]) -> tuple[NodePlan, ...]:
@@ -72,12 +84,12 @@ def preview_attachment(config: Config, plugins: PluginRegistry) -> Attachment:
     return used.merged(_lan(config)) if used.interface is None or used.node_ip is None else used
 
 
-def plan_of(config: Config, role: Role, attachment: Attachment) -> NodePlan:
+def plan_of(config: Config, role: Role, attachment: Attachment, *, port: int = API_PORT) -> NodePlan:
     """Return the Kubernetes configuration for a role. Values from other machines are placeholders in brackets."""
     p2p = network_block(config)
     database = p2p.auto.ha.external_db
     joins = role in (Role.HA, Role.WORKER) and p2p.auto.enabled
-    server = f"https://{attachment.endpoint or '<the address of a master>'}:{API_PORT}"
+    server = f"https://{attachment.endpoint or '<the address of a master>'}:{port}"
     return NodePlan(
         role=role,
         node_name=kubernetes_name(host_name(config)).lower(),

@@ -147,5 +147,18 @@ def main() -> None:
             (PLANS / f"{name}.txt").write_text(planned(Path(directory), text).stdout)
 
 
+@pytest.mark.parametrize(
+    ("settings", "port"),
+    [
+        ("k3s: {args: [--https-listen-port=7443]}", 7443),
+        ("k3s: {args: [--https-listen-port=7443, --supervisor-port=9345]}", 9345),
+        ("  role: worker\nk3s: {args: [--https-listen-port=7443]}", 7443),
+    ],
+)
+def test_the_address_to_join_has_the_masters_port(tmp_path: Path, settings: str, port: int) -> None:
+    shown = planned(tmp_path, f"{P2P}{settings}\n", "--role", "worker").stdout
+    assert f"K3S_URL=https://<the address of a master>:{port} " in shown
+
+
 if __name__ == "__main__":
     main()

@@ -54,4 +54,11 @@ def inbound_of(launch: Launch) -> Inbound:
         ("spec.storage.etcd.peerAddress", spec.peer_address),
     )
     ranges = (*spec.pod_ranges, *spec.service_ranges)
-    return Inbound(tuple(ports), ranges, api, has_custom_cni=spec.provider == "custom", bindings=bindings)
+    return Inbound(
+        tuple(ports),
+        ranges,
+        api,
+        has_custom_cni=spec.provider == "custom",
+        bindings=bindings,
+        server_port=spec.api_port,
+    )

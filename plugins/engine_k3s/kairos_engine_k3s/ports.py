@@ -73,7 +73,14 @@ def inbound_of(launch: Launch) -> Inbound:
     networks = (launch.of_cluster("cluster-cidr"), launch.of_cluster("service-cidr"))
     given = (text or usual for text, usual in zip(networks, ("10.42.0.0/16", "10.43.0.0/16"), strict=True))
     ranges = tuple(each for text in given for each in text.split(",") if is_network(each))
-    return Inbound(tuple(ports), ranges, api, has_custom_cni=launch.has_custom_cni, bindings=_bindings(launch))
+    return Inbound(
+        tuple(ports),
+        ranges,
+        api,
+        has_custom_cni=launch.has_custom_cni,
+        bindings=_bindings(launch),
+        server_port=launch.port,
+    )
 
 
 def _bindings(launch: Launch) -> tuple[tuple[str, str], ...]:
