@@ -93,7 +93,11 @@ class MemoryReserve:
         if kubelet.flag_for_reserve(self._disk) is None:
             return ()
         message = "no memory is kept back from pods, so a pod without a limit can stall this node"
-        remedy = Remedy("to reserve some on all nodes, which lowers what pods may request: ", Command(_TURN_ON))
+        remedy = Remedy(
+            "a reserve lowers what pods may request and use, so on cgroup v2 it can kill running pods at once. To "
+            "reserve some on all nodes: ",
+            Command(_TURN_ON),
+        )
         return (Finding("memory", Severity.NOTE, message, remedy, code="memory-not-reserved"),)
 
     def _is_default(self, kubeconfig: str) -> bool:

@@ -71,6 +71,7 @@ async def test_an_upgraded_node_gets_only_a_note(disk):
     assert flag_of(disk) is None
     [note] = reserve_of(disk).examine(NOTHING, KUBECONFIG)
     assert (note.verdict, note.code) == (Severity.NOTE, "memory-not-reserved")
+    assert "can kill running pods at once" in note.remedy
 
 
 async def test_the_setting_gives_an_upgraded_node_a_reserve_until_it_is_unset(disk):
