@@ -177,6 +177,33 @@ def test_the_plan_accepts_a_new_password_and_warns_about_a_setting_for_new_nodes
     assert "no effect on w1. Machines that join later get it" in warning
 
 
+@pytest.mark.parametrize(
+    ("names", "node", "expected"),
+    [
+        (["k3s-agent.args"], "m1", "k3s-agent.args is for workers, and no selected machine is one. A master reads k3s"),
+        (
+            ["k3s.env.GOGC"],
+            "w1",
+            "k3s.env.GOGC is for masters, and no selected machine is one. A worker reads k3s-agent",
+        ),
+        (
+            ["k0s-worker.args"],
+            "m1",
+            "k0s-worker.args is for workers, and no selected machine is one. A master reads k0s",
+        ),
+        (["k3s-agent.args", "k3s.args"], "m1", None),
+        (["k3s-agent.args"], "w1", None),
+        (["k3s.install.url"], "w1", None),
+    ],
+)
+def test_the_plan_warns_of_a_block_that_no_selected_machine_reads(names, node, expected):
+    machines = [replace(each, engine=names[0][:3]) for each in MACHINES]
+    selector = Selector(tuple(str(each.peer) for each in machines if each.name == node))
+    layer = Layer(selector, {tuple(name.split(".")): SettingText("[]", "") for name in names})
+    found = check_effect(layer, Definition(), machines)
+    assert found == ([f"{expected}.{names[0].partition('.')[2]}"] if expected else [])
+
+
 def apply_database(url, shared, *nodes, has_database=True):
     selector = Selector(tuple(str(each.peer) for each in MACHINES if each.name in nodes))
     layer = Layer(selector, {("p2p", "auto", "ha", "external_db"): SettingText(url, "")})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from kairos_app.doctor.partial_config import read_values
 from kairos_core import PluginError, SecretStr, load_engine
@@ -14,11 +14,17 @@ from kairos_fleet.definition.record import Definition, may_be_same
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 
+_ROLE_BLOCKS = {"k3s": ("k3s", "k3s-agent"), "k0s": ("k0s", "k0s-worker")}
+"""By engine: the configuration block of masters, and that of workers."""
+
+_OF_ONE_ROLE = ("args", "env", "replace_args", "replace_env")
+"""The keys that both blocks have. Workers read the other keys of the masters' block too, such as `install`."""
+
 
 def check_effect(
     layer: Layer, definition: Definition, machines: Sequence[Machine], *, has_database: bool = False
 ) -> list[str]:
-    """Raise FleetError for a setting that cannot take effect. Return a warning for each that reaches only new machines.
+    """Raise FleetError for a setting that cannot take effect. Return a warning for each that has no effect now.
 
     `machines` are all machines of the cluster. With `has_database`, its data is in an external database.
     """
@@ -30,7 +36,7 @@ def check_effect(
     settings.inherit(dict.fromkeys(shared, SecretStr("")))  # so that a default value counts as a change
     values = read_values({".".join(key): text for key, text in layer.values.items()})
     selected = [each for each in machines if selects(layer.selector, each)]
-    warnings = []
+    warnings = list(_check_roles(values, selected, engine))
     for setting in settings.among(values):
         current = shared.get(setting.name)
         is_same = current is not None and may_be_same(current.shown, shown_text(setting.shown))
@@ -52,6 +58,24 @@ def check_effect(
                 f"{how}. Remove it from the file"
             )
     return warnings
+
+
+def _check_roles(names: Collection[str], selected: Sequence[Machine], engine: str) -> Iterator[str]:
+    """Yield a warning for each setting of a role that no selected machine has, unless the other role gets it too."""
+    roles = {each.is_master for each in selected}
+    if len(roles) != 1 or engine not in _ROLE_BLOCKS:
+        return
+    of_masters, of_workers = _ROLE_BLOCKS[engine]
+    if selected[0].is_master:
+        unread, read = of_workers, of_masters
+        advice = "is for workers, and no selected machine is one. A master reads"
+    else:
+        unread, read = of_masters, of_workers
+        advice = "is for masters, and no selected machine is one. A worker reads"
+    for name in names:
+        block, _, key = name.partition(".")
+        if block == unread and key.partition(".")[0] in _OF_ONE_ROLE and f"{read}.{key}" not in names:
+            yield f"{name} {advice} {read}.{key}"
 
 
 def _check_registration(
