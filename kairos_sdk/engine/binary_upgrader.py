@@ -12,7 +12,7 @@ import os
 import re
 import shutil
 from abc import abstractmethod
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -62,7 +62,8 @@ class _Record:
 class BinaryUpgrader(Upgrader):
     """Upgrades an engine by replacing the binaries that are listed in `programs`.
 
-    Any other file of a release is treated as an archive of container images.
+    Any other file of a release is treated as an archive of container images. `arguments` are those that the user has
+    configured for the engine.
     """
 
     programs: tuple[str, ...]
@@ -75,8 +76,9 @@ class BinaryUpgrader(Upgrader):
     import_directory = ""
     """The directory, within the engine's data directory, whose image archives the engine imports while it runs."""
 
-    def __init__(self, disk: Disk, home: Home) -> None:
+    def __init__(self, disk: Disk, home: Home, *, arguments: Sequence[str] = ()) -> None:
         self.disk = disk
+        self._arguments = arguments
         self._file = f"{home.state}/upgrade.json"
         self._binaries = disk.path(f"{BINARIES}/.kairos-{self.engine}")
         self._images = disk.path(f"{home.state}/images")
@@ -233,6 +235,9 @@ class BinaryUpgrader(Upgrader):
         if not has_cgroup_v1(self.disk.root):
             return False
         files = [*map(self.disk.path, self.disk.state().files)]
+        # Once the service is installed, its files have only the arguments of this machine's role.
+        if not files and any(map(_ALLOWS_CGROUP_V1.search, self._arguments)):
+            return False
         files += [file for pattern in _KUBELET_SETTINGS for file in self.disk.root.glob(pattern)]
         return not any(_ALLOWS_CGROUP_V1.search(each.read_text(errors="replace")) for each in files if each.is_file())
 

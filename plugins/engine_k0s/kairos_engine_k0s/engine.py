@@ -333,7 +333,7 @@ class K0sEngine(Engine):
         return self._applied[0].datastore is not None or not (launch.spec.has_etcd or launch.spec.has_sqlite)
 
     def upgrader(self) -> K0sUpgrader:
-        return K0sUpgrader(self._disk, HOME)
+        return K0sUpgrader(self._disk, HOME, arguments=(*self._controller.in_force.args, *self._worker.in_force.args))
 
     def _find_or_install(self) -> str:
         program = find_program(self._root)

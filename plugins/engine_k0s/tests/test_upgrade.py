@@ -2,6 +2,7 @@
 
 import pytest
 from kairos_engine_k0s import K0sEngine
+from kairos_engine_k0s.settings import WorkerSettings
 
 from kairos_core import EngineState, Role
 from kairos_testing.k0s import install_fake_k0s
@@ -52,3 +53,10 @@ def test_the_image_bundle_has_another_name_from_k0s_1_36(tmp_path):
         "v1.35.7+k0s.0/k0s-airgap-bundle-v1.35.7+k0s.0-amd64",
         "v1.36.1+k0s.0/k0s-airgap-bundle-v1.36.1+k0s.0-linux-amd64.tar",
     ]
+
+
+def test_the_arguments_of_a_new_machine_allow_cgroup_v1(tmp_path):
+    (tmp_path / "sys/fs/cgroup").mkdir(parents=True)
+    assert "cgroup v1" in K0sEngine(root=tmp_path).upgrader().minor_upgrade_problem(NEW)
+    worker = WorkerSettings(args=("--kubelet-extra-args=--fail-cgroupv1=false",))
+    assert K0sEngine(worker=worker, root=tmp_path).upgrader().minor_upgrade_problem(NEW) == ""

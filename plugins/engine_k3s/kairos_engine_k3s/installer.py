@@ -58,8 +58,9 @@ class Installer:
     older one may not open its data. After `kairos upgrade kubernetes`, the settings no longer choose the version.
     """
 
-    def __init__(self, install: Install, disk: Disk) -> None:
+    def __init__(self, install: Install, disk: Disk, *, arguments: tuple[str, ...] = ()) -> None:
         self._install = install
+        self._arguments = arguments
         self._disk = disk
         self._machine = platform.machine()
         self._assets = assets_of(self._machine)
@@ -71,7 +72,7 @@ class Installer:
         """The upgrader of this machine's k3s."""
         from kairos_engine_k3s.upgrade import K3sUpgrader  # noqa: PLC0415 - a node may never run Kubernetes
 
-        return K3sUpgrader(self._disk, HOME, self._install.source)
+        return K3sUpgrader(self._disk, HOME, self._install.source, arguments=self._arguments)
 
     def version_to_run(self, installed: str | None) -> str | None:
         """Return the version that `provide_program` will provide, if that is known. Raises EngineError."""

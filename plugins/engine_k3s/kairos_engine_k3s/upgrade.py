@@ -38,8 +38,8 @@ class K3sUpgrader(BinaryUpgrader):
     cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"
     import_directory = "agent/images"
 
-    def __init__(self, disk: Disk, home: Home, source: Path | None = None) -> None:
-        super().__init__(disk, home)
+    def __init__(self, disk: Disk, home: Home, source: Path | None = None, *, arguments: Sequence[str] = ()) -> None:
+        super().__init__(disk, home, arguments=arguments)
         self._source = source
         self._assets = assets_of(platform.machine())
 

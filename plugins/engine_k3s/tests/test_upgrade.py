@@ -8,7 +8,7 @@ import shutil
 import pytest
 from kairos_engine_k3s import K3sEngine
 from kairos_engine_k3s.release import assets_of
-from kairos_engine_k3s.settings import ServerSettings
+from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
 from kairos_core import EngineError
 from kairos_sdk.engine.os_version import examine_os_version, use_os_version
@@ -105,6 +105,19 @@ async def test_the_step_to_kubernetes_1_35_is_refused_on_cgroup_v1(upgrader, tmp
     (tmp_path / fix).write_text("kubelet-arg: [fail-cgroupv1=false]")
     assert upgrader.minor_upgrade_problem(NEW) == ""
     await upgrader.stage(version, files)
+
+
+@pytest.mark.parametrize("blocks", [{"server": ServerSettings}, {"agent": AgentSettings}], ids=["k3s", "k3s-agent"])
+async def test_the_arguments_allow_cgroup_v1_until_the_service_files_show_what_the_kubelet_gets(tmp_path, blocks):
+    program(tmp_path / "usr/local/bin/k3s", NEW)
+    (tmp_path / "sys/fs/cgroup").mkdir(parents=True)
+    settings = {name: block(args=("--kubelet-arg=fail-cgroupv1=false",)) for name, block in blocks.items()}
+    upgrader = K3sEngine(**settings, root=tmp_path).upgrader()
+    assert upgrader.minor_upgrade_problem(NEW) == ""
+    await upgrader.stage("v1.35.0+k3s1", {"k3s": program(tmp_path / "new", "v1.35.0+k3s1")})
+
+    upgrader.disk.remember(files=("/etc/systemd/system/k3s.service",))  # of a role that has not got the flag
+    assert "cgroup v1" in upgrader.minor_upgrade_problem(NEW)
 
 
 async def test_a_binary_that_was_overwritten_in_place_does_not_pass_for_the_stored_version(upgrader, tmp_path):

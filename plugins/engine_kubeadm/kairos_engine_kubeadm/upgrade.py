@@ -74,7 +74,7 @@ class KubeadmUpgrader(BinaryUpgrader):
         *,
         expecting_restart: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
-        super().__init__(disk, paths.HOME)
+        super().__init__(disk, paths.HOME, arguments=settings.kubelet_args)
         self._settings = settings
         self._node_name = node_name
         self._expecting_restart = expecting_restart
