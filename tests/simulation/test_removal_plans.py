@@ -35,7 +35,8 @@ class Cluster:
         self.laptop = await lab.add("laptop")
         self.seed = f"{ip_address(self.laptop.ipv4) + 1}:7373"
         network = Network.new(1, operator=has_key)
-        self.config = network.cloud_config(vpn={"create": False}, volumes={"restic": RESTIC}, peers=[self.seed])
+        seeds = {"peers": [self.seed], "plugins": {"discovery": []}}
+        self.config = network.cloud_config(vpn={"create": False}, volumes={"restic": RESTIC}, **seeds)
         self.environment = {"KAIROS_OPERATOR_KEY": KEY_FILE} if has_key else {}
         Agent(self.laptop).configure(self.config)
         self.laptop.path(KEY_FILE).write_text(network.operator_key)
@@ -83,10 +84,10 @@ async def give_up_the_first_master(lab, has_key):
         assert ("applied only to it: p2p.images.quota_mb" in plan) == has_settings, plan
         assert "could not be checked" not in plan, plan
 
-    plan = await cluster.kairos("node remove old --dry-run")
-    check(plan)
-    assert NEW_KUBECONFIG in plan
-    assert CONFIG in plan
+    advice = await cluster.kairos("node remove old --dry-run")
+    check(advice)
+    assert NEW_KUBECONFIG in advice
+    assert CONFIG in advice
     assert not re.search("kubeconfig|p2p.peers|applied", await cluster.kairos("node remove spare --dry-run"))
     if has_key:
         check(await cluster.kairos("revoke old --dry-run"))
@@ -114,6 +115,14 @@ async def give_up_the_first_master(lab, has_key):
     assert f"https://{new.machine.ipv4}:" in kubeconfig
     assert "kubeconfig" not in await cluster.kairos("leave", on=spare)
 
+    await old.power_off()
+    cluster.config = cluster.config.replace(cluster.seed, re.search(r"stays, such as (\S+)\.", advice)[1])
+    Agent(cluster.laptop).configure(cluster.config)
+    await cluster.add("later")
+    assert "later" in await cluster.kairos("status")
+    if has_key:
+        await cluster.kairos("apply /run/change.yaml --node later --yes")
+
 
 @pytest.mark.parametrize("has_key", [True, False])
 def test_each_command_names_the_kubeconfigs_seeds_and_settings_of_an_online_offline_or_expired_machine(has_key):
@@ -127,11 +136,13 @@ async def replace_the_only_machine_twice(lab):
     assert len(before) > 5
     cluster.config += "  backup: {hold: false}\n"  # so only the master has the backups
     for old, new in (("old", "second"), ("second", "third")):
-        await cluster.add(new)
+        seed = f"{(await cluster.add(new)).machine.ipv4}:7373"
+        cluster.config = cluster.config.replace(cluster.seed, seed)
         await cluster.kairos(f"cluster move-master {new} --yes")
         plan = await cluster.kairos(f"node remove {old} --yes")
         assert "First, a master copies" in plan
         assert before <= await cluster.backups(), plan
+    await cluster.kairos(f"backup download {min(before)} --output /run/earlier.age")
     await cluster.kairos(f"restore {min(before)} --yes")
 
 
