@@ -50,7 +50,7 @@ async def apply_addons(disk: Disk, plan: NodePlan, secrets: JoinSecrets, revocat
         await _kubectl(disk, "delete", "--namespace=kube-system", "--ignore-not-found", "secret", *names)
     for path in set(disk.path(DIRECTORY).glob("[!.]*")) - wanted.keys():
         await _kubectl(disk, "delete", "--ignore-not-found", "--wait=false", f"--filename={path}")
-        path.unlink()
+        path.unlink(missing_ok=True)
     for file in wanted.values():
         await finish_in_thread(disk.write, file)
     # No node could join without these objects, so Kairos insists on them.

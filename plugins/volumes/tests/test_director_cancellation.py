@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import os
 import time
 from dataclasses import replace
 
@@ -164,3 +165,14 @@ async def test_a_cancelled_move_returns_the_volumes_only_after_the_deleted_pod_h
     await world.direct()
     assert usable_meanwhile == [[]] * 5
     assert await world.outcomes() == {CANCELLED}
+
+
+async def test_the_sweep_deletes_abandoned_files_although_a_power_cut_has_damaged_another_restore(world):
+    await world._restore_files(world.orders["wal"], FIRST, [])
+    await world.target._save("wal", state=target.STAGING, path=world.orders["wal"].path)
+    (world.directory / "target/db.json").write_bytes(bytes(40))
+    long_ago = time.time() - target.KEEP_UNFINISHED
+    for file in world.directory.glob("target/*.json"):
+        os.utime(file, (long_ago, long_ago))
+    await world.target.expire()
+    assert not list(world.directory.glob(".kairos-*"))

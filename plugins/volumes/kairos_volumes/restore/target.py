@@ -106,7 +106,7 @@ class Target:
                 name in self._reading or self._saved(name).get("state") in (SWAPPING, DONE)
                 for name in (file.stem, *group)
             )
-            if not is_needed and time.time() - file.stat().st_mtime >= KEEP_UNFINISHED:
+            if not is_needed and _is_abandoned(file):
                 await self._abort(file.stem)
 
     def _former_orders(self) -> set[str]:
@@ -333,6 +333,14 @@ class Target:
             await uninterrupted(
                 asyncio.to_thread(write_file, self._directory / f"{order}.json", json.dumps(state).encode())
             )
+
+
+def _is_abandoned(file: Path) -> bool:
+    """Return True if the saved state of a restore is older than KEEP_UNFINISHED."""
+    try:
+        return time.time() - file.stat().st_mtime >= KEEP_UNFINISHED
+    except FileNotFoundError:  # a power cut had damaged it, so reading it has set it aside
+        return False
 
 
 async def _keep_directory(order: Restore) -> bool:
