@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from contextlib import suppress
 from typing import Any
 
@@ -44,6 +44,7 @@ class WriterQueue:
         self._is_bucket = settings.destination.startswith("s3://")
         self._longest_pause = longest_pause
         self._pause = FIRST_RETRY
+        self._absent: Set[PeerId] = frozenset()  # the masters without an entry for which it has waited already
         self.entry: Mapping[str, Any] = host.cluster_entries(topic).get(self._me, {})
         if self.entry.get("setup") != setup_id(settings):
             self.entry = {"setup": setup_id(settings), "since": int(time.time() + host.clock_offset)}
@@ -67,6 +68,26 @@ class WriterQueue:
         with suppress(TimeoutError):
             async with asyncio.timeout(MEETING_TIME):
                 await self._host.wait_until(lambda: all(map(self._host.is_online, self.entries())))
+
+    async def wait_for_entries(self) -> bool:
+        """Call this before a run. Wait once for each master that has no entry, and then return True.
+
+        If all masters were off or suspended for a day, their entries have expired, and each would be the only writer.
+        """
+        has_news = bool(self._masters_without_entry() - self._absent)
+        if has_news:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(MEETING_TIME):
+                    await self._host.wait_until(self._knows_all_masters)
+        self._absent = self._masters_without_entry()
+        return has_news
+
+    def _masters_without_entry(self) -> Set[PeerId]:
+        cluster = self._host.cluster
+        return cluster.masters - self.entries().keys() if cluster and self._is_bucket else frozenset()
+
+    def _knows_all_masters(self) -> bool:
+        return not self._masters_without_entry() and all(map(self._host.is_online, self.entries()))
 
     def publish(self, result: Mapping[str, Any]) -> None:
         """Replace the plugin's own fields in this machine's entry."""

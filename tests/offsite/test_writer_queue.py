@@ -70,3 +70,23 @@ async def test_a_master_that_starts_waits_for_the_others(host):
     host.others = [Member(OTHER, "other", "kairos", alive=True)]
     host.wake()
     await asyncio.wait_for(waiting, MEETING_TIME / 2)
+
+
+async def test_a_master_waits_before_a_run_if_the_entry_of_another_has_expired(host):
+    queue = queue_of(host)
+    waiting = asyncio.ensure_future(queue.wait_for_entries())
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert not waiting.done()
+    host.topics["copy"] = {OTHER: {**queue.entry, "position": -1}}
+    host.wake()
+    assert await asyncio.wait_for(waiting, MEETING_TIME / 2)
+    assert queue.writer() == OTHER
+    assert not await queue.wait_for_entries()
+
+
+async def test_a_master_that_stays_away_delays_only_one_run_and_never_one_to_a_directory(host, monkeypatch):
+    monkeypatch.setattr("kairos_sdk.offsite.writer_queue.MEETING_TIME", 0)
+    queue = queue_of(host)
+    assert [await queue.wait_for_entries() for _ in range(2)] == [True, False]
+    assert not await queue_of(host, "/mnt/nas").wait_for_entries()

@@ -77,7 +77,7 @@ class Writer:
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if self._is_check_due() else self._time_to_check()):
                     await self._host.wait_until(self._next)
-            if (record := self._next()) is None:
+            if (record := self._next()) is None or await self._queue.wait_for_entries():
                 continue
             try:
                 await self._write(record)
