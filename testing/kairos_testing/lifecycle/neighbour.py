@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Set
 from contextlib import asynccontextmanager
 
 from kairos_testing.lifecycle.checking import require_no_crash
@@ -24,6 +24,13 @@ INTERVAL = 10.0
 
 SHARED_FAULTS = frozenset({"freeze", "suspend", "blackout", "wrong-clock"})
 """The faults that may strike the neighbour too: it stops while time is skipped, and all members vote on the time."""
+
+SHARED_FINDINGS = frozenset({"machines-pending-approval", "secret-not-rotated"})
+"""The findings that a step may cause in the neighbour too, until it has ended.
+
+The secret belongs to the token, and not to a cluster. So an approval lets a machine into both clusters, and a revoked
+machine that still has the secret can return to either.
+"""
 
 
 class Neighbour:
@@ -83,15 +90,20 @@ class Neighbour:
         require_no_crash(self._own)
 
     async def _first_problems(self) -> list[str]:
-        while not (problems := await self._problems()):  # noqa: ASYNC110 - the status sends no events
+        while not (problems := await self._problems(SHARED_FINDINGS)):  # noqa: ASYNC110 - the status sends no events
             await asyncio.sleep(INTERVAL)
         return problems
 
-    async def _problems(self) -> list[str]:
-        """Return the status' complaints, and its work in progress: an idle cluster has none."""
+    async def _problems(self, ignored: Set[str] = frozenset()) -> list[str]:
+        """Return the status' complaints, except those with these codes, and its work: an idle cluster has none."""
         status = await self._own.laptop.get("status")
-        activities = status["activities"] if status else ()
-        return [*complaints_of(status), *(each["title"] for each in activities)]
+        if status is None:
+            return complaints_of(status)
+        messages = tuple(
+            each["message"] for each in (status["verdict"], *status["findings"]) if each["code"] in ignored
+        )
+        complaints = [each for each in complaints_of(status) if not each.startswith(messages)]
+        return [*complaints, *(each["title"] for each in status["activities"])]
 
     async def _read(self) -> dict[str, object]:
         own = self._own
