@@ -24,14 +24,17 @@ def describe_routes(client: ApiClient, peer: str) -> Iterator[str]:
         return
     own = entries.pop(peer, None)
     approved = _approved_routes(client, peer)
-    others = {route for each in entries.values() for route in _routes_in(each)}
+    is_exit = own is not None and own.get("exit") is True
+    omitted = {route for each in entries.values() for route in _routes_in(each)}
+    if is_exit:  # that setting adds the default routes, and has its own line
+        omitted |= {"0.0.0.0/0", "::/0"}
     # After a day offline, only the approval tells what a machine has advertised.
-    if lost := [route for route in (approved if own is None else _routes_in(own)) if route not in others]:
+    if lost := [route for route in (approved if own is None else _routes_in(own)) if route not in omitted]:
         yield f"Only it advertises these networks: {', '.join(lost)}. To keep them, set p2p.vpn.routes on another node."
     if approved:
         command = f"kairos vpn approve-routes NODE {' '.join(approved)}"
         yield f"The approval of its routes passes to no other node. To give it to one: {command}"
-    if own is not None and own.get("exit") is True:
+    if is_exit:
         yield "It is an exit node. Its users lose internet access. On each, choose another, or run: kairos vpn exit off"
 
 

@@ -29,4 +29,4 @@ def test_the_approval_names_the_routes_of_a_machine_whose_entry_has_expired(plan
 
 
 def test_an_exit_node_is_named_and_malformed_entries_are_ignored(plan):
-    assert plan({"old": {"exit": True, "routes": 5}, "other": "text"}).startswith("It is an exit node.")
+    assert plan({"old": {"exit": True, "routes": ["0.0.0.0/0", 5]}, "other": "text"}).startswith("It is an exit node.")
