@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import math
 import time
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING
 from cryptography import x509
 
 from kairos_testing.images import oci_archive
-from kairos_testing.lifecycle import growth, membership
+from kairos_testing.lifecycle import growth, membership, notifications
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.growth import Gauge, Sizes
 from kairos_testing.lifecycle.hosts import Host
@@ -22,6 +23,7 @@ from kairos_testing.lifecycle.image_recovery import remember_push
 from kairos_testing.lifecycle.kubernetes_api import ApiUnavailable, KubernetesApi
 from kairos_testing.lifecycle.model import Violation, data_file
 from kairos_testing.lifecycle.observation import Row
+from kairos_testing.lifecycle.removals import KEPT
 from kairos_testing.lifecycle.runner import Result, play_in, play_move
 from kairos_testing.lifecycle.sequence import Move
 from kairos_testing.lifecycle.steps import applications, backups, images, objects
@@ -35,9 +37,6 @@ if TYPE_CHECKING:
 
 RECENT = 2 * HOUR
 """The greatest age of the newest backup. One is due every hour, and an overdue one is taken immediately."""
-
-KEPT = 24
-"""The number of the latest backups that retention never thins out."""
 
 _IMAGE = "shop:1"
 _RENEWED = "the certificates of Kubernetes are renewed"
@@ -74,10 +73,10 @@ async def _life(lab: VirtualLab, seed: int, calendar: Sequence[Period], is_verbo
     samples: list[Sample] = []
     story = partial(_live, world, lab, calendar, samples)
     result = await play_in(world, seed, (), lab.directory / LOGS, then=story)
-    return replace(result, summary=_table_of(samples))
+    return replace(result, summary=table_of(samples))
 
 
-def _table_of(samples: Sequence[Sample]) -> str:
+def table_of(samples: Sequence[Sample]) -> str:
     """Return a row for each sample, with the sizes of the machine that has most."""
     rows: list[Sequence[object]] = [("day", *growth.SLACK, "backups", "of volume", "renewals")]
     for each in samples:
@@ -88,16 +87,16 @@ def _table_of(samples: Sequence[Sample]) -> str:
 
 async def _live(world: World, lab: VirtualLab, calendar: Sequence[Period], samples: list[Sample]) -> None:
     await membership.ensure_workers(world, 2)
-    await _play(world, ("access", NEW_IMAGE, "volume-backup"))
+    await play_moves(world, ("access", NEW_IMAGE, "volume-backup"))
     seconds = 0.0
     try:
         for period in calendar:
-            await _stay_away(world, lab, period)
+            await stay_away(world, lab, period)
             seconds += period.seconds
             world.terminal.note(f"day {seconds / DAY:.0f}")
             await check(world)
-            samples.append(await _examine(world, period, seconds))
-            await _play(world, period.moves)
+            samples.append(await examine(world, period, seconds))
+            await play_moves(world, period.moves)
         await _lose_master(world, lab)
     except ApiUnavailable as error:
         raise Violation(f"a healthy cluster does not answer: {error}") from None
@@ -105,7 +104,8 @@ async def _live(world: World, lab: VirtualLab, calendar: Sequence[Period], sampl
     _require_bounds(samples)
 
 
-async def _play(world: World, moves: Sequence[str]) -> None:
+async def play_moves(world: World, moves: Sequence[str]) -> None:
+    """Play the moves of a calendar."""
     for name in moves:
         if name == NEW_IMAGE:
             await _push(world)
@@ -121,8 +121,11 @@ async def _push(world: World) -> None:
     await check(world)
 
 
-async def _stay_away(world: World, lab: VirtualLab, period: Period) -> None:
+async def stay_away(world: World, lab: VirtualLab, period: Period) -> None:
     """Let a period pass without the laptop. The application writes to its volume before each jump."""
+    if not period.has_power:
+        await _switch_all_off(world, lab, period.seconds)
+        return
     [(claim, volume)] = (await world.volumes()).items()
     file = world.hosts[volume.node].machine.path(str(data_file(claim)))
     await world.laptop.power_off()
@@ -133,7 +136,19 @@ async def _stay_away(world: World, lab: VirtualLab, period: Period) -> None:
     await world.laptop.power_on()
 
 
-async def _examine(world: World, period: Period, seconds: float) -> Sample:
+async def _switch_all_off(world: World, lab: VirtualLab, seconds: float) -> None:
+    began = time.time()
+    hosts = [*world.live, world.laptop]
+    world.terminal.note(f"  all machines: no power for {seconds / DAY:.0f} days")
+    await asyncio.gather(*(host.power_off() for host in hosts))
+    await lab.skip(seconds)
+    for host in hosts:
+        await host.power_on()
+    await check(world)
+    notifications.record_move(world, began, is_troubled=True, restarts_agents=True)
+
+
+async def examine(world: World, period: Period, seconds: float) -> Sample:
     """Check all that has a date, and measure the machines."""
     [claim] = world.model.contents.claims
     of_cluster = await _recent_backups(world, period, "backup", "list")

@@ -7,14 +7,15 @@ from collections.abc import Iterable, Iterator
 from kairos_core import Identity
 from kairos_sdk.offsite.index import Index, cluster_directory, decode_index
 from kairos_testing.lifecycle.model import Mirror
+from kairos_testing.lifecycle.share import Share
 from kairos_testing.lifecycle.stored_backups import StoredBackup, parse_backup
 from kairos_testing.small_s3 import Change, SmallS3
 
 
 class Bucket:
-    """The objects on a server. `update` replays its changes, so it also finds damage that was repaired at once."""
+    """The objects on a server or a share. `update` replays each change, so it also finds damage that is repaired."""
 
-    def __init__(self, server: SmallS3, operator: Identity) -> None:
+    def __init__(self, server: SmallS3 | Share, operator: Identity) -> None:
         self.server = server
         self.operator_keys = [operator]
         self.secret_keys: set[bytes] = set()  # all that were ever valid
@@ -27,6 +28,10 @@ class Bucket:
         self._replayed = 0
         self._hashes: dict[str, str] = {}
         self._indexes: dict[str, dict[str, Index]] = {}  # the valid ones, by their directory and their name
+
+    def arguments(self, mirror: Mirror) -> list[str]:
+        """Return the words with which a command names a copy here."""
+        return [mirror.url] if isinstance(self.server, Share) else [mirror.url, "--endpoint", self.server.endpoint]
 
     def update(self) -> None:
         """Apply the new changes, and check the newest valid indexes after each one."""
@@ -65,8 +70,10 @@ class Bucket:
         directory = "/".join(change.name.split("/")[:2])
         if change.source in self.readers:
             self.intrusions.append(f"{change.source} has changed {change.name} during a drill")
-        elif "/cluster-" in directory and self._owners.setdefault(directory, network) != network:
-            self.intrusions.append(f"{change.source} has changed {change.name}, which belongs to another cluster")
+        elif "/cluster-" in directory:
+            owner = self._owners.setdefault(directory, network)
+            if owner != network and change.source:  # a share knows no source
+                self.intrusions.append(f"{change.source} has changed {change.name}, which belongs to another cluster")
 
     def _apply(self, change: Change) -> None:
         self._hashes[change.name] = change.sha256

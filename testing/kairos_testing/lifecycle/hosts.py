@@ -202,10 +202,14 @@ class Host:
         """Stop the agent as `systemctl restart` does, and wait until it has exited."""
         await self._agent.stop(signal.SIGTERM)
 
-    async def stop_agent_for(self, seconds: float) -> None:
-        """Stop the agent, and start it again later. Kubernetes keeps running."""
+    async def stop_agent(self) -> None:
+        """Stop an agent that is no service. Kubernetes keeps running."""
         await self._stop_serving()
         await self._agent.stop(signal.SIGTERM)
+
+    async def stop_agent_for(self, seconds: float) -> None:
+        """Stop the agent, and start it again later. Kubernetes keeps running."""
+        await self.stop_agent()
         await asyncio.sleep(seconds)
         self._service = asyncio.create_task(self._serve())
 

@@ -7,6 +7,7 @@ left machines different, the status' advice must repair them. Other modules chec
   no command or agent has printed a traceback.
 - `volume_recovery`: `node remove` and `node replace` restore volumes by themselves. After other losses the operator
   does, from an export if no holder is left. Only then may the data be older.
+- `removals`: a command that gives up a machine keeps each backup, or names it.
 - `image_recovery`: the newest machine serves each image.
 - `reporting`: every lasting problem has one message, and one for its end.
 - `other_clusters` and `neighbour`: no cluster loses its masters or its objects to another one.
@@ -24,6 +25,7 @@ from kairos_testing.lifecycle.model import Definition, Model
 from kairos_testing.lifecycle.observation import Observation
 from kairos_testing.lifecycle.outside_copy import (
     access_key_stays_with_the_masters,
+    lacks_writer,
     outside_copy_has_one_writer,
     outside_copy_is_current,
     outside_copy_is_reported,
@@ -166,6 +168,8 @@ def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
         if not any(word in each for each in seen.complaints):
             yield f"the status does not mention '{word}'"
     judged = tuple(each["message"] for each in warnings_about_copies(seen))
+    if lacks_writer(model, seen):
+        judged += tuple(each for each in seen.complaints if "outside copy" in each)
     for each in seen.complaints:
         if not each.startswith(judged) and not any(word in each for word in known):
             yield f"the status says: {each}"

@@ -11,6 +11,7 @@ from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.hosts import CLUSTER_FILE, Host, ServiceHost
 from kairos_testing.lifecycle.observation import ApiView
+from kairos_testing.lifecycle.removals import keeps_or_names_backups
 from kairos_testing.lifecycle.terminal import Outcome
 from kairos_testing.lifecycle.volume_recovery import make_room, require_recovered
 from kairos_testing.lifecycle.world import World
@@ -20,14 +21,20 @@ MAX_MACHINES = 4
 
 
 async def form_cluster(world: World) -> None:
-    """Set up the laptop, a master and a worker. In half of the runs, only the master's file has shared settings."""
+    """Set up the laptop, the masters and a worker. In half of the runs, only the first file has shared settings."""
     world.model.has_shared_settings = world.random.random() < 0.5
     await set_up_laptop(world)
     if world.adoption is not None:
         await world.adoption()
         return
     await install(world, await new_host(world), is_first=True)
-    await world.until("there is a master", world.masters)
+    for _ in range(world.first_masters - 1):
+        await install(world, await new_host(world))
+
+    async def are_elected() -> bool:
+        return len(await world.masters()) == world.first_masters
+
+    await world.until("the masters are elected", are_elected)
     await install(world, await new_host(world))
 
     async def uid() -> str | None:
@@ -85,7 +92,8 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
     world.terminal.note(f"  {host.name} is installed with {version or 'no Kubernetes'}{as_master}{shared}")
     await prepare(world, host, version)
     name = {"hostname": host.name} if host.name != host.machine.name else {}  # that of an adopted Node
-    await host.install(file_of(world, {**sections, **name}, **role), world.model.build)
+    election = {} if world.model.uid else _election_settings(world, world.settings | role)
+    await host.install(file_of(world, {**sections, **name}, **(role | election)), world.model.build)
     world.hosts[host.name] = host
     is_approved = False
 
@@ -99,6 +107,14 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
         return any(each["peer"] == status["me"]["peer"] and each["alive"] for each in await world.members())
 
     await world.until(f"{host.name} is a member", is_member)
+
+
+def _election_settings(world: World, p2p: dict[str, Any]) -> dict[str, Any]:
+    """Return the keys with which the first machines elect several masters. `p2p` has the others of the file."""
+    if world.first_masters == 1:
+        return {}
+    ha = {**p2p.get("auto", {}).get("ha", {}), "enable": True, "master_nodes": world.first_masters - 1}
+    return {"minimum_nodes": world.first_masters, "auto": {"ha": ha}}
 
 
 async def prepare(world: World, host: Host, version: str) -> None:
@@ -161,8 +177,9 @@ async def remove(world: World, host: Host) -> None:
     namesakes = [each for each in await world.members() if each["name"] == host.name and each["state"] != "removed"]
     if len(namesakes) > 1 and not host.is_on:  # a reinstalled machine has died before it took over
         names = [each["peer"] for each in namesakes]
-    for name in names:
-        await perform(world, "node", "remove", name, "--yes", needs=[host])
+    async with keeps_or_names_backups(world, host):
+        for name in names:
+            await perform(world, "node", "remove", name, "--yes", needs=[host])
     if is_undisturbed and host.is_on:
         await until_erased(world, host)
     await forget(world, host)  # first, because a removed machine serves no backups, even if it is still on
@@ -179,7 +196,8 @@ async def take_over(world: World, host: Host) -> None:
         return Outcome("", 0, "") if is_done else await world.terminal.attempt(*words)
 
     is_undisturbed = world.fault is None
-    output = await perform(world, *words, needs=[host], again=again)
+    async with keeps_or_names_backups(world, None):  # the dead machine's own have gone with its disk
+        output = await perform(world, *words, needs=[host], again=again)
     world.model.replaced.add(host.name)
     if kept := re.search(r"keep its own Node (\S+)", output):  # the only master cannot join again under another name
         world.model.kept_nodes[kept[1]] = host.name

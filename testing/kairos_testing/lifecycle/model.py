@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -15,14 +15,23 @@ class Violation(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mirror:
-    """The place of the outside copy in the lab's bucket, and the secret that the masters use for it."""
+    """The place of the outside copy in the lab's bucket, and the secret that the masters use for it.
+
+    A copy in a directory has no secret. Its place is below `share`, and only one machine writes it.
+    """
 
     prefix: str
     secret_key: str
+    share: Path | None = None
+    writer: str = ""  # the id of that machine's disk
 
     @property
     def url(self) -> str:
-        return f"s3://{BUCKET}/{self.prefix}"
+        return f"{self.share}/{self.prefix}" if self.share else f"s3://{BUCKET}/{self.prefix}"
+
+    def lacks_writer(self, disks: Iterable[str]) -> bool:
+        """Return True for a copy in a directory whose machine has none of these disks."""
+        return self.share is not None and self.writer not in disks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

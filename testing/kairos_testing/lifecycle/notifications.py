@@ -143,6 +143,7 @@ def history_of(world: World) -> History:
         restarts=state.restarts,
         troubles=state.troubles,
         last_reset=state.last_reset,
+        began=world.began,
     )
 
 

@@ -13,10 +13,16 @@ VOLUME_INTERVAL = 6 * 3600
 INCOMPLETE = "outside copy incomplete"
 
 
+def lacks_writer(model: Model, seen: Observation) -> bool:
+    """Return True if the copy is in a directory whose machine is off or gone. The condition `directory` judges that."""
+    mirror = model.definition.mirror
+    return mirror is not None and mirror.lacks_writer(each.disk for each in seen.machines.values() if each.is_on)
+
+
 def outside_copy_is_current(model: Model, seen: Observation) -> Iterator[str]:
     """The copy has the cluster's newest backup. Of each volume it has one, and lacks none that is six hours old."""
     copy = seen.outside_copy
-    if copy is None or model.definition.mirror is None:
+    if copy is None or model.definition.mirror is None or lacks_writer(model, seen):
         return
     # The copy rightly keeps a later backup whose records a power cut has erased on all machines.
     known = [each for each in copy.backups if not any(name.startswith(each) for name in copy.destroyed)]
@@ -49,11 +55,12 @@ def access_key_stays_with_the_masters(model: Model, seen: Observation) -> Iterat
     if seen.outside_copy is None:
         return
     mirror = model.definition.mirror
+    has_key = mirror is not None and mirror.share is None
     for name, files in seen.outside_copy.key_files.items():
         process = seen.machines[name].process
         if process and not process.is_master and files:
             yield f"{name} is no master, but has an access key in {', '.join(files)}"
-        if process and process.is_master and mirror and name not in seen.outside_copy.current_key_holders:
+        if process and process.is_master and has_key and name not in seen.outside_copy.current_key_holders:
             yield f"the master {name} lacks the current access key"
 
 
@@ -62,7 +69,7 @@ def outside_copy_is_reported(model: Model, seen: Observation) -> Iterator[str]:
 
     The copy may be called incomplete only if it lacks a volume's newest backup, and all holders of that are off.
     """
-    if seen.outside_copy is None:
+    if seen.outside_copy is None or lacks_writer(model, seen):
         return
     mirror = model.definition.mirror
     summary = seen.outside_copy.summary

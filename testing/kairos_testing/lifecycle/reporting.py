@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kairos_testing.lifecycle.spans import Span
+from kairos_testing.lifecycle.years import YEAR
 
 LOSS_TIME = 240.0
 """Seconds after which a lost machine must be reported: the delay of 120, two checks, and a minute to gather others."""
@@ -38,6 +39,12 @@ DISK = "disk-nearly-full"
 
 APPLICATION = "application-outage"
 """The applications of a life have no pods and no ingress controller. So they are down for as long as they exist."""
+
+CA_EXPIRING = "ca-expiring"
+"""The CAs of Kubernetes are in their last year. No life replaces them, so this problem has no end."""
+
+CA_NOTICE_AGE = 9 * YEAR
+"""The age of a cluster at which that year begins."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +98,7 @@ class History:
     restarts: Sequence[Span] = ()  # the steps in which agents may have restarted, and begun to count again
     troubles: Sequence[Span] = ()  # the moves with a fault, or in which the operator has left something broken
     last_reset: float = 0.0  # when the last machine was lost that knew what had been reported
+    began: float = 0.0  # before the cluster was formed
 
 
 def problems_of_reports(history: History) -> list[str]:
@@ -179,6 +187,8 @@ def reports_have_a_cause(history: History) -> Iterator[str]:
     for notice in history.notices:
         if not notice.is_open or notice.code == APPLICATION:
             continue
+        if notice.code == CA_EXPIRING and notice.time > history.began + CA_NOTICE_AGE:
+            continue
         if not Span(notice.time - NEWS, notice.time).overlap(history.troubles):
             yield f"{notice} was sent without a fault"
         elif notice.code in (OFFLINE, CUT_OFF, DISK) and not _has_struck(history, notice):
@@ -199,5 +209,5 @@ def _has_struck(history: History, notice: Notice) -> bool:
 
 def open_problems(history: History) -> list[Notice]:
     """Return the problems whose end has not been reported, if a machine can still know of them."""
-    last = {each.key: each for each in history.notices if each.code != APPLICATION}
+    last = {each.key: each for each in history.notices if each.code not in (APPLICATION, CA_EXPIRING)}
     return [each for each in last.values() if each.is_open and each.time > history.last_reset]

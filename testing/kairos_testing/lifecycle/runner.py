@@ -44,10 +44,13 @@ RESTARTING_STEPS = (
     "during-rollout",
     "mirror",
     "mirror-restore",
+    "rebuild",
     "drill",
     "old-machine",
 )
 """The steps in which agents restart. A sender then measures the duration of a problem from zero."""
+
+_WITH_VOLUMES = ("volume-", "during-", "mirror", "rebuild", "drill", "old-machine")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,7 +93,7 @@ async def play(  # noqa: PLR0913 - keyword options
     """
     moves = without(moves, (*NEEDS_VIRTUAL_TIME, *OVERLAPPING))
     has_services = seed % SERVICES_EVERY == 0
-    needs_restic = any(move.name.startswith(("volume-", "during-", "mirror", "drill", "old-machine")) for move in moves)
+    needs_restic = any(move.name.startswith(_WITH_VOLUMES) for move in moves)
     restic = str(await asyncio.to_thread(fetch_restic)) if needs_restic else ""
     async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
         world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)

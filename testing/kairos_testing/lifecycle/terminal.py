@@ -74,6 +74,7 @@ class Terminal:
         self._numbers = count(1)
         self._is_unattended = False
         self.transcript: list[str] = []
+        self.outputs: list[str] = []  # of the commands in the transcript that have ended
         self.environment = dict(ENVIRONMENT)  # of the commands in the transcript
 
     def note(self, text: str) -> None:
@@ -154,6 +155,7 @@ class Terminal:
             with suppress(TimeoutError):
                 await process.wait(_LOOK)
         outcome = Outcome(line, await process.wait(), process.log.read_text(errors="replace"))
+        self.outputs.append(outcome.text)
         if outcome.code:
             self.note(f"    exit {outcome.code}: {last_line(outcome.text)}")
         if "Traceback (most recent call last)" in outcome.text:

@@ -59,6 +59,7 @@ class World:
 
     def __init__(self, lab: Lab, laptop: Host, engine: EngineAdapter, report: Callable[[str], None]) -> None:
         self.lab = lab
+        self.began = time.time()
         self.laptop = laptop
         self.engine = engine
         self.network = Network.new(1, operator=True)
@@ -79,9 +80,11 @@ class World:
         self.fault: Disturbance | None = None  # for the main command of this step
         self.notifications = Notifications()
         self.bucket: Bucket | None = None
+        self.share: Path | None = None  # the directory for the outside copy, in place of a bucket
         self.restic = ""  # its path, if the run has steps for volumes
         self.settings: dict[str, Any] = {}  # of the section p2p, in every file
         self.master_settings: dict[str, Any] = {}  # the same, only in the file of a cluster's first master
+        self.first_masters = 1  # the number that the first machines elect
         self.numbers = count(1)
         self.preparations: list[Callable[[Host], Awaitable[None]]] = []  # for each blank machine, before its install
         self.zeroed_files: list[str] = []  # the names of the state files that power cuts have filled with NUL bytes
@@ -111,7 +114,7 @@ class World:
 
     def cloud_config(self, **settings: Any) -> str:
         """Return a file for this cluster, as `Network.cloud_config` does."""
-        return self.network.cloud_config(**self.settings, **settings)
+        return self.network.cloud_config(**(self.settings | settings))
 
     @contextmanager
     def without_fault(self) -> Iterator[None]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 HOUR = 3600
 DAY = 24 * HOUR
@@ -23,6 +23,7 @@ class Period:
     seconds: float
     moves: Sequence[str] = ()
     jump: float = LONG_JUMP
+    has_power: bool = field(default=True, kw_only=True)  # without it, all machines are off too
 
 
 FIRST_YEAR = (
@@ -53,6 +54,26 @@ For the 420 days before the first of these upgrades, the operator does not resta
 
 BRIEF_LIFE = (Period(200 * DAY, jump=40 * DAY), Period(200 * DAY, jump=40 * DAY))
 """The cheapest calendar in which all certificates must be renewed. With longer jumps, some would expire first."""
+
+_YEARLY = ("replace-oldest", "upgrade-kubernetes", "upgrade-kairos", NEW_IMAGE)
+_MONTH = 25 * DAY  # shorter than the time in which an application's certificate is renewed
+
+DECADE = (
+    Period(YEAR, (*_YEARLY, "write"), jump=_MONTH),
+    Period(YEAR, (*_YEARLY, "rotate"), jump=_MONTH),
+    Period(YEAR, (*_YEARLY, "new-laptop"), jump=_MONTH),
+    Period(YEAR, (*_YEARLY, "volume-restore"), jump=_MONTH),
+    Period(YEAR, (*_YEARLY, "replace-key"), jump=_MONTH),
+    Period(YEAR, (*_YEARLY, "apply"), jump=_MONTH),
+    Period(YEAR, _YEARLY, jump=YEAR, has_power=False),
+    Period(YEAR, (*_YEARLY, "notify"), jump=_MONTH),
+    Period(YEAR, (*_YEARLY, "write"), jump=_MONTH),
+    Period(YEAR - 100 * DAY, _YEARLY, jump=_MONTH),
+)
+"""Ten years, in which each of four machines is replaced at least twice.
+
+The last one ends 100 days before the CAs of Kubernetes do. The fake k3s cannot replace them.
+"""
 
 
 def calendar_of(years: int) -> list[Period]:

@@ -10,7 +10,7 @@ from kairos_testing.lifecycle import Move, Result
 from kairos_testing.lifecycle.__main__ import main
 from kairos_testing.lifecycle.conditions import CONDITIONS, draw_conditions
 
-SEEDS = range(1, 1001)
+SEEDS = range(1, 20_001)
 
 
 def listed(*words):
@@ -25,7 +25,8 @@ def test_seeds_draw_every_possible_combination_and_a_new_condition_changes_no_ot
     after = [draw_conditions(seed) for seed in SEEDS]
     assert [[name for name in names if name != "new"] for names in after] == before
     every = {each for size in range(len(CONDITIONS) + 1) for each in combinations(CONDITIONS, size)}
-    assert set(map(tuple, after)) == {each for each in every if not {"adopted", "database"} <= set(each)}
+    possible = {each for each in every if "adopted" not in each or {"database", "three-masters"}.isdisjoint(each)}
+    assert set(map(tuple, after)) == possible
 
 
 def test_a_life_has_the_conditions_that_it_names_or_draws_and_none_by_default():
@@ -47,7 +48,12 @@ def test_a_seed_draws_no_condition_that_is_impossible_in_its_life():
 
 
 @pytest.mark.parametrize(
-    ("words", "reason"), [(["--virtual", "--condition=database"], "external database"), ([], "needs virtual time")]
+    ("words", "reason"),
+    [
+        (["--virtual", "--condition=database"], "external database"),
+        (["--virtual", "--condition=three-masters"], "the seed chooses the masters"),
+        ([], "needs virtual time"),
+    ],
 )
 def test_an_impossible_condition_is_refused(words, reason):
     result = CliRunner().invoke(main, ["--list", "--condition=adopted", *words])

@@ -7,6 +7,7 @@ import pytest
 from kairos_testing.agents import Network, launch
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lifecycle.ageing import age
+from kairos_testing.lifecycle.decade import live_a_decade
 from kairos_testing.lifecycle.years import BRIEF_LIFE, calendar_of
 
 pytestmark = pytest.mark.simulation
@@ -25,6 +26,14 @@ def test_a_cluster_ages_three_years(runner):
     result = age(runner, 1, calendar_of(3))
     assert not result.failure, f"{result.summary}\n{result.describe()}"
     assert result.summary.splitlines()[-1].split()[0] == "1095"
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(7200)
+def test_a_cluster_outlives_its_machines_its_laptop_and_its_operator_key_in_ten_years(runner):
+    result = live_a_decade(runner, 1)
+    assert not result.failure, f"{result.summary}\n{result.describe()}"
+    assert result.summary.splitlines()[-1].split()[0] == "3550"
 
 
 async def plant_leaks(lab):

@@ -31,6 +31,18 @@ def test_neither_a_drill_nor_an_old_master_takes_anything_from_the_cluster(runne
     assert not result.failure, result.describe()
 
 
+def test_a_copy_in_a_directory_gets_another_machine_when_its_own_is_replaced(runner):
+    result = play_virtual(runner, 1, moves("mirror:0 replace-all"), conditions=["directory"])
+    assert not result.failure, result.describe()
+    assert sum("$ kairos backup mirror" in line for line in result.transcript) == 2
+
+
+@pytest.mark.thorough
+def test_a_copy_in_a_directory_serves_a_drill_a_rebuild_and_a_restore(runner):
+    result = play_virtual(runner, 1, moves("drill:1 old-machine:1 mirror-restore:1"), conditions=["directory"])
+    assert not result.failure, result.describe()
+
+
 async def a_life_whose_only_holder_is_off_before_the_upload(lab):
     world = await new_world(lab, 1, is_verbose=False)
     notes = []

@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from kairos_testing.lifecycle import Move, foreign_files, generate, lasting_faults
+from kairos_testing.lifecycle import Move, foreign_files, generate, lasting_faults, neighbour
 from kairos_testing.lifecycle.conditions import draw_conditions
 from kairos_testing.lifecycle.runner import play_in
 from kairos_testing.lifecycle.sequence import without
@@ -36,7 +36,7 @@ def test_a_seed_gives_the_same_trace_in_another_interpreter_and_another_timing_d
 @pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(3, 13))])
 def test_a_life_keeps_the_invariants(runner, seed):
     life = without(generate(seed, 12), NEEDS_A_KERNEL)
-    with_short_lives = ("offline", "adopted")  # below
+    with_short_lives = ("offline", "adopted", "three-masters", "directory")  # below, or with the outside copy
     conditions = [name for name in draw_conditions(seed) if seed > 2 or name not in with_short_lives]
     result = play_virtual(runner, seed, life, has_neighbour=seed > 2, conditions=conditions)
     assert not result.failure, result.describe()
@@ -119,6 +119,29 @@ def test_an_earlier_backup_is_restored_after_the_operator_key_is_replaced(runner
     assert not result.failure, result.describe()
 
 
+def test_three_masters_outlive_their_first_machines(runner):
+    result = play_virtual(runner, 1, moves("replace-all"), conditions=["three-masters"])
+    assert not result.failure, result.describe()
+
+
+@pytest.mark.thorough
+def test_a_cluster_outlives_its_machines_before_and_after_it_grows(runner):
+    result = play_virtual(runner, 1, moves("volume-backup:1 replace-all grow replace-all purge"))
+    assert not result.failure, result.describe()
+
+
+async def a_life_whose_removals_name_no_backups(lab):
+    world = await new_world(lab, 1, is_verbose=False)
+    with mock.patch("kairos_fleet.cli.before_loss.FleetLossHandler.plan"):
+        return await play_in(world, 1, moves("backup:1 replace-all replace-all"))
+
+
+@pytest.mark.thorough
+def test_a_backup_that_goes_with_a_machine_in_silence_fails_a_life(runner):
+    failure = runner.run(a_life_whose_removals_name_no_backups).result.failure
+    assert failure.startswith("removal_keeps_or_names_backups: "), failure
+
+
 def test_machines_leave_and_change_their_roles(runner):
     result = play_virtual(runner, 1, moves("set-role:1 leave:1 set-role:0 leave:4"))
     assert not result.failure, result.describe()
@@ -127,6 +150,18 @@ def test_machines_leave_and_change_their_roles(runner):
 def test_an_outside_copy_and_a_removal_leave_a_neighbour_unchanged(runner):
     life = moves("mirror:0 power-cut:1 remove:1")
     result = play_virtual(runner, 1, life, has_neighbour=True, conditions=["small"])
+    assert not result.failure, result.describe()
+
+
+async def a_life_whose_neighbour_is_watched_closely(lab):
+    world = await new_world(lab, 1, is_verbose=False)
+    with mock.patch.object(neighbour, "INTERVAL", 0.1):
+        return await play_in(world, 1, moves("revoke:1 add:1"), has_neighbour=True)
+
+
+@pytest.mark.thorough
+def test_a_neighbour_may_show_a_revocation_and_a_pending_machine_of_its_token(runner):
+    result = runner.run(a_life_whose_neighbour_is_watched_closely).result
     assert not result.failure, result.describe()
 
 

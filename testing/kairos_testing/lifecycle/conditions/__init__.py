@@ -12,9 +12,11 @@ from random import Random
 
 from kairos_testing.lifecycle.conditions.adopted import adopted
 from kairos_testing.lifecycle.conditions.database import database
+from kairos_testing.lifecycle.conditions.directory import directory
 from kairos_testing.lifecycle.conditions.offline import offline
 from kairos_testing.lifecycle.conditions.small import small
 from kairos_testing.lifecycle.conditions.team import team
+from kairos_testing.lifecycle.conditions.three_masters import three_masters
 from kairos_testing.lifecycle.sequence import Move
 from kairos_testing.lifecycle.world import World
 
@@ -29,6 +31,8 @@ CONDITIONS: dict[str, Condition] = {
     "team": team,
     "offline": offline,
     "adopted": adopted,
+    "three-masters": three_masters,
+    "directory": directory,
 }
 
 SHARE = 1 / 3
@@ -51,6 +55,9 @@ def obstacle(names: Collection[str], *, is_virtual: bool) -> str:
     """Return why no life can have these conditions, or ""."""
     if "adopted" in names and "database" in names:
         return "Kairos adopts no cluster with an external database. Leave out the condition adopted or database"
-    if "adopted" in names and not is_virtual:
-        return "the condition adopted needs virtual time. Play it with --virtual"
+    if "adopted" in names and "three-masters" in names:
+        return "the seed chooses the masters of an adopted cluster. Leave out the condition adopted or three-masters"
+    for name in ("adopted", "directory"):
+        if name in names and not is_virtual:
+            return f"the condition {name} needs virtual time. Play it with --virtual"
     return ""

@@ -9,6 +9,7 @@ from kairos_core import Identity, keep_old_names
 from kairos_testing.lifecycle.bucket import Bucket
 from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.model import Mirror, Violation
+from kairos_testing.lifecycle.share import Share
 from kairos_testing.lifecycle.steps import volumes
 from kairos_testing.lifecycle.steps.rollouts import Change, record_change
 from kairos_testing.lifecycle.terminal import Outcome
@@ -26,32 +27,40 @@ async def mirror(world: World) -> None:
     if world.random.random() < 0.5:
         with world.without_fault():
             await volumes.write_and_back_up(world, *await volumes.any_volume(world))
-    await _set_up(world)
+    await set_up(world)
 
 
 async def bring_up_to_date(world: World) -> None:
     """Get the newest backups of the volumes into the copy, which may have to be set up first."""
-    if world.model.definition.mirror is None or world.model.tolerates_halt:
-        await _set_up(world)
+    copy = world.model.definition.mirror
+    if copy is None or copy.lacks_writer(host.disk for host in world.live) or world.model.tolerates_halt:
+        await set_up(world)
     else:
         await _require_volumes(world)
 
 
-async def _set_up(world: World) -> None:
+async def set_up(world: World) -> None:
+    """Set up the copy, or set it up again."""
     model = world.model
     bucket = await bucket_of(world)
     number = world.number()
     old = model.definition.mirror
     prefix = old.prefix if old and world.random.random() < 0.7 else f"copy-{number}"
-    new = Mirror(prefix=prefix, secret_key=f"secret-{number}-of-the-bucket")
-    words = ["backup", "mirror", new.url, "--endpoint", bucket.server.endpoint, "--yes"]
-    if world.random.random() < 0.2:
-        words.append("--keep-all")
-    world.terminal.environment |= {"AWS_ACCESS_KEY_ID": f"KEY{number}", "AWS_SECRET_ACCESS_KEY": new.secret_key}
-    bucket.secret_keys.add(new.secret_key.encode())
-    if world.random.random() < 0.3:
-        await world.refuse(*words)
-    bucket.server.add_key(f"KEY{number}", new.secret_key)
+    options = ["--yes", "--keep-all"] if world.random.random() < 0.2 else ["--yes"]
+    if isinstance(bucket.server, Share):
+        writers = [world.random.choice(world.live)]
+        new = Mirror(prefix=prefix, secret_key="", share=bucket.server.directory, writer=writers[0].disk)
+        (bucket.server.directory / prefix).mkdir(exist_ok=True)
+        words = ["backup", "mirror", new.url, "--node", writers[0].name, "--volumes", *options]
+    else:
+        writers = []
+        new = Mirror(prefix=prefix, secret_key=f"secret-{number}-of-the-bucket")
+        words = ["backup", "mirror", *bucket.arguments(new), *options]
+        world.terminal.environment |= {"AWS_ACCESS_KEY_ID": f"KEY{number}", "AWS_SECRET_ACCESS_KEY": new.secret_key}
+        bucket.secret_keys.add(new.secret_key.encode())
+        if world.random.random() < 0.3:
+            await world.refuse(*words)
+        bucket.server.add_key(f"KEY{number}", new.secret_key)
 
     async def again() -> Outcome:
         rollout = await world.rollout("settings")
@@ -60,11 +69,11 @@ async def _set_up(world: World) -> None:
         return await world.terminal.attempt(*words)
 
     is_disturbed = world.fault is not None
-    output = await perform(world, *words, seconds=_MIRROR_TIME, again=again)
+    output = await perform(world, *words, seconds=_MIRROR_TIME, needs=writers, again=again)
     bucket.update()
     if not any(name in output for name in bucket.backups(new, model.uid)):
         raise Violation(f"`kairos backup mirror` names no backup that the copy has:\n{output}")
-    if new.secret_key in output:
+    if new.secret_key and new.secret_key in output:
         raise Violation("`kairos backup mirror` shows the secret key")
     record_change(world, Change("settings", tuple(words), replace(model.definition, mirror=new)))
     if is_disturbed:  # an undo may only lead back to the first attempt
@@ -94,8 +103,8 @@ async def _require_volumes(world: World) -> None:
 
 
 async def bucket_of(world: World) -> Bucket:
-    """Return the bucket. Its server starts with the first call, on a machine that no fault strikes."""
+    """Return the share, or the bucket, whose server starts with the first call on a machine that no fault strikes."""
     if world.bucket is None:
-        server = await SmallS3.start(await world.lab.add("s3"))
+        server = Share(world.share) if world.share else await SmallS3.start(await world.lab.add("s3"))
         world.bucket = Bucket(server, Identity(parse_phrase(world.network.operator_key)))
     return world.bucket

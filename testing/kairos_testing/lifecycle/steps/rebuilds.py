@@ -62,6 +62,11 @@ async def restore(world: World) -> None:
     await world.random.choice([_restore_in_place, _restore_with_old_token, _rebuild])(world, copy)
 
 
+async def rebuild(world: World) -> None:
+    """The laptop and all machines are lost, and the cluster is rebuilt from the copy in a new network."""
+    await _rebuild(world, await _fill_copy(world))
+
+
 async def drill(world: World) -> None:
     """A spare machine on the same LAN rehearses a rebuild, and is used. The step's fault strikes the live cluster."""
     copy = await _fill_copy(world)
@@ -126,7 +131,7 @@ async def _fill_copy(world: World) -> _Copy:
     if world.random.random() < 0.5 or world.model.has_rival_copy:
         await create_object(world)
         choice = ["--backup", backup.id]
-    place = [mirror.url, "--endpoint", (await outside_copy.bucket_of(world)).server.endpoint]
+    place = (await outside_copy.bucket_of(world)).arguments(mirror)
     saved = world.model.volumes[claim].saved
     return _Copy(backup=backup, mirror=mirror, claim=claim, host=host, saved=saved, place=place, choice=choice)
 
@@ -176,13 +181,24 @@ async def _rebuild(world: World, copy: _Copy, survivors: Sequence[Host] = ()) ->
     if is_disturbed and re.search(r"Not restored: (the outside copy|\d masters)", output):
         await world.terminal.run(*words)
     await backups.require_restored(world, copy.backup, *hosts[:masters])
-    mirror = replace(copy.mirror, secret_key=world.terminal.environment["AWS_SECRET_ACCESS_KEY"])
-    model.define(replace(model.definition, mirror=mirror))
+    model.define(replace(model.definition, mirror=await _continued(world, copy.mirror)))
     model.backups.clear()  # the restore of one would be another rebuild
     for image in model.images.values():  # so that the operator does not push it again
         image.holders = frozenset(host.disk for host in hosts)
     await volumes.require_data(world, copy.claim, copy.saved)
     await notifications.require_new_senders(world, since=began)
+
+
+async def _continued(world: World, mirror: Mirror) -> Mirror:
+    """Return the copy of a rebuilt cluster, with the operator's last access key or the writer that Kairos chose."""
+    if mirror.share is None:
+        return replace(mirror, secret_key=world.terminal.environment["AWS_SECRET_ACCESS_KEY"])
+
+    async def writers() -> list[Host]:
+        listing = await world.laptop.get("backups")
+        return [host for host in world.hosts.values() if listing and host.name in listing["offsite"]["machines"]]
+
+    return replace(mirror, writer=(await world.until("a machine continues the copy", writers))[0].disk)
 
 
 async def _form_new_network(world: World, copy: _Copy, hosts: Sequence[Host]) -> None:

@@ -60,6 +60,11 @@ async def move(world: World) -> None:
     written = write_number(world, claim, host)
     if world.random.random() < 0.3:
         await world.refuse("volume", "move", claim, host.name, "--yes")
+    await move_to(world, claim, host, target, written)
+
+
+async def move_to(world: World, claim: str, host: Host, target: Host, written: int) -> None:
+    """Move a volume from `host` to `target`, which must then have the number that was last `written`."""
     words = ("volume", "move", claim, target.name, "--yes")
 
     async def again() -> Outcome:
