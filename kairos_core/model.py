@@ -228,6 +228,7 @@ class NodePlan:
     tls_names: tuple[str, ...] = ()
     worker_token: SecretStr | None = None
     revocations: int = 0  # for masters: when it increases, the engine rotates the worker token if it can
+    pod_ranges: tuple[str, ...] = field(default=(), kw_only=True)  # for workers; see `EngineStatus`
 
     def check(self) -> None:
         """Raise EngineError if this Kubernetes configuration is invalid for every engine."""
@@ -448,7 +449,7 @@ class EngineStatus:
     `pods` is None while the engine does not know them: the last reported ones stay in effect. An empty `PodNetworks`
     withdraws them. `lacks_pod_network` qualifies the state `ready`: Kubernetes runs, but the Node is not Ready until
     the pod network that the user installs runs here. `finding` qualifies the state `failed`: the doctor shows it
-    instead of its advice to read the log.
+    instead of its advice to read the log. A master reports `pod_ranges` if its workers must know them before they join.
     """
 
     state: EngineState
@@ -461,6 +462,7 @@ class EngineStatus:
     pods: PodNetworks | None = None
     lacks_pod_network: bool = field(default=False, kw_only=True)
     finding: Finding | None = field(default=None, kw_only=True)
+    pod_ranges: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 class Reachability(StrEnum):

@@ -412,11 +412,13 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
     if not may_join or local.attachment is None:
         return base
     endpoint = local.attachment.endpoint or local.attachment.node_ip
-    value = {"endpoint": endpoint, "generation": decision.generation}
+    value: dict[str, object] = {"endpoint": endpoint, "generation": decision.generation}
     if local.engine.port != API_PORT:  # omitted for the default port, the only one that older versions support
         value["port"] = local.engine.port
     if local.attachment.endpoint and local.attachment.node_ip:
         value["node_ip"] = local.attachment.node_ip
+    if local.engine.pod_ranges:
+        value["pods"] = list(local.engine.pod_ranges)
     server = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", value)
     share = dict(tokens_to_share(view, decision, local))
     if is_ready or local.engine.nodes:  # only an API server that answers lists them

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from kairos_core.cluster import roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.durable_state import ClusterTokens
 from kairos_core.cluster.join_target import find_rejoin, remembered
@@ -34,8 +35,15 @@ def with_plan(base: Actions, view: View, spec: Spec, decision: Decision, join: J
         tls_names=base.local.tls_names if role.is_master else (),
         worker_token=_worker_token(base.local, decision, joins=join is not None) if role.is_master else None,
         revocations=len(view.revoked) if role.is_master else 0,
+        pod_ranges=() if role.is_master else _pod_ranges(view, decision),
     )
     return replace(base, plan=plan)
+
+
+def _pod_ranges(view: View, decision: Decision) -> tuple[str, ...]:
+    masters = roles.masters(view, decision)
+    servers = (each for each in view.servers if each.cluster_id == decision.cluster_id and each.peer in masters)
+    return max((each.pod_ranges for each in servers), default=())
 
 
 def _cluster_token(local: LocalState, spec: Spec, decision: Decision) -> SecretStr:

@@ -104,6 +104,7 @@ class ApiServer:
     endpoint: str
     port: int = API_PORT
     node_ip: str = field(default="", kw_only=True)
+    pod_ranges: tuple[str, ...] = field(default=(), kw_only=True)  # see `EngineStatus`
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from ipaddress import ip_network
 from typing import Any
 
 from kairos_core.cluster.age import Age
@@ -422,7 +423,9 @@ def _read_server(entry: Entry, _: str) -> Row | None:
         return None
     endpoint = str(entry.content["endpoint"])[:255]
     node_ip = str(entry.content.get("node_ip", ""))[:255]
-    return (cluster_id, entry.author), ApiServer(entry.author, cluster_id, endpoint, port, node_ip=node_ip)
+    pods = tuple(str(ip_network(str(each), strict=False)) for each in entry.content.get("pods", ())[:2])
+    server = ApiServer(entry.author, cluster_id, endpoint, port, node_ip=node_ip, pod_ranges=pods)
+    return (cluster_id, entry.author), server
 
 
 def _read_assignment(entry: Entry, election: str) -> Row | None:

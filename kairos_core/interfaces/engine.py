@@ -147,6 +147,13 @@ class Engine(ABC):
         """
         return None
 
+    async def missing_disk(self, plan: NodePlan) -> Finding | None:
+        """Return a finding if a file system for the data of Kubernetes is not mounted. May try to mount it.
+
+        The node then neither prepares nor applies the plan, and asks again later. Raises EngineError.
+        """
+        return None
+
     def preview(self, plan: NodePlan) -> Preview:
         """Return what `apply` would run and why, changing nothing. Raises EngineError for an invalid configuration."""
         raise EngineError(

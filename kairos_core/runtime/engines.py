@@ -48,7 +48,7 @@ class _Maintenance:
     applied: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-class _ForeignKubernetesError(EngineError):
+class _BlockedError(EngineError):
     def __init__(self, finding: Finding) -> None:
         super().__init__(f"{finding.message}; {finding.remedy}")
         self.finding = finding
@@ -298,7 +298,7 @@ class EngineRunner:
         """Await an engine operation and return whether it succeeded. A failure is stored as the engine's status."""
         try:
             await work
-        except _ForeignKubernetesError as error:
+        except _BlockedError as error:
             return self._failed(str(error), error.finding)
         except EngineError as error:
             return self._failed(str(error))
@@ -308,9 +308,9 @@ class EngineRunner:
         return True
 
     async def _prepare(self, plan: NodePlan) -> None:
-        """Let the jobs prepare the machine, unless it has a foreign Kubernetes. They may replace its binary."""
-        if finding := await self._engine.foreign_kubernetes([plan]):
-            raise _ForeignKubernetesError(finding)
+        """Let the jobs prepare the machine, unless the engine objects. They may replace its binary and images."""
+        if finding := await self._engine.foreign_kubernetes([plan]) or await self._engine.missing_disk(plan):
+            raise _BlockedError(finding)
         for prepare in self.preparations:
             await prepare(plan)
 

@@ -11,13 +11,12 @@ from pathlib import Path, PurePosixPath
 
 from kairos_core.system.files import replace, sync_to_disk
 from kairos_sdk.errors import OperationError, disk_errors
-from kairos_sdk.host.files import file_digest, read_or_empty
+from kairos_sdk.host.files import file_digest
+from kairos_sdk.host.fstab import entries_above, is_mounted
 from kairos_sdk.offsite.backend import CHUNK, Source
 from kairos_sdk.offsite.pacing import Pacer
 
 __all__ = ["require_mounted"]
-
-FSTAB = Path("/etc/fstab")
 
 _DRAFT = ".draft-"
 
@@ -138,22 +137,11 @@ class Directory:
 
 def require_mounted(directory: Path) -> None:
     """Raise OperationError if a directory is missing, or if a copy would land on the disk below a missing mount."""
-    exists = directory.is_dir()  # this triggers an automount, so it comes before the check of the mounts
-    lines = [line.split() for line in read_or_empty(FSTAB).splitlines()]
-    points = (Path(each[1].replace("\\040", " ")) for each in lines if len(each) > 1 and not each[0].startswith("#"))
-    for point in points:
-        if directory.resolve().is_relative_to(point) and not _is_mounted(point):
-            raise OperationError(f"{point} is not mounted. Mount it")
-    if not exists:
+    for entry in entries_above(directory):
+        if not is_mounted(entry.point):
+            raise OperationError(f"{entry.point} is not mounted. Mount it")
+    if not directory.is_dir():
         raise OperationError(f"the directory {directory} does not exist. Mount or create it")
-
-
-def _is_mounted(point: Path) -> bool:
-    """Unlike `os.path.ismount`, this also knows a bind mount within one file system."""
-    mounts = read_or_empty(Path("/proc/self/mounts")).splitlines()
-    if not mounts:  # macOS
-        return os.path.ismount(point)
-    return os.path.realpath(point).replace(" ", "\\040") in (line.split()[1] for line in mounts)
 
 
 def _make_directory(path: Path) -> None:

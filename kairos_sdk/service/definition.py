@@ -15,6 +15,13 @@ MARK = "# Written by Kairos; changes are overwritten."
 LOG_LIMIT = 32 << 20
 """The size in bytes at which a log file is rotated to `.1`."""
 
+_CHECK_MOUNTS = (
+    '{ grep -sv "^[[:space:]]*#" "$2" || true; } | while read -r device point rest; do '
+    'grep -qsxF -e "${point%/}" "$1" || continue; '
+    'grep -qF -e " ${point%/} " /proc/self/mounts || { echo "not starting: $point is not mounted" >&2; exit 1; }; done'
+)
+"""Fails if fstab ($2) has a mount point that the file $1 lists, and nothing is mounted there."""
+
 
 @dataclass(frozen=True, slots=True)
 class File:
@@ -44,6 +51,7 @@ class Service:
     `guard` has two paths: once the first exists, the init system starts the service only if the second exists too.
     `backdated` is a file whose modification time is set to 0 before every start, if it exists.
     With `needs_home`, systemd sets $HOME to root's directory, from the service's next start.
+    `mounts` is a file that lists directories. The init system starts the service only if those in fstab are mounted.
     """
 
     name: str
@@ -57,6 +65,12 @@ class Service:
     guard: tuple[str, str] | None = field(default=None, kw_only=True)
     backdated: str = field(default="", kw_only=True)
     needs_home: bool = field(default=False, kw_only=True)
+    mounts: str = field(default="", kw_only=True)
+
+    def mounts_command(self, *, waits: bool) -> tuple[str, ...]:
+        """Return a command that fails, or `waits`, while one of the `mounts` is missing; empty if there are none."""
+        check = f"until ({_CHECK_MOUNTS}) 2>/dev/null; do sleep 1; done" if waits else _CHECK_MOUNTS
+        return ("/bin/sh", "-c", check, "sh", self.mounts, "/etc/fstab") if self.mounts else ()
 
     @property
     def guard_command(self) -> tuple[str, ...]:

@@ -210,7 +210,9 @@ def _read_traces(root: Path, service: str) -> _Traces:
 
 def format_script(service: Service, program: str, environment: str) -> str:
     """Return the text of an engine's init script."""
-    before = " &&\n    ".join(map(shlex.join, service.commands_before_start))
+    # A wait for the mounts would hold up the boot. The agent starts the service once they are there.
+    commands = filter(None, (service.mounts_command(waits=False), *service.commands_before_start))
+    before = " &&\n    ".join(map(shlex.join, commands))
     return _SCRIPT.format(
         mark=MARK,
         title=service.title,

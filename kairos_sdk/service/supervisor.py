@@ -62,6 +62,10 @@ class Supervisor(ABC):
     async def is_running(self, service: str) -> bool:
         """Return True if the service is running or starting, and False while it waits for a restart after a crash."""
 
+    async def mount(self, point: str) -> None:
+        """Mount a file system of /etc/fstab, or ask the init system to. Raises EngineError."""
+        await run_program("mount", point, timeout=30.0)
+
     async def is_stopped(self, service: str) -> bool:
         """Return True if the service was stopped deliberately, as opposed to having crashed."""
         return False

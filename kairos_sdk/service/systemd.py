@@ -39,7 +39,7 @@ _DROP_IN = """{mark} It repeats the unit, which an upgrade of the system can rep
 EnvironmentFile=
 ExecStartPre=
 ExecStart=
-{settings}"""
+{wait}{settings}"""
 
 _OUR_DROP_IN = "00-kairos.conf"
 """It sorts first, so that other drop-ins override it as they override the unit."""
@@ -132,7 +132,9 @@ class Systemd(Supervisor):
         # An image of the Kairos OS has the first two files too, and replaces ours at boot if its own are newer.
         # Source: kairos-io/kairos, immucore/internal/utils/mounts.go (SyncState).
         copy = self.environment_file(service, f"{unit}.d/kairos.env")
-        drop_in = _DROP_IN.format(mark=MARK, settings=_format_settings(service, program, copy.path))
+        # RequiresMountsFor= would give up after 90 s, and not notice a disk that comes later.
+        wait = f"ExecStartPre={format_command(service.mounts_command(waits=True))}\n" if service.mounts else ""
+        drop_in = _DROP_IN.format(mark=MARK, wait=wait, settings=_format_settings(service, program, copy.path))
         if service.needs_home:
             # Only the drop-in has it: a changed unit would restart Kubernetes when the agent changes its version.
             drop_in += "User=root\n"
@@ -158,6 +160,12 @@ class Systemd(Supervisor):
     async def stop(self, service: str) -> None:
         await Unit(service).stop().run()
         await Unit(service).command("disable", accept=(0, 1)).run()
+
+    async def mount(self, point: str) -> None:
+        # The unit also checks and unlocks the disk. Exit code 5: there is none, as after an edit of fstab.
+        code, _ = await Command(("systemctl", "start", "--no-block", point), (0, 5)).run()
+        if code:
+            await super().mount(point)
 
     async def is_running(self, service: str) -> bool:
         found = await self._properties(service)

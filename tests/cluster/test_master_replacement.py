@@ -256,3 +256,12 @@ def test_a_removal_is_repeated_if_the_master_that_confirmed_it_has_left() -> Non
 
 def test_the_last_master_does_not_wait_for_a_first_master_that_leaves() -> None:
     assert actions_for(last_master(), local(B)).phase == "ready"
+
+
+def test_workers_get_the_pod_networks_that_a_master_publishes() -> None:
+    ranges = ("10.42.0.0/16", "fd42::/56")
+    published = actions_for(view(A), local(A, engine=replace(READY, pod_ranges=ranges))).publish
+    assert [each.value["pods"] for each in published if each.bucket == "clusters"] == [list(ranges)]
+    for author, expected in ((B, ranges), (E, ())):
+        servers = (*view(D).servers, ApiServer(author, ID, "10.1.0.9", pod_ranges=ranges))
+        assert actions_for(view(D, servers=servers), local(D)).plan.pod_ranges == expected

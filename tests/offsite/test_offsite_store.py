@@ -97,7 +97,7 @@ def test_the_speed_limit_holds_after_a_pause_and_reports_progress(monkeypatch):
 def test_a_missing_mount_or_directory_is_not_written_to(tmp_path, monkeypatch):
     (tmp_path / "fstab").write_text(f"# a comment\nnas:/backups {tmp_path}/my\\040nas nfs\n")
     (tmp_path / "my nas").mkdir()
-    monkeypatch.setattr(directory, "FSTAB", tmp_path / "fstab")
+    monkeypatch.setattr("kairos_sdk.host.fstab.FSTAB", tmp_path / "fstab")
     for name, message in (("my nas", "my nas is not mounted"), ("absent", "does not exist")):
         backend = directory.Directory(tmp_path / name, pacing.Pacer(0, lambda: None))
         with pytest.raises(OperationError, match=message):

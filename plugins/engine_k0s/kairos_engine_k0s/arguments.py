@@ -37,6 +37,13 @@ TOKEN_VARIABLES = ("K0S_JOIN_TOKEN", "K0S_TOKEN")
 
 KUBELET = "kubelet-extra-args"
 
+_OF_HARDWARE = _words("cri-socket data-dir iptables-mode kubelet-root-dir")
+
+
+def hardware_setting(flag: Argument) -> str:
+    """Return the name of a flag that describes the machine, whatever its role, or "" for any other flag."""
+    return flag.name if flag.name in _OF_HARDWARE else ""
+
 
 def _split(word: str) -> tuple[str, str, str]:
     if word.startswith("--"):

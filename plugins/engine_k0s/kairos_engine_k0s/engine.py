@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import TypeVar
 
 from kairos_core import (
     Certificates,
@@ -20,10 +22,12 @@ from kairos_core import (
     NodePlan,
     Preview,
     SecretStr,
+    ServiceSettings,
     Severity,
     with_server,
 )
 from kairos_core.interfaces.cluster_settings import ClusterSettings
+from kairos_engine_k0s.arguments import hardware_setting, parse_arguments
 from kairos_engine_k0s.binary import (
     MISSING,
     PLACES,
@@ -39,7 +43,17 @@ from kairos_engine_k0s.continuity import as_running, controller_facts, has_new_w
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
-from kairos_engine_k0s.launch import ADMIN, CONFIG, HOME, KUBELET_CONFIG, Launch, launch_of, launch_on, parsed_yaml
+from kairos_engine_k0s.launch import (
+    ADMIN,
+    CONFIG,
+    HOME,
+    KUBELET_CONFIG,
+    Launch,
+    block_of,
+    launch_of,
+    launch_on,
+    parsed_yaml,
+)
 from kairos_engine_k0s.log_patterns import JOURNAL
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
 from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
@@ -52,6 +66,7 @@ from kairos_engine_k0s.teardown import tear_down
 from kairos_engine_k0s.tokens import format_tokens
 from kairos_engine_k0s.upgrade import K0sUpgrader
 from kairos_engine_k0s.users import create_users, examine_users
+from kairos_sdk.engine.data_mounts import DataMounts, require_unmoved
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.engine.dual_stack import keep_ipv6_default_route
 from kairos_sdk.engine.foreign import (
@@ -61,6 +76,7 @@ from kairos_sdk.engine.foreign import (
     refuse_foreign,
     refuse_running_neighbor,
 )
+from kairos_sdk.engine.hardware_flags import HardwareFlags
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
@@ -74,6 +90,8 @@ from kairos_sdk.service.installed_files import Disk, DiskState
 from kairos_sdk.service.supervisor import Supervisor
 
 _log = logging.getLogger(__name__)
+
+_Block = TypeVar("_Block", bound=ServiceSettings)
 
 
 class K0sEngine(Engine):
@@ -103,6 +121,7 @@ class K0sEngine(Engine):
         self._changing = asyncio.Lock()
         self._health = HealthChecker(self._supervisor, self._disk)
         self._issuer = Issuer(self._disk)
+        self._hardware = HardwareFlags(self._disk, HOME, hardware_setting)
         self._applied: tuple[NodePlan, Launch] | None = None
         self._cluster = K0sClusterSettings(self._disk, lambda: self._controller)
         self._program = ""
@@ -140,7 +159,9 @@ class K0sEngine(Engine):
             await finish_in_thread(self._disk.write, moved)
         facts = controller_facts(lasting, plan) if launch.is_controller else worker_config(self._controller)
         sysctls = await asyncio.to_thread(keep_ipv6_default_route, self._disk, launch.spec.pod_ranges)
-        later = (*launch.manifests, facts, *marker, *sysctls)
+        mounts = await asyncio.to_thread(self._mounts(launch).file)
+        launch = replace(launch, mounts=mounts.path)
+        later = (*launch.manifests, facts, *marker, *sysctls, mounts)
         has_news = await asyncio.to_thread(
             lambda: has_new_token(self._disk, launch) or has_new_worker_config(self._disk, facts)
         )
@@ -157,6 +178,17 @@ class K0sEngine(Engine):
         self._tokens = await asyncio.to_thread(saved_tokens, self._disk, launch)
         self._applied = (plan, launch)
         await converge_service(self._supervisor, self._disk, wanted)
+        own = parse_arguments(block_of(plan, self._controller, self._worker).args)
+        await finish_in_thread(self._hardware.note, launch.service, own)
+
+    async def missing_disk(self, plan: NodePlan) -> Finding | None:
+        with suppress(EngineError, ValueError):  # `apply` reports an invalid plan
+            launch = await asyncio.to_thread(self._launch_of, showable(plan))
+            return await self._mounts(launch).obstacle(self._supervisor)
+        return None
+
+    def _mounts(self, launch: Launch) -> DataMounts:
+        return DataMounts(self._disk, HOME, launch.needed_directories)
 
     async def status(self) -> EngineStatus:
         try:
@@ -177,6 +209,7 @@ class K0sEngine(Engine):
             program = await asyncio.to_thread(find_program, self._root)
             if state.service:
                 await self._supervisor.stop(state.service)
+                await asyncio.to_thread(DataMounts(self._disk, HOME, [state.data_directory]).warn_of_kept_data)
             try:
                 if state.data_directory:
                     await tear_down(self._disk, program, state.data_directory)
@@ -240,7 +273,8 @@ class K0sEngine(Engine):
             if self._disk.state().service == "k0scontroller":
                 users = [examine_users(self._disk, launch) for launch in launches if launch.is_controller][:1]
         memory = self._examine_reserve(launches)
-        return found, *users, *check_kernel(self._root, {}), *memory, examine_launches(self._disk, launches)
+        mounts = self._mounts(launches[0]).examine() if launches else ()
+        return found, *users, *check_kernel(self._root, {}), *memory, *mounts, examine_launches(self._disk, launches)
 
     async def foreign_kubernetes(self, plans: Sequence[NodePlan] = ()) -> Finding | None:
         return await asyncio.to_thread(examine_foreign, self._root, "k0s", self._intents(plans))
@@ -321,6 +355,7 @@ class K0sEngine(Engine):
         def prepare(plan: NodePlan) -> Launch:
             launch = self._launch_of(plan)
             refuse_foreign(self._root, Intent("k0s", launch.data_directory))
+            self._mounts(launch).require()
             self._find_or_install()
             return launch
 
@@ -355,13 +390,27 @@ class K0sEngine(Engine):
         plan = self._with_database(plan)
         inherits = plan.role.is_master and bool(self._cluster.inherited)
         controller = self._cluster.of_controller() if inherits else self._controller
-        launch = launch_of(plan, controller, self._worker, self._disk.read)
+        worker = self._worker
+        if plan.role.is_master:
+            controller = self._with_hardware_flags(controller, "k0sworker", worker)
+        else:
+            worker = self._with_hardware_flags(worker, "k0scontroller", controller)
+        launch = launch_of(plan, controller, worker, self._disk.read)
         launch = with_reserve(launch, self._reserve, kubelet_options(self._disk, launch, self._controller.config))
         if inherits:
             launch = as_running(self._disk, launch)
         if launch.no_proxy is None:
             return launch
         return replace(launch, no_proxy=(*node_networks(plan.attachment), *launch.no_proxy))
+
+    def _with_hardware_flags(self, section: _Block, other_service: str, other: ServiceSettings) -> _Block:
+        """Add the flags for its hardware that this machine would lose with a change of its role."""
+        own = parse_arguments(section.in_force.args)
+        kept = self._hardware.kept(other_service, parse_arguments(other.in_force.args), own)
+        if not kept or section.in_force.replace_args:
+            return section
+        block = type(section)() if section.enabled is False else section
+        return replace(block, args=(*block.args, *(shlex.quote(str(flag)) for flag in kept)))
 
     def _checked_launches(self, plan: NodePlan) -> tuple[Launch, Launch]:
         """Return the validated k0s start configuration in two forms: without and with the token for rejoining.
@@ -370,6 +419,9 @@ class K0sEngine(Engine):
         """
         lasting = self._launch_of(plan)
         refuse_foreign(self._root, self._intent(plan, lasting))
+        self._mounts(lasting).require()
+        if lasting.is_controller:
+            require_unmoved(self._disk, lasting.data_directory, "pki/ca.key")
         check_cluster(self._disk, lasting)
         may_add = lasting.is_first and not self._controller.in_force.replace_args
         token = rejoin_token(self._disk, lasting, plan) if may_add else None

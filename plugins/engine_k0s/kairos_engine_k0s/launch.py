@@ -58,8 +58,8 @@ class Launch:
 
     k0s reads `configuration` at startup, `token` when it joins, and `manifests` continuously. On a worker, `spec` is
     the known part of the controllers' configuration. `is_first` marks a controller that has no join token from the plan
-    or the user, and so creates the cluster. For `no_proxy`, see `Service`. `replaces_args` is the setting
-    `replace_args`.
+    or the user, and so creates the cluster. For `no_proxy` and `mounts`, see `Service`. `replaces_args` is the
+    setting `replace_args`.
     """
 
     service: str
@@ -72,6 +72,7 @@ class Launch:
     is_first: bool = field(default=False, kw_only=True)
     no_proxy: tuple[str, ...] | None = field(default=(), kw_only=True)
     replaces_args: bool = field(default=False, kw_only=True)
+    mounts: str = field(default="", kw_only=True)
 
     @property
     def role(self) -> str:
@@ -95,6 +96,13 @@ class Launch:
         return argument_value(self.arguments, "data-dir") or DATA_DIRECTORY
 
     @property
+    def needed_directories(self) -> tuple[str, ...]:
+        """The directories without whose disks k0s must not start."""
+        top = self.data_directory
+        kubelet = argument_value(self.arguments, "kubelet-root-dir") or f"{top}/kubelet"
+        return (top, f"{top}/containerd", f"{top}/etcd", kubelet)
+
+    @property
     def node_name(self) -> str | None:
         """The Kubernetes node name, or None if it defaults to the host name."""
         return kubelet_value(self.arguments, "hostname-override")
@@ -116,6 +124,7 @@ class Launch:
             documentation="https://docs.k0sproject.io",
             block="k0s" if self.is_controller else "k0s-worker",
             no_proxy=self.no_proxy,
+            mounts=self.mounts,
         )
 
     def with_token(self, token: str) -> Launch:

@@ -23,7 +23,7 @@ from kairos_engine_k3s.cluster_settings import files_of
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.isolated import IsolatedServer
-from kairos_engine_k3s.launch import AGENT_TOKEN, ARGUMENTS, ISOLATED_LOG, MEMORY, Launch, launch_on
+from kairos_engine_k3s.launch import AGENT_TOKEN, ARGUMENTS, HOME, ISOLATED_LOG, MEMORY, Launch, launch_on
 from kairos_engine_k3s.node_password import delete_lost_password
 from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory, recover
 from kairos_engine_k3s.settings import ServerSettings
@@ -41,9 +41,11 @@ from kairos_engine_k3s.tokens import TokenState, password, shared_token
 from kairos_sdk.datastore.compatibility import check_datastore, check_restorable, version_numbers
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.engine.data_mounts import DataMounts
 from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
 
@@ -119,6 +121,7 @@ class K3sDatastore(Datastore):
     async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
         launch = self._parts.launch_of(plan)
         await asyncio.to_thread(refuse_foreign, self._disk.root, Intent("k3s", launch.data_directory))
+        await asyncio.to_thread(DataMounts(self._disk, HOME, launch.needed_directories).require)
         if not snapshot.is_external:  # the setting of an external database may come with the backup
             check_datastore(snapshot, has_external_database=launch.has_external_database)
         program = find_program(self._disk.root)
@@ -144,6 +147,9 @@ class K3sDatastore(Datastore):
                 if files.kind == "sqlite" and launch.has_etcd:
                     _check_converts(version)
                 files.check_space(self._disk.path(launch.data_directory), _COPIES)
+                # k3s waits for that file, which may have been lost with the old master.
+                if agents and launch.agent_token_file and not self._disk.path(launch.agent_token_file).exists():
+                    await finish_in_thread(self._disk.write, File(launch.agent_token_file, f"{agents}\n"))
                 await self._replace(files, snapshot, launch)
                 if snapshot.node_name == _node_name(launch):  # the cluster knows this name by the old password
                     await finish_in_thread(files.export_keys, self._disk.root, [_NODE_PASSWORD])
@@ -236,11 +242,16 @@ class K3sDatastore(Datastore):
         token = self._current_token(files.read("token").decode())
         files.write("token", f"{token}\n".encode())
         files.add_keys(self._disk.root, (), [_NODE_PASSWORD])
-        if configured := argument_value(launch.configured, "agent-token"):  # it overrides the variable
-            files.write(_AGENT_PASSWORD, password(configured).encode())
-        elif agents := launch.environment.get(AGENT_TOKEN):
-            files.write(_AGENT_PASSWORD, password(agents.get_secret_value()).encode())
+        if agents := self._agent_token(launch):
+            files.write(_AGENT_PASSWORD, password(agents).encode())
         return await files.finish("k3s", await program_version(self._program()), _node_name(launch))
+
+    def _agent_token(self, launch: Launch) -> str:
+        """Return the workers' token, from the source that k3s prefers. Source: k3s-io/k3s, pkg/cli/server/server.go."""
+        if (file := launch.agent_token_file) and (text := self._disk.read(file)):
+            return text.strip()
+        variable = launch.environment.get(AGENT_TOKEN)
+        return argument_value(launch.configured, "agent-token") or (variable.get_secret_value() if variable else "")
 
     def _current_token(self, found: str) -> str:
         """Another master may have rotated the token, which this server's file shows only after its next start."""

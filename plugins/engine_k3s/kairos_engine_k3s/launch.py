@@ -89,7 +89,7 @@ class Launch:
     file, including secrets. `endpoint` is the control plane's elastic IP, if any. `of_masters` are the `k3s.args` in a
     worker's configuration. `node_networks` contain the other nodes. `replaces_env` is the setting `replace_env`.
     `inherited` are the arguments, including secrets, that come from the cluster and not from this machine's settings.
-    k3s reads the `registry_files` when it starts.
+    k3s reads the `registry_files` when it starts. `mounts` is as in `Service`.
     """
 
     service: str
@@ -105,6 +105,7 @@ class Launch:
     replaces_env: bool = field(default=False, kw_only=True)
     inherited: tuple[str, ...] = field(default=(), kw_only=True, repr=False)
     registry_files: tuple[File, ...] = field(default=(), kw_only=True)
+    mounts: str = field(default="", kw_only=True)
 
     @property
     def effective(self) -> tuple[str, ...]:
@@ -173,6 +174,7 @@ class Launch:
             guard=(HAS_DATA, f"{self.data_directory}/server/db") if has_data else None,
             backdated=self.passwords if self.is_server else "",
             needs_home=True,  # as in k3s' own unit, so that S3 snapshots find /root/.aws
+            mounts=self.mounts,
         )
 
     @property
@@ -206,6 +208,7 @@ class Launch:
             self.definition,
             guard=None,
             backdated="",
+            mounts="",
             arguments=tuple(
                 _INITIALISES if text == self.rejoins else text
                 for text in self.arguments
@@ -219,9 +222,23 @@ class Launch:
         return argument_value(self.effective, "data-dir") or self._variable("K3S_DATA_DIR") or DATA_DIRECTORY
 
     @property
+    def needed_directories(self) -> tuple[str, ...]:
+        """The directories without whose disks k3s must not start. Snapshots and images may be on a NAS that is off."""
+        top = self.data_directory
+        volumes = self.of_cluster("default-local-storage-path") or f"{top}/storage"
+        kubelet = component_value(self.effective, "kubelet-arg", "root-dir") or "/var/lib/kubelet"
+        database = (f"{top}/server/db/etcd",) if self.is_server else ()
+        return (top, f"{top}/agent/containerd", kubelet, volumes, *database)
+
+    @property
     def kubeconfig(self) -> str:
         given = argument_value(self.effective, "write-kubeconfig") or self._variable("K3S_KUBECONFIG_OUTPUT")
         return given or KUBECONFIG
+
+    @property
+    def agent_token_file(self) -> str:
+        """The file from which a server reads the workers' token, or ""."""
+        return argument_value(self.effective, "agent-token-file") or self._variable("K3S_AGENT_TOKEN_FILE")
 
     @property
     def health_port(self) -> int:
@@ -266,6 +283,9 @@ def launch_of(
     if server.embedded_registry and server.enabled is not False:
         of_masters = ("--embedded-registry", *of_masters)
     pods = _values((*map(str, configured), *of_masters), "cluster-cidr")
+    if plan.pod_ranges and not pods and all(each.name != "node-ip" for each in (*configured, *theirs)):
+        pods = ",".join(plan.pod_ranges)
+        of_masters = (*of_masters, f"--cluster-cidr={pods}")
     merged = theirs if block.replace_args else merge_arguments(_with_families(ours, theirs, ipv6, pods), theirs)
     if plan.role.is_master and not block.replace_args:
         merged = (*merged, *_advertised((*map(str, configured), *map(str, merged))))

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import threading
 from collections.abc import Callable
 from dataclasses import replace
+from urllib.parse import urlsplit
 
-from kairos_core import NodePlan, Role, SecretStr, ask_kubelet
+from kairos_core import Join, NodePlan, Role, SecretStr, ask_kubelet
 from kairos_engine_k3s.launch import AGENT_TOKEN, MEMORY, Launch, token_of, with_token
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
+
+_BALANCER = "agent/etc/k3s-agent-load-balancer.json"
 
 
 class TokenStore:
@@ -38,6 +42,9 @@ class TokenStore:
         if plan.role is Role.CLUSTER_INIT and plan.rejoin is None and before.server and given == before.given:
             plan = replace(plan, rejoin=before.server)  # an agent that has just started may see no peer yet
         launch = launch_of(plan)
+        if plan.role is Role.WORKER and plan.join and self._knows(launch, before, plan.join):
+            plan = replace(plan, join=replace(plan.join, server=before.server))
+            launch = launch_of(plan)
         found = self._read(launch, "token") if launch.is_server else ""
         token = next_token(given, found, before)
         if plan.rejoin and password(token) == password(found):
@@ -46,6 +53,19 @@ class TokenStore:
             launch = launch_of(with_token(plan, token))
         server = plan.join.server if plan.join else plan.rejoin or ""
         return launch, TokenState(given, found, token, server)
+
+    def _knows(self, launch: Launch, before: TokenState, join: Join) -> bool:
+        """Return True if a worker's k3s was started with another server, and has learned of this one since.
+
+        A new address would then restart it for nothing. Source: k3s-io/k3s, pkg/agent/loadbalancer/config.go.
+        """
+        if before.server in ("", join.server) or before.given != join.token.get_secret_value():
+            return False
+        try:
+            known = json.loads(self._disk.read(f"{launch.data_directory}/{_BALANCER}") or "")
+            return known["ServerURL"] == before.server and urlsplit(join.server).netloc in known["ServerAddresses"]
+        except (ValueError, KeyError, TypeError):
+            return False
 
     async def needs_restart(self, launch: Launch, tokens: TokenState) -> bool:
         """Return True if a change of the join token or the join server requires a restart of k3s.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import platform
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,7 @@ from kairos_engine_k3s.flannel import BACKEND, SUBNETS
 from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME
 
 from kairos_core import Attachment, EngineError, Join, NodePlan, Role, SecretStr
-from kairos_sdk.service.definition import File
+from kairos_sdk.service.definition import File, Service
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.supervisors import FakeSupervisor
 
@@ -28,6 +29,9 @@ class ImageCheckingSupervisor(FakeSupervisor):
     def __init__(self, root: Path) -> None:
         super().__init__()
         self._images = root / IMAGES.lstrip("/")
+
+    def files(self, service: Service, program: str) -> tuple[File, ...]:
+        return (*super().files(service, program), self.environment_file(service, f"/etc/units/{service.name}.env"))
 
     async def restart(self, service: str) -> None:
         await super().restart(f"{service} with images" if self._images.exists() else service)
@@ -132,3 +136,19 @@ async def test_the_old_subnet_file_is_deleted_only_if_k3s_runs_its_own_flannel(
     join = Join("https://127.0.0.2:6443", SecretStr("the-token"))
     await k3s.apply(NodePlan(Role.WORKER, "a", PLAN.attachment, join=join))
     assert disk.path(SUBNETS).exists() == is_kept
+
+
+@pytest.mark.parametrize(("known", "order"), [("10.1.0.2:6443", "start"), ("10.1.0.3:6443", "restart")])
+async def test_a_worker_restarts_for_another_server_only_if_k3s_does_not_know_it(
+    source: Path, tmp_path: Path, known: str, order: str
+) -> None:
+    def plan_for(server: str) -> NodePlan:
+        return NodePlan(Role.WORKER, "a", Attachment(), join=Join(f"https://{server}:6443", SecretStr("the-token")))
+
+    release(source, OLD)
+    await engine(tmp_path, source=source)[0].apply(plan_for("10.1.0.1"))
+    balancer = json.dumps({"ServerURL": "https://10.1.0.1:6443", "ServerAddresses": ["10.1.0.1:6443", known]})
+    Disk(HOME, tmp_path / "root").write(File(f"{DATA_DIRECTORY}/agent/etc/k3s-agent-load-balancer.json", balancer))
+    restarted, supervisor = engine(tmp_path, source=source)
+    await restarted.apply(plan_for("10.1.0.2"))
+    assert supervisor.orders() == [f"{order} k3s-agent"]

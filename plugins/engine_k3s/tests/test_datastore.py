@@ -81,6 +81,23 @@ async def test_a_restore_on_a_reinstalled_master_recovers_the_node_password_and_
     assert (await reached(engine, EngineState.READY)).worker_token == before.worker_token
 
 
+async def test_a_backup_has_the_worker_token_from_the_users_file(machine: Make, tmp_path: Path) -> None:
+    master = machine("master")
+    file = master.root / "etc/workers.token"
+    master.write({"etc/workers.token": "for-workers\n"})
+    engine, plan = master.engine(f"--agent-token-file={file}"), master.plan(Role.MASTER)
+    (master.root / str(file.parent).lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
+    (master.root / str(file.parent).lstrip("/")).symlink_to(file.parent)  # the engine looks below its root
+    await engine.apply(plan)
+    before = await reached(engine, EngineState.READY)
+    snapshot = await datastore_of(engine).snapshot(tmp_path / "backup")
+    for successor in (engine, master.engine()):
+        await engine.remove()
+        file.unlink()
+        await successor.apply(await datastore_of(successor).restore(tmp_path / "backup", snapshot, plan))
+        assert (await reached(successor, EngineState.READY)).worker_token == before.worker_token
+
+
 async def test_a_second_master_joins_after_the_conversion_to_etcd(machine: Make, tmp_path: Path) -> None:
     first = machine("first")
     engine, join = await begun(first, role=Role.MASTER)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from ipaddress import IPv6Address
 from pathlib import Path
 
@@ -77,3 +78,13 @@ def test_only_a_stable_global_ipv6_address_is_chosen_for_the_node(tmp_path: Path
     assert stable_ipv6(disk, "eth0", None) == "fd00::5"
     assert stable_ipv6(disk, "eth2", None) == "fd00::6"
     assert stable_ipv6(disk, "eth2", "fd00::6") is None
+
+
+@pytest.mark.parametrize(
+    ("own", "expected"), [((), "10.1.0.7,fd00::7"), (("--node-ip=10.0.0.9,fd00::9",), "10.0.0.9,fd00::9")]
+)
+def test_a_worker_without_the_masters_flags_gets_the_pod_networks_from_them(own, expected) -> None:
+    plan = replace(WORKER, pod_ranges=("10.42.0.0/16", "fd42::/56"))
+    launch = launch_of(plan, ServerSettings(), AgentSettings(args=own), ipv6="fd00::7")
+    assert argument_value(launch.arguments, "node-ip") == expected
+    assert (launch == launch_of(WORKER, ServerSettings(), AgentSettings(args=own), ipv6="fd00::7")) is bool(own)

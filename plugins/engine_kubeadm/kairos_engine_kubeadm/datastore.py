@@ -13,6 +13,7 @@ from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
 from kairos_engine_kubeadm.control_plane import stop_control_plane
 from kairos_engine_kubeadm.etcd_restore import COPIES, EtcdRestore
+from kairos_engine_kubeadm.kubelet import data_mounts
 from kairos_engine_kubeadm.membership import Membership
 from kairos_engine_kubeadm.programs import PROGRAMS, require
 from kairos_engine_kubeadm.reconciler import Reconciler
@@ -79,6 +80,7 @@ class KubeadmDatastore(Datastore):
 
     async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
         await asyncio.to_thread(refuse_foreign, self._disk.root, Intent("kubeadm"))
+        await asyncio.to_thread(data_mounts(self._disk, self._settings).require)
         if plan.datastore is not None:
             raise ExternalDatastoreError
         if plan.attachment.node_ip is None or ":" in plan.attachment.node_ip:

@@ -32,7 +32,7 @@ from kairos_engine_kubeadm.certificates import KubeadmCertificates
 from kairos_engine_kubeadm.cluster_settings import KubeadmClusterSettings
 from kairos_engine_kubeadm.endpoint import ApiEndpoint
 from kairos_engine_kubeadm.health import Health
-from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, wanted_service
+from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, data_mounts, wanted_service
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.membership import Action
 from kairos_engine_kubeadm.paths import ETCD_CLIENT, HOME, KUBELET_CONFIG, KUBELET_DROP_INS, PKI
@@ -45,6 +45,7 @@ from kairos_engine_kubeadm.reserve import examine_reserve, reserve_arguments
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_engine_kubeadm.upgrade import KubeadmUpgrader
+from kairos_sdk.engine.data_mounts import require_unmoved
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.engine.foreign import Intent, examine_foreign, refuse_foreign, refuse_running_neighbor
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
@@ -101,6 +102,9 @@ class KubeadmEngine(Engine):
             require(name, self._disk.root)
         work = self._work
         self._settings = self._settings_for(plan)
+        await asyncio.to_thread(data_mounts(self._disk, self._settings).require)
+        if plan.role.is_master:
+            await asyncio.to_thread(require_unmoved, self._disk, self._settings.etcd_directory, "member")
         if work is None or _identity(work.plan, work.secrets, work.settings) != _identity(
             plan, secrets, self._settings
         ):
@@ -117,6 +121,9 @@ class KubeadmEngine(Engine):
             self._work = work
             self._task = asyncio.create_task(work.run())
         work.wake()
+
+    async def missing_disk(self, plan: NodePlan) -> Finding | None:
+        return await data_mounts(self._disk, self._settings_for(plan)).obstacle(self._supervisor)
 
     def use_servers(self, servers: Sequence[Address]) -> None:
         self._servers = servers
@@ -144,6 +151,7 @@ class KubeadmEngine(Engine):
             return
         await asyncio.to_thread(refuse_running_neighbor, self._disk.root, "kubeadm")
         await self._supervisor.stop(SERVICE)
+        await asyncio.to_thread(data_mounts(self._disk, self._settings).warn_of_kept_data)
         await self._bootstrap.erase(state.data_directory)
         await ApiEndpoint(self._disk).remove()
         if self._settings.pod_network == "bridge":
@@ -178,7 +186,8 @@ class KubeadmEngine(Engine):
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
         memory = examine_reserve(self._disk, self._settings, self._reserve)
-        return *examine(self._disk.root, self._settings, plans), *memory
+        mounts = data_mounts(self._disk, self._settings).examine()
+        return *examine(self._disk.root, self._settings, plans), *memory, *mounts
 
     def preview(self, plan: NodePlan) -> Preview:
         _check(plan)

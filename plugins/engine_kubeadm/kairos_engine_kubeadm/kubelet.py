@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import re
 import shlex
+from dataclasses import replace
 
 from kairos_core import API_PORT, NodePlan
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import SECRETS
+from kairos_sdk.engine.data_mounts import DataMounts
 from kairos_sdk.service.apply import WantedService
 from kairos_sdk.service.definition import File, Service
+from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.log_parser import LogParser
 from kairos_sdk.service.supervisor import Supervisor
 
@@ -50,25 +53,41 @@ def arguments(plan: NodePlan, settings: KubeadmSettings, drop_in: File | None = 
     )
 
 
-def wanted_service(
-    plan: NodePlan, settings: KubeadmSettings, supervisor: Supervisor, kubelet: str, drop_in: File | None = None
+def data_mounts(disk: Disk, settings: KubeadmSettings) -> DataMounts:
+    """Return the mounts without which the kubelet must not start."""
+    return DataMounts(disk, paths.HOME, (paths.KUBELET, "/var/lib/containerd", settings.etcd_directory))
+
+
+def wanted_service(  # noqa: PLR0913 - released, with a keyword added
+    plan: NodePlan,
+    settings: KubeadmSettings,
+    supervisor: Supervisor,
+    kubelet: str,
+    drop_in: File | None = None,
+    *,
+    mounts: str = "",
 ) -> WantedService:
-    """Return the kubelet's service with all its files; `kubelet` is the path of the binary."""
+    """Return the kubelet's service with all its files. `kubelet` is the binary's path; `mounts` is as in `Service`."""
     command = ("-c", _start_script(settings), kubelet, *arguments(plan, settings, drop_in))
     # The kubelet needs no HTTP proxy: the container runtime pulls the images.
     service = Service(SERVICE, command, {}, title="kubelet", block="kubeadm", no_proxy=None)
     files = supervisor.files(service, "/bin/sh")
+    others: tuple[File, ...] = ()
     if any(file.path == _UNIT for file in files):
-        files += (_PACKAGED_DROP_IN,)
+        others += (_PACKAGED_DROP_IN,)
     if drop_in:
-        files += (drop_in,)
+        others += (drop_in,)
     static_pods = tuple(
         File(f"{paths.STATIC_PODS}/{each.name}", each.content_for(API_PORT, kubeconfig=paths.ADMIN_KUBECONFIG))
         for each in plan.attachment.manifests
         if each.static_pod
     )
     return WantedService(
-        name=SERVICE, read_at_start=files, read_later=static_pods, data_directory=settings.etcd_directory
+        name=SERVICE,
+        read_at_start=(*supervisor.files(replace(service, mounts=mounts), "/bin/sh"), *others),
+        compared=(*files, *others),
+        read_later=static_pods,
+        data_directory=settings.etcd_directory,
     )
 
 

@@ -17,7 +17,7 @@ from kairos_engine_kubeadm.addons import apply_addons, forget_addons, reset_kube
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.certificates import KubeletCredentials
 from kairos_engine_kubeadm.endpoint import ApiEndpoint
-from kairos_engine_kubeadm.kubelet import SERVICE, wanted_service
+from kairos_engine_kubeadm.kubelet import SERVICE, data_mounts, wanted_service
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.membership import Action
 from kairos_engine_kubeadm.pod_network import NodeWatch, PodNetwork
@@ -115,8 +115,9 @@ class Reconciler:
         await finish_in_thread(config.converge)
         reserve = reserve_arguments(self._disk, self.settings, self._reserve)
         settings = replace(self.settings, kubelet_args=(*self.settings.kubelet_args, *reserve))
-        wanted = wanted_service(self.plan, settings, self._supervisor, kubelet, drop_in)
-        later = (*wanted.read_later, *self._reserve.files(paths.KUBELET_KUBECONFIG))
+        mounts = await asyncio.to_thread(data_mounts(self._disk, settings).file)
+        wanted = wanted_service(self.plan, settings, self._supervisor, kubelet, drop_in, mounts=mounts.path)
+        later = (*wanted.read_later, *self._reserve.files(paths.KUBELET_KUBECONFIG), mounts)
         await converge_service(self._supervisor, self._disk, replace(wanted, read_later=later))
         # kubeadm creates this directory only on masters. Without it, the kubelet logs an error every second.
         with suppress(OSError):

@@ -55,7 +55,7 @@ async def test_nothing_is_written_below_a_missing_mount(network, tmp_path, monke
     nas.mkdir()
     point = str(nas).replace(" ", "\\040")
     (tmp_path / "fstab").write_text(f"# a comment\n\n/dev/a / ext4\n/dev/b none swap\nnas:/backups {point} nfs\n")
-    monkeypatch.setattr("kairos_sdk.offsite.directory.FSTAB", tmp_path / "fstab")
+    monkeypatch.setattr("kairos_sdk.host.fstab.FSTAB", tmp_path / "fstab")
     record = boss.record()
     with pytest.raises(FleetError, match="my nas is not mounted"):
         mirror_directory.store(nas, record, boss.store.path(record.blob))
