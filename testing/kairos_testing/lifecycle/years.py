@@ -56,23 +56,24 @@ BRIEF_LIFE = (Period(200 * DAY, jump=40 * DAY), Period(200 * DAY, jump=40 * DAY)
 """The cheapest calendar in which all certificates must be renewed. With longer jumps, some would expire first."""
 
 _YEARLY = ("replace-oldest", "upgrade-kubernetes", "upgrade-kairos", NEW_IMAGE)
-_MONTH = 25 * DAY  # shorter than the time in which an application's certificate is renewed
+_JUMP = 40 * DAY  # as in the brief life
 
 DECADE = (
-    Period(YEAR, (*_YEARLY, "write"), jump=_MONTH),
-    Period(YEAR, (*_YEARLY, "rotate"), jump=_MONTH),
-    Period(YEAR, (*_YEARLY, "new-laptop"), jump=_MONTH),
-    Period(YEAR, (*_YEARLY, "volume-restore"), jump=_MONTH),
-    Period(YEAR, (*_YEARLY, "replace-key"), jump=_MONTH),
-    Period(YEAR, (*_YEARLY, "apply"), jump=_MONTH),
+    Period(YEAR, (*_YEARLY, "write"), jump=_JUMP),
+    Period(YEAR, (*_YEARLY, "rotate"), jump=_JUMP),
+    Period(YEAR, (*_YEARLY, "new-laptop"), jump=_JUMP),
+    Period(YEAR, (*_YEARLY, "volume-restore", "renew-https"), jump=_JUMP),
+    Period(YEAR, (*_YEARLY, "replace-key", "renew-https"), jump=_JUMP),
+    Period(YEAR, (*_YEARLY, "apply"), jump=_JUMP),
     Period(YEAR, _YEARLY, jump=YEAR, has_power=False),
-    Period(YEAR, (*_YEARLY, "notify"), jump=_MONTH),
-    Period(YEAR, (*_YEARLY, "write"), jump=_MONTH),
-    Period(YEAR - 100 * DAY, _YEARLY, jump=_MONTH),
+    Period(YEAR, (*_YEARLY, "notify"), jump=_JUMP),
+    Period(YEAR, (*_YEARLY, "write", "renew-https"), jump=_JUMP),
+    Period(YEAR - 100 * DAY, _YEARLY, jump=_JUMP),
 )
 """Ten years, in which each of four machines is replaced at least twice.
 
-The last one ends 100 days before the CAs of Kubernetes do. The fake k3s cannot replace them.
+The CA for HTTPS must be signed again in the last of its five years, and for a new operator key.
+The last year ends 100 days before the CAs of Kubernetes do. The fake k3s cannot replace them.
 """
 
 

@@ -5,6 +5,8 @@ from dataclasses import replace
 import pytest
 
 from kairos_testing.lifecycle.reporting import (
+    CA_EXPIRING,
+    CA_NOTICE_AGE,
     Expected,
     History,
     MachineHistory,
@@ -95,3 +97,11 @@ def test_a_sender_that_reaches_nobody_reports_a_loss_only_if_it_is_the_last_mach
     alone = replace(LIFE, notices=[replace(OPENED, code="cut-off", subject="a", machine="a")])
     assert is_reported(alone, loss)
     assert not is_reported(replace(alone, machines={**LIFE.machines, "c": SENDER}), loss)
+
+
+def test_expiring_authorities_are_reported_only_in_their_last_year_and_need_no_end():
+    early = replace(OPENED, time=CA_NOTICE_AGE - 1, code=CA_EXPIRING, subject="", machine="")
+    due = replace(early, time=CA_NOTICE_AGE + 1)
+    assert violated(notices=[OPENED, ENDED, early]) == ["reports_have_a_cause"]
+    assert violated(notices=[OPENED, ENDED, due]) == []
+    assert open_problems(replace(LIFE, notices=[due])) == []

@@ -24,6 +24,22 @@ async def access(world: World) -> None:
     await _publish(world)
 
 
+async def renew_https(world: World) -> None:
+    """The CA for HTTPS expires within a year, or has a former operator key. The operator follows the advice."""
+
+    async def is_advised() -> bool:
+        reports = [await world.terminal.read("status", "--verbose"), await world.terminal.read("doctor")]
+        return any("kairos https enable" in each for each in reports)
+
+    async def is_settled() -> bool:
+        return not await is_advised()
+
+    await world.until("Kairos asks for a new signature of the CA for HTTPS", is_advised)
+    await world.terminal.run("https", "enable")
+    await world.until("Kairos has stopped asking for that", is_settled)
+    world.model.root_certificate = await world.terminal.read("https", "certificate")  # the devices trust a new one
+
+
 async def _publish(world: World) -> None:
     """A new Ingress gets a certificate from the root that the devices already trust, even after a restore."""
     model = world.model
