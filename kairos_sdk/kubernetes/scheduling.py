@@ -15,7 +15,7 @@ from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.kubernetes.resources import amounts_of, is_sidecar, requests_of
 from kairos_sdk.text import clean
 
-__all__ = ["may_run"]
+__all__ = ["may_run", "needed_devices", "offered_devices"]
 
 _CORDON = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
@@ -26,7 +26,10 @@ Port = tuple[str, int, str]
 
 
 def may_run(pod: Object, node: Object) -> bool:
-    """Return True if a Node is Ready, and satisfies the selector, node affinity and tolerations in a pod's spec."""
+    """Return True if a Node is Ready, and satisfies the selector, node affinity and tolerations in a pod's spec.
+
+    If the Node's status has `allocatable`, that must also name the pod's devices. Their amounts are not compared.
+    """
     return not objection(pod, node)
 
 
@@ -44,7 +47,30 @@ def objection(pod: Object, node: Object) -> str:
     required = _rules(pod, "nodeAffinity")
     if required and not any(_matches_node(term, node) for term in required["nodeSelectorTerms"]):
         return "the node does not match its node affinity"
+    if "allocatable" in node.get("status", {}) and (lacking := needed_devices(pod) - offered_devices(node).keys()):
+        return f"the node has no {clean(min(lacking))}"
     return _objection_of_taints(pod, spec)
+
+
+def needed_devices(pod: Object) -> set[str]:
+    """Return the extended resources in a pod's spec, such as nvidia.com/gpu, and its sizes of huge pages."""
+    containers = (*(pod.get("initContainers") or ()), *(pod.get("containers") or ()))
+    # Kubernetes cannot overcommit these resources, and so demands a limit for each.
+    return {name for each in (pod, *containers) for name in _devices((each.get("resources") or {}).get("limits"))}
+
+
+def offered_devices(node: Object) -> Object:
+    """Return the extended resources and huge pages among a Node's allocatable resources."""
+    return _devices(node.get("status", {}).get("allocatable"))
+
+
+def _devices(quantities: Object | None) -> Object:
+    """A kubelet keeps the name of a device that is gone, with the amount 0."""
+    return {
+        name: amount
+        for name, amount in (quantities or {}).items()
+        if ("/" in name or name.startswith("hugepages-")) and str(amount) != "0"
+    }
 
 
 def is_ready(node: Object) -> bool:

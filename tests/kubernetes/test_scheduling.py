@@ -52,6 +52,27 @@ def test_taints(spec, toleration, expected):
     assert may_run({"tolerations": [toleration]}, NODE | {"spec": spec}) is expected
 
 
+def limited(name, amount="1"):
+    return [{"resources": {"limits": {"cpu": "1", name: amount}}}]
+
+
+@pytest.mark.parametrize(
+    ("pod", "expected"),
+    [
+        ({"containers": limited("nvidia.com/gpu")}, True),
+        ({"containers": limited("coral.ai/tpu")}, False),
+        ({"containers": limited("coral.ai/tpu", "0")}, True),
+        ({"containers": limited("gpu.intel.com/i915")}, False),
+        ({"containers": limited("nvidia.com/gpu"), "initContainers": limited("coral.ai/tpu")}, False),
+        ({"containers": limited("hugepages-2Mi", "4Mi")}, False),
+    ],
+)
+def test_a_node_must_have_the_devices_of_a_pod(pod, expected):
+    allocatable = {"nvidia.com/gpu": "1", "gpu.intel.com/i915": "0", "hugepages-2Mi": "0"}
+    assert may_run(pod, NODE | {"status": {"allocatable": allocatable}}) is expected
+    assert may_run(pod, NODE | {"status": {}})
+
+
 def test_a_node_that_is_not_ready_takes_no_pod():
     node = NODE | {"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}
     assert not may_run({"tolerations": [{"operator": "Exists"}]}, node)

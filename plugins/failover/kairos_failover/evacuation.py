@@ -25,6 +25,7 @@ from kairos_failover.replaceable import (
 )
 from kairos_failover.taints import change_taint, read_renewals, readiness_of, taint_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.scheduling import offered_devices
 from kairos_sdk.kubernetes.tables import key_of
 from kairos_sdk.text import clean
 
@@ -191,4 +192,5 @@ def _pod_outline(pod: Object) -> Object:
 def _node_outline(node: Object) -> Object:
     metadata = {key: node["metadata"].get(key) for key in ("name", "labels")}
     conditions = node.get("status", {}).get("conditions")
-    return {"metadata": metadata, "spec": node.get("spec", {}), "status": {"conditions": conditions}}
+    status = {"conditions": conditions, "allocatable": offered_devices(node)}
+    return {"metadata": metadata, "spec": node.get("spec", {}), "status": status}

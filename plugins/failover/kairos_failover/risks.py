@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from kairos_core import Finding, Severity
 from kairos_core.model import Command, Remedy
 from kairos_sdk.findings import details_of
+from kairos_sdk.text import clean
 
 CHECK = "machine loss"
 
@@ -55,6 +56,8 @@ class Workload:
     is_pinned: bool = False
     delay: str = ""
     obstacle: str = ""
+    devices: Sequence[str] = ()
+    """The devices that its pod needs, if it is pinned only because of those."""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.namespace}/{self.name}"
@@ -256,6 +259,17 @@ def _advice_for_volume(volume: Volume) -> str:
     return "Kairos does not back up this volume. Use the backup tools of its storage"
 
 
+def _of_pinned_workload(it: Workload, machine: str) -> Risk:
+    if it.devices:
+        effect = f"the {it} stops, because no other node that may run it has {clean(' and '.join(it.devices), 200)}"
+        remedy = Remedy("give a second node the same hardware. See: ", Command("kubectl describe nodes"))
+    else:
+        effect = f"the {it} stops, because no other node may run it"
+        edit = Command(f"kubectl -n {it.namespace} edit {it.kind.lower()} {it.name}")
+        remedy = Remedy("change its nodeName, nodeSelector or affinity: ", edit)
+    return _risk(machine, effect, remedy, code="loss-of-pinned-workload", subject=str(it))
+
+
 def _of_workload(it: Workload, cluster: Cluster) -> Risk | None:
     [machine] = it.machines
     kubectl = f"kubectl -n {it.namespace}"
@@ -265,11 +279,7 @@ def _of_workload(it: Workload, cluster: Cluster) -> Risk | None:
     if it.kind == "DaemonSet" or (it.is_pinned and cluster.open_machines == {machine}):
         return None
     if it.is_pinned:
-        remedy = Remedy(
-            "change its nodeName, nodeSelector or affinity: ", Command(f"{kubectl} edit {it.kind.lower()} {it.name}")
-        )
-        effect = f"the {it} stops, because no other node may run it"
-        return _risk(machine, effect, remedy, code="loss-of-pinned-workload", subject=str(it))
+        return _of_pinned_workload(it, machine)
     force = Command(f"{kubectl} delete pod --force {' '.join(it.pods)}")
     remedy = Remedy("after the loss, once you are sure that the machine is off: ", force)
     if it.kind == "StatefulSet":

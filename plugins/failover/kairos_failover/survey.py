@@ -6,7 +6,7 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from itertools import islice
 
 from kairos_core import EngineError, Finding, JobHost, Severity, safe_name
@@ -31,7 +31,7 @@ from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_sdk.kubernetes.machines import read_nodes
 from kairos_sdk.kubernetes.opt_outs import is_opt_out
 from kairos_sdk.kubernetes.pods import Pod, read_pod
-from kairos_sdk.kubernetes.scheduling import may_run
+from kairos_sdk.kubernetes.scheduling import may_run, needed_devices
 from kairos_sdk.kubernetes.tables import key_of
 
 ANSWER_TIME = 3.0
@@ -204,18 +204,25 @@ class _Survey:
         if workload is None:
             workload = Workload(kind=kind, namespace=pod.namespace, name=name, purpose=_purpose_of(pod))
             self.workloads[kind, pod.namespace, name] = workload
-            others = [each for each in self._places_of(item["spec"]) if each["metadata"]["name"] != pod.node]
+            devices = sorted(needed_devices(item["spec"]))
+            others = self._other_places(item["spec"], devices)
             workload.is_pinned = not others
+            if not others and self._other_places(item["spec"], ()):
+                workload.devices = devices
             workload.delay = replaceable.objection_of_pod(item, others)
         workload.machines.add(self._machines[pod.node])
         workload.claims.update(pod.template.claims)
         if len(workload.pods) < MAX_PODS:
             workload.pods.append(pod.name)
 
-    def _places_of(self, pod: Object) -> list[Object]:
-        """Return up to two Nodes that may run a pod's replacement."""
+    def _other_places(self, pod: Object, devices: Collection[str]) -> list[Object]:
+        return [each for each in self._places_of(pod, devices) if each["metadata"]["name"] != pod["nodeName"]]
+
+    def _places_of(self, pod: Object, devices: Collection[str]) -> list[Object]:
+        """Return up to two Nodes that have some devices, and may run a pod's replacement."""
         rules = {name: pod.get(name) for name in ("nodeSelector", "tolerations")}
         rules["affinity"] = {"nodeAffinity": (pod.get("affinity") or {}).get("nodeAffinity")}
+        rules["containers"] = [{"resources": {"limits": dict.fromkeys(devices, "1")}}]
         key = json.dumps(rules)
         if len(key) > MAX_RULES:
             return [self._nodes[name] for name in islice(self._machines, 2)]

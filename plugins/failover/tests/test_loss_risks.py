@@ -111,6 +111,18 @@ async def test_a_cluster_whose_pods_are_spread_or_replaceable_survives(host, obj
     assert (found.verdict, found.message) == (Severity.OK, "the cluster survives the loss of any one machine")
 
 
+@pytest.mark.parametrize("kind", ["containers", "initContainers"])
+async def test_a_workload_is_named_until_a_second_node_has_its_device(host, objects, kind):
+    needs = {kind: [{"name": "main", "resources": {"limits": {"nvidia.com/gpu": "1"}}}]}
+    objects.items += [pod("shop/web-a"), pod("shop/model-a", **needs)]
+    objects.items[1]["status"]["allocatable"] = {"nvidia.com/gpu": "1"}
+    [found] = await notes(host)
+    assert (found.code, found.subject) == ("loss-of-pinned-workload", "Deployment shop/model")
+    assert found.message.endswith("no other node that may run it has nvidia.com/gpu")
+    objects.items[2]["status"]["allocatable"] = {"nvidia.com/gpu": "1"}
+    assert [each.verdict for each in await notes(host)] == [Severity.OK]
+
+
 @pytest.mark.parametrize(
     ("items", "code", "command"),
     [

@@ -1,6 +1,7 @@
 """A worker of a real Kubernetes loses power, with the kinds of workloads that trouble other tools for this job."""
 
 import asyncio
+import json
 import signal
 
 import pytest
@@ -20,8 +21,9 @@ pytestmark = [
 
 HOSTNAME = "kubernetes.io/hostname"
 UNREACHABLE = {"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute"}
+DEVICE = "example.org/gpu"
 REPLACED = {"plain", "budget", "finalizer", "apart", "hasty", "tolerant"}
-KEPT = {"patient", "pinned", "selected", "recreate", "host-path", "stateful", "guarded"}
+KEPT = {"patient", "pinned", "selected", "recreate", "host-path", "stateful", "guarded", "device"}
 
 
 def workload(name, node, kind="Deployment", spec=None, **pod):
@@ -31,6 +33,7 @@ def workload(name, node, kind="Deployment", spec=None, **pod):
     affinity = {"nodeAffinity": preference, **pod.pop("affinity", {})}
     command = ["sh", "-c", "trap exit TERM; sleep 99999 & wait"]
     container = {"name": "main", "image": BUSYBOX, "imagePullPolicy": "Never", "command": command}
+    container["resources"] = {"limits": pod.pop("limits", {})}
     metadata = {"labels": {"case": name}, "finalizers": pod.pop("finalizers", [])}
     template = {"metadata": metadata, "spec": {"containers": [container], "affinity": affinity, **pod}}
     fields = {"selector": {"matchLabels": {"case": name}}, "template": template, **(spec or {})}
@@ -53,6 +56,7 @@ def workloads(node):
         workload("patient", node, tolerations=[{**UNREACHABLE, "tolerationSeconds": 3600}]),
         workload("pinned", node, nodeName=node),
         workload("selected", node, nodeSelector={HOSTNAME: node}),
+        workload("device", node, limits={DEVICE: "1"}),
         workload("recreate", node, spec={"strategy": {"type": "Recreate"}}),
         workload("host-path", node, volumes=[{"name": "data", "hostPath": {"path": "/tmp"}}]),
         workload("stateful", node, "StatefulSet", {"serviceName": "stateful"}),
@@ -73,6 +77,14 @@ def webhook_on(address):
     }
     kind = {"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration"}
     return {**kind, "metadata": {"name": "guard"}, "webhooks": [webhook]}
+
+
+async def add_device(kubectl, name):
+    """Give a Node an extended resource, which its kubelet then makes allocatable. Raises LabError on a conflict."""
+    node = await kubectl.get("node", name)
+    node["status"]["capacity"][DEVICE] = "1"
+    kubectl.machine.path("/run/tmp/node.json").write_text(json.dumps(node))
+    await kubectl.run("replace", f"--raw=/api/v1/nodes/{name}/status", "--filename=/run/tmp/node.json")
 
 
 async def until_equal(read, expected):
@@ -112,9 +124,15 @@ async def test_only_the_replaceable_pods_move_and_the_node_is_clean_after_its_re
             doctor = await cluster.masters[0].machine.run("kairos", "doctor", "--json", check=False, timeout=TIMEOUT)
             return "pods-not-replaced" in doctor.stdout
 
+        async def is_device_named():
+            doctor = await cluster.masters[0].machine.run("kairos", "doctor", "--json", check=False, timeout=TIMEOUT)
+            return f"default/device stops, because no other node that may run it has {DEVICE}" in doctor.stdout
+
+        await eventually(lambda: add_device(kubectl, lost.name), TIMEOUT)
         address = (await lost.status())["me"]["address"]
         await kubectl.apply(*workloads(lost.name), webhook_on(address))
         await until_equal(running_there, REPLACED | KEPT)
+        await until_equal(is_device_named, True)
 
         await lost.stop(signal.SIGTERM)
         await asyncio.sleep(40)  # its kubelet still reaches the API server through the VPN
