@@ -217,8 +217,8 @@ async def test_an_upgraded_cluster_is_asked_first_and_then_names_each_unprotecte
     await cluster.until_row("large", lambda row: not row["problem"])
     await cluster.lose(worker)
     await cluster.add_volume("alone", master)
-    await cluster.until_problem("alone", "no machine can hold it")
-    await check_named(master, {"alone": "No other machine is online"})
+    await cluster.until_problem("alone", f"only on its own machine, because {worker.name} is offline")
+    await check_named(master, {"alone": f"{worker.name} is offline"})
 
 
 @pytest.mark.thorough

@@ -23,6 +23,7 @@ from kairos_sdk.peers.messages import number
 from kairos_sdk.text import format_size
 from kairos_sdk.transfers.retry import MAX_OUTAGE
 from kairos_volumes.backup.delivery import Delivery
+from kairos_volumes.backup.own_copy import OwnCopy
 from kairos_volumes.record import Record
 from kairos_volumes.shared_parts import SharedParts
 
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from kairos_volumes.restic.repository import Repository
 
 COPIES = 2
-"""Machines that hold each backup."""
+"""Machines that hold each backup. A copy on the volume's own machine does not count."""
 
 IN_TRANSIT = 4
 """Files that travel to one holder at once."""
@@ -81,7 +82,7 @@ def _spread_over_routers(me: Member, ranked: Sequence[Member], previous: Collect
 
 
 def other_machines(me: Member, members: Iterable[Member]) -> list[Member]:
-    """Return the machines that could hold backups when they are online. Without any, a machine holds its own."""
+    """Return the machines that could hold backups when they are online."""
     return [each for each in members if each.role and each.cluster == me.cluster and each.peer != me.peer]
 
 
@@ -146,22 +147,27 @@ class Copies:
             return True
         return not self._parts.host.is_member(peer)
 
-    async def choose(self, candidates: Sequence[PeerId], needed: int) -> None:
+    async def choose(self, candidates: Sequence[PeerId], needed: int, own: OwnCopy = OwnCopy.NO) -> None:
         """Choose the first candidates that have room for `needed` bytes. Raises OperationError if there is none."""
         for peer in candidates:
             if len(self.holders) < COPIES:
-                try:
-                    request = {"request": "room", "needed": needed, "uid": self._uid}
-                    room = number(await self._parts.ask(peer, request), "bytes")
-                    if room <= needed:
-                        raise OperationError(too_large(room))
-                    self.holders.append(peer)
-                except KairosError as error:
-                    self.problems[peer] = str(error)
+                await self._add_if_room(peer, needed)
         self.holders.sort(key=lambda peer: peer in self.far)
         if len(self.holders) > 1 and self.holders[-1] in self.far:
             self.follower = self.holders.pop()
+        if own is OwnCopy.YES or (own is OwnCopy.UNLESS_HELD and not self.holders):
+            await self._add_if_room(self._parts.me, needed)
         self._require(self.holders)
+
+    async def _add_if_room(self, peer: PeerId, needed: int) -> None:
+        try:
+            request = {"request": "room", "needed": needed, "uid": self._uid}
+            room = number(await self._parts.ask(peer, request), "bytes")
+            if room <= needed:
+                raise OperationError(too_large(room))
+            self.holders.append(peer)
+        except KairosError as error:
+            self.problems[peer] = str(error)
 
     async def reuse(self, blob: Blob) -> bool:
         """Return True if a holder still has a file of an earlier attempt. It then keeps it. Raises KairosError."""
@@ -218,7 +224,7 @@ class Copies:
             self._repository.spool.store.remove(blob)
 
     async def _give(self, peer: PeerId, blob: Blob, *, is_pack: bool) -> None:
-        earlier = self.holders[: self.holders.index(peer)]
+        earlier = [] if peer == self._parts.me else self.holders[: self.holders.index(peer)]
         delivery = self.delivery(peer)
         self._asked.add(peer)
         try:
@@ -238,9 +244,10 @@ class Copies:
             sources.append(self.follower)
         held = await self.confirm(record, self.holders, sources)
         for peer in candidates:
-            if len(held) >= COPIES or self.follower or peer in (*held, *self.problems):
+            elsewhere = set(held) - {self._parts.me}
+            if len(elsewhere) >= COPIES or self.follower or peer in (*held, *self.problems):
                 continue
-            if held and peer in self.far:
+            if elsewhere and peer in self.far:
                 self.follower = peer
             else:
                 held += await self.confirm(record, [peer], sources)

@@ -17,7 +17,16 @@ from kairos_sdk.peers.messages import Message
 from kairos_volumes.backup.breaks import Contents
 from kairos_volumes.record import Record, is_token, read_peers
 
-_VALUES = ("pruned", "contents", "complete_time", "forgotten", "since", "is_restored", "restored_time")
+_VALUES = (
+    "pruned",
+    "contents",
+    "complete_time",
+    "forgotten",
+    "since",
+    "is_restored",
+    "restored_time",
+    "only_holder_time",
+)
 _TEXTS = ("order", "mount", "restore", "last_good", "break_reason", "before_break")
 
 
@@ -51,6 +60,8 @@ class History:
     """True while the volume has had no backup since its restore."""
     restored_time: int = 0
     """The time of the backup that was last restored here. It may be in the future, if a clock was ahead."""
+    only_holder_time: float = 0
+    """The Unix time of the last backup that none of the cluster's other machines could take."""
     last_good: str = ""
     break_reason: str = ""
     before_break: str = ""
@@ -64,6 +75,8 @@ class History:
     """The size of the attempt that no holder had room for."""
     has_found_no_holder: bool = False
     """True if the last attempt has failed because no machine could hold the backup."""
+    unheld_since: float | None = None
+    """The monotonic time of the first attempt since the last backup that has ended without a holder."""
     tried: frozenset[PeerId] = frozenset()
     """The possible holders that have been online since the last attempt began."""
     departed: frozenset[PeerId] = frozenset()
@@ -97,6 +110,7 @@ class History:
             history.since = float(saved.get("since", 0))
             history.is_restored = saved.get("is_restored") is True
             history.restored_time = int(saved.get("restored_time", 0))
+            history.only_holder_time = float(saved.get("only_holder_time", 0))
             history.is_new = history.last is None and not history.restore
             return history
         return History(work=work)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+import math
 import re
 import secrets
 import time
@@ -24,6 +25,7 @@ from kairos_volumes.backup.copies import COPIES, Copies, other_machines, rank_ho
 from kairos_volumes.backup.disks import directory_id, left_out_mounts, require_disk
 from kairos_volumes.backup.group import Group, Moment
 from kairos_volumes.backup.history import History
+from kairos_volumes.backup.own_copy import WAIT, OwnCopy, choose_own_copy
 from kairos_volumes.backup.progress import BackupProgress, is_too_slow
 from kairos_volumes.backup.resuming import resume
 from kairos_volumes.backup.unfinished import Unfinished
@@ -95,7 +97,7 @@ class _Reading:
 
 
 async def take_backup(parts: SharedParts, volume: Volume, history: History, plan: Plan) -> bool:
-    """Back up a volume, wait until other machines hold the backup, and update `history`. Raises KairosError.
+    """Back up a volume, wait until its holders have the backup, and update `history`. Raises KairosError.
 
     Return False if another claim of the group was not ready, and needs one more backup of this one.
     """
@@ -142,9 +144,11 @@ class _Backup:
         copies = self._copies
         if plan.group is None:
             copies.max_outage = OUTAGE_WHILE_STOPPED
-        previous = await self._continue(operator, may_audit=not plan.order)
+        own = self._own_copy(plan)
+        may_wait = own is not OwnCopy.UNLESS_HELD
+        previous = await self._continue(operator, may_audit=not plan.order, may_wait=may_wait)
         copies.problems.update(failed)
-        candidates = await self._choose_holders(plan)
+        candidates = await self._choose_holders(plan, own)
         name = previous.repository if previous else await asyncio.to_thread(self._unfinished.new_repository)
         name = name or secrets.token_hex(8)
         progress = BackupProgress(copies, self._directory, previous.read_ms / 1000 if previous else 0)
@@ -168,6 +172,8 @@ class _Backup:
     async def clean_up(self, error: Exception) -> None:
         """Handle a failure. After an outage the files stay for the next attempt, as they do after a cancellation."""
         copies = self._copies
+        if self._history.unheld_since is None and set(copies.holders) <= copies.problems.keys():
+            self._history.unheld_since = time.monotonic()
         if not self._has_begun:
             return
         if copies.has_had_outage or is_outage(error):
@@ -177,14 +183,27 @@ class _Backup:
         await asyncio.to_thread(self._unfinished.discard)
         await copies.abandon()
 
-    async def _choose_holders(self, plan: Plan) -> list[PeerId]:
-        """Choose the holders, and return all candidates."""
+    def _own_copy(self, plan: Plan) -> OwnCopy:
+        others = self._others()
+        if not others:
+            return OwnCopy.YES
+        if not self._parts.settings.hold:
+            return OwnCopy.NO
+        wait = min(WAIT, self._parts.settings.interval)
+        if plan.group is None:  # a move needs another machine anyway, and its pods would wait for a full backup
+            wait = math.inf
+        elif plan.order and not any(each.alive for each in others):
+            wait = 0
+        return choose_own_copy(self._history, self._parts.me, wait=wait, now=time.monotonic(), unix_now=time.time())
+
+    async def _choose_holders(self, plan: Plan, own: OwnCopy) -> list[PeerId]:
+        """Choose the holders, and return all other machines that could be one."""
         history = self._history
         candidates = self._candidates()
         if plan.order or history.failures % TRY_IN_FULL == 0:
             history.needed = 0
         history.has_found_no_holder = True
-        await self._copies.choose(candidates, history.needed)
+        await self._copies.choose(candidates, history.needed, own)
         history.has_found_no_holder = False
         self._repository.sources = [*self._copies.holders, *self._repository.sources]
         return candidates
@@ -262,11 +281,20 @@ class _Backup:
         if not record.missing:
             history.contents = Contents.of(record)
             history.complete_time = min(record.date, int(time.time()))  # the clock may have gone back
-        has_all_copies = history.follower is not None or len(holders) >= min(len(self._others()), COPIES)
-        history.error = "" if has_all_copies else self._copies.explain() or "Only one other machine is online"
+        history.unheld_since = None
+        if holders == [self._parts.me] and self._others():
+            history.only_holder_time = time.time()
+        history.error = self._why_copy_is_missing(holders)
         await finish_in_thread(history.save)
 
-    async def _continue(self, operator: PeerId, *, may_audit: bool) -> Record | None:
+    def _why_copy_is_missing(self, holders: Sequence[PeerId]) -> str:
+        """Return "" also if all other machines are offline. The master reports that, with their names."""
+        elsewhere = set(holders) - {self._parts.me}
+        if self._copies.follower is not None or len(elsewhere) >= min(len(self._others()), COPIES):
+            return ""
+        return self._copies.explain() or ("Only one other machine is online" if elsewhere else "")
+
+    async def _continue(self, operator: PeerId, *, may_audit: bool, may_wait: bool) -> Record | None:
         """Load the last backup, unless it is lost or was made for another key. The holders repair their copies."""
         history = self._history
         host = self._parts.host
@@ -291,7 +319,7 @@ class _Backup:
             history.avoided = (history.avoided - set(sources)) | (set(sources) - set(self._repository.sources))
         if self._repository.sources:
             return last
-        if known and history.failures < PATIENCE:
+        if known and may_wait and history.failures < PATIENCE:
             raise OperationError(f"no holder of the last backup answers. {self._copies.explain()}".strip(" ."))
         # A machine that has lost files can still hold a new repository. One that was unreachable still has the old one.
         for peer in online:
@@ -303,12 +331,10 @@ class _Backup:
         return other_machines(self._parts.host.me, self._parts.host.cluster_members())
 
     def _candidates(self) -> list[PeerId]:
-        """Rank the holders. A machine that is alone in its cluster holds its own backups."""
+        """Rank the other machines that are online."""
         host = self._parts.host
         history = self._history
-        if not (members := self._others()):
-            return [self._parts.me]
-        able = [each for each in members if each.peer not in self._copies.problems]
+        able = [each for each in self._others() if each.peer not in self._copies.problems]
         previous = [*history.holders, history.follower] if history.follower else history.holders
         trusted = rank_holders(host.me, (each for each in able if each.peer not in history.avoided), previous)
         return list(dict.fromkeys((*trusted, *rank_holders(host.me, able, previous))))

@@ -74,7 +74,7 @@ def take_backups(
         if move and report.get("follower") and not _is_near_target(client, found, move):
             report = _wait_for_second_copy(client, claim, wait, move)
             found = _taken_for(client, volume, names) or found
-        _say_result(found, report)
+        _say_result(client, found, report)
         taken[claim] = found
         if found.record.missing:
             failures.append(f"the backup of {claim} is incomplete: {found.record.missing}")
@@ -172,10 +172,12 @@ def require_not_cancelled(client: VolumeClient, move: PlannedMove) -> None:
         raise ControlError(f"the move of {', '.join(move.claims)} was cancelled, so nothing was changed")
 
 
-def _say_result(backup: Backup, report: Document) -> None:
+def _say_result(client: VolumeClient, backup: Backup, report: Document) -> None:
     record = backup.record
     pause = f" Its pods paused for {record.frozen_ms / 1000:.2f} s." if record.frozen_ms else ""
     print_line(f"Backup {backup} of {record.claim} is stored on {', '.join(sorted(backup.holders.values()))}.{pause}")
+    if backup.holders.keys() == {str(record.author)}:
+        _warn_of_own_copy(client)
     if report.get("follower") and len(backup.holders) == 1:
         print_line(f"It can be restored now. Its second copy is on its way to {report['follower']}.")
     if report.get("error"):
@@ -188,6 +190,12 @@ def _say_result(backup: Backup, report: Document) -> None:
         print_line(f"Its data has a break: {record.break_reason}.")
         print_line(f"  To get the earlier data back: kairos volume restore {record.claim} {record.before_break}")
         print_line(f"  If the present data is right: kairos volume backup {record.claim} --accept")
+
+
+def _warn_of_own_copy(client: VolumeClient) -> None:
+    print_line("That is the volume's own machine, so this copy does not survive its loss.")
+    if offline := [each["name"] for each in client.status["machines"] if each["role"] and not each["alive"]]:
+        print_line(f"Other machines copy it when they return. Offline: {', '.join(sorted(offline))}")
 
 
 @click.command()

@@ -73,6 +73,8 @@ class Facts:
     """The UIDs of the claims that have a restore order."""
     outside: Collection[str] = ()
     """The claims whose copy outside the cluster is current."""
+    offline: str = ""
+    """The result of `offline_holders`."""
 
     @property
     def copies(self) -> list[str]:
@@ -230,8 +232,10 @@ def _of_backups(it: Facts) -> Problem | None:
 
 def _of_recent_backup(it: Facts, report: Report) -> Problem | None:
     again = _back_up_again(it.volume)
+    is_only_own = it.copies == [it.volume.owner[-8:]]
     if report.error:
-        reason = f"has a backup, but the last attempt had a problem: {report.error}"
+        place = " only on its own machine" if is_only_own else ""
+        reason = f"has a backup{place}, but the last attempt had a problem: {report.error}"
         return Problem(False, reason, again, code=finding_kinds.BACKUP_FAILED.code)
     if report.is_line_slow:
         return Problem(False, f"has copies that fall behind: {_SLOW_LINE}", _FASTER, code=finding_kinds.LINE_SLOW.code)
@@ -242,10 +246,26 @@ def _of_recent_backup(it: Facts, report: Report) -> Problem | None:
         reason = f"has one copy of its newest backup. The second one is on its way to {report.follower}"
         remedy = Remedy("to see which backups have arrived: ", Command(f"kairos volume list {it.volume.claim}"))
         return Problem(False, reason, remedy, code="volume-copy-pending")
-    if it.copies == [it.volume.owner[-8:]] and it.volume.claim not in it.outside:
-        remedy = Remedy("add a machine, or run: ", Command("kairos backup mirror DESTINATION"))
-        return Problem(False, "has backups only on its own machine", remedy, code="volume-no-copy")
-    return None
+    return _of_own_copy(it) if is_only_own else None
+
+
+def _of_own_copy(it: Facts) -> Problem | None:
+    """Return the problem of a volume whose newest backup no other machine has."""
+    is_outside = it.volume.claim in it.outside
+    mirror = Command("kairos backup mirror DESTINATION")
+    if not it.is_online:
+        reason = f"has its newest backup only on its own machine, and {it.owner} is offline"
+        return Problem(False, reason, Remedy("if it is lost: ", _restore(it.volume)), code="volume-no-copy")
+    if it.offline and is_outside:
+        reason = f"has its newest backup on no other machine, because {it.offline}. Its outside copy is current"
+        return Problem(False, reason, "start another machine", code="volume-one-copy")
+    if it.offline:
+        reason = f"has its newest backup only on its own machine, because {it.offline}"
+        return Problem(False, reason, Remedy("start another machine, or run: ", mirror), code="volume-no-copy")
+    if is_outside:
+        return None
+    remedy = Remedy("add a machine, or run: ", mirror)
+    return Problem(False, "has backups only on its own machine", remedy, code="volume-no-copy")
 
 
 def summarize(facts: Sequence[Facts]) -> Mapping[str, Any] | None:

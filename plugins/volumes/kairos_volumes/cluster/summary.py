@@ -13,6 +13,7 @@ from kairos_core import JobHost, Member
 from kairos_volumes import orders
 from kairos_volumes.cluster.discovery import Inventory
 from kairos_volumes.cluster.health import UNSUPPORTED, Facts, facts_of, summarize, unsupported_row
+from kairos_volumes.offline_holders import offline_holders
 from kairos_volumes.outside_claims import current_claims
 from kairos_volumes.reports import read_reports
 from kairos_volumes.topics import report_key
@@ -74,6 +75,7 @@ class Summary:
         shared = {"is_enabled": is_enabled, "has_key": self._host.operator is not None, "members": short}
         shared["ordered"] = {each.uid for each in orders.restores(self._host).values()}
         shared["outside"] = current_claims(self._host)
+        shared["offline"] = offline_holders(self._host)
         if has_time_passed or shared != self._shared:
             stale.update(self._known)
         else:

@@ -24,6 +24,7 @@ from kairos_volumes.holding.owners import Owned, is_confirmed, is_in_use
 from kairos_volumes.holding.retention import HOUR, PROTECTED, Series
 from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.holding.spreading import Spread, Spreader, candidates
+from kairos_volumes.offline_holders import offline_holders
 from kairos_volumes.record import Record
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import (
@@ -59,8 +60,6 @@ LASTING = 600.0
 
 MIN_REST = 1.0
 """Seconds between two rounds, so that a burst of changes needs only one more. After a long round, it is longer."""
-
-_ALL_OFFLINE = "No other machine is online, and copies on offline machines are not counted"
 
 
 @dataclass(slots=True)
@@ -313,10 +312,14 @@ class Repair:
         if copying := [peer for peer, digests in spread.promised.items() if unsafe & digests]:
             state.shortage = COPYING, f"{self._parts.name_of(copying[0])} is still copying them"
         elif unsafe:
-            state.shortage = OWN_MACHINE, reason or (_ALL_OFFLINE if possible else "")
+            state.shortage = OWN_MACHINE, reason or (self._all_offline() if possible else "")
         elif state.short_since is not None and time.monotonic() - state.short_since >= LASTING:
             state.shortage = FEW, reason or "No further machine is online"
         return is_short
+
+    def _all_offline(self) -> str:
+        reason = "No other machine is online, and copies on offline machines are not counted"
+        return f"{reason}: {offline}" if (offline := offline_holders(self._host)) else reason
 
     def _publish(self) -> None:
         short = [

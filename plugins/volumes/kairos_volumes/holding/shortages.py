@@ -8,6 +8,7 @@ from typing import Any
 from kairos_core import Finding, JobHost, Member, Severity, safe_name
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.text import clean
+from kairos_volumes.offline_holders import offline_holders
 from kairos_volumes.outside_claims import current_claims
 from kairos_volumes.record import CLAIM
 from kairos_volumes.topics import COPYING, DAMAGED, FEW, HOLDERS, OWN_MACHINE, is_node
@@ -22,8 +23,11 @@ def shortages(host: JobHost, mentioned: Collection[str]) -> list[Finding]:
     """Return a finding for each claim that has a shortage. The master has `mentioned` some claims already."""
     found: dict[str, Finding] = {}
     outside = current_claims(host)
+    is_alone = bool(offline_holders(host))
     for claim, kind, reason, holder in sorted(_published(host), key=lambda each: each[1] not in (OWN_MACHINE, COPYING)):
         is_needless = kind == OWN_MACHINE and not reason and (claim in mentioned or claim in outside)
+        # One machine with an outside copy is in order, and further machines that are off do not make it less so.
+        is_needless |= kind == OWN_MACHINE and is_alone and claim in outside
         if not is_needless and (finding := _finding(claim, kind, reason, holder)):
             found.setdefault(claim, finding)
     findings = list(found.values())[:MAX_SHOWN]
