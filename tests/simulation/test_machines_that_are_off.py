@@ -95,6 +95,7 @@ async def switch_the_workers_off_at_night(lab, workers, offline):
     await home.write_and_wait(600)
     assert await home.holders() == [["nuc"]]
     assert (await home.findings())["volume-no-copy"]["message"].endswith(f"only on its own machine, because {offline}")
+    assert f"the other machines are offline: {', '.join(workers)}" in await home.kairos("doctor", check=False)
     said = await home.kairos("volume backup db")
     assert "does not survive its loss" in said
     assert f"Offline: {', '.join(workers)}" in said

@@ -178,6 +178,7 @@ class Backups:
         # After a day offline, a machine has no inventory, but the cluster still expects it.
         reports = self.host.cluster_entries("master-reports")
         has_expired = any(reports.get(peer, {}).get("expired") for peer in entries)
+        able = [peer for peer, machine in machines.items() if machine.holds_backups and peer != master]
 
         def name(peer: PeerId) -> str:
             return machines[peer].name if peer in machines else peer.short
@@ -195,7 +196,8 @@ class Backups:
             is_expected=any(entry.get("interval") for entry in entries.values()),
             is_enabled=self.settings.enable and not (entries and not any(e.get("interval") for e in entries.values())),
             is_starting=self.host.engine is not None and time.monotonic() < self._started + GRACE,
-            has_other_machines=has_expired or any(it.holds_backups for peer, it in machines.items() if peer != master),
+            has_other_machines=has_expired or bool(able),
+            offline=() if any(map(seen.is_reachable, able)) else sorted(map(name, able))[:5],
         )
 
     def examine(self) -> list[Finding]:

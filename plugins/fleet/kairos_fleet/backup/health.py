@@ -40,6 +40,7 @@ class Health:
     is_external: bool = False  # a master takes no backups, because the data is in an external database
     tested: int = 0  # the Unix time of the last passed `kairos backup test`
     has_other_machines: bool = True  # that could hold a copy
+    offline: Sequence[str] = ()  # the names of those, if none is online
 
     @property
     def is_old(self) -> bool:
@@ -119,6 +120,10 @@ class Health:
             yield Finding(
                 CHECK, Severity.NOTE, f"{message}, and no other machine can store a copy", remedy, code="backup-no-copy"
             )
+        elif self.offline:
+            message += f", because the other machines are offline: {', '.join(self.offline)}"
+            remedy = Remedy("start one of them. Until then, save a copy with: ", Command("kairos backup download"))
+            yield Finding(CHECK, Severity.WRONG, message, remedy, code="backup-no-copy")
         else:
             message += f": {self.copy_error}" if self.copy_error else ""
             yield Finding(
