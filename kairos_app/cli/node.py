@@ -18,7 +18,7 @@ from kairos_app.cli.loss_handlers import plan_loss, recover, save_before_loss
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, print_result, printable, text_beside_json
 from kairos_app.cli.progress import Progress, confirm, ignore_budgets_option, no_wait_option, timeout_option, yes_option
-from kairos_app.cli.removal_checks import Removal, belongings, find_drain, find_removal, volume_lines
+from kairos_app.cli.removal_checks import Removal, belongings, find_drain, find_removal, remaining_masters, volume_lines
 from kairos_app.cli.signing import Signer
 from kairos_app.control.refusals import NOT_HEARD_YET
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
@@ -124,6 +124,7 @@ def _plan(removal: Removal) -> Iterator[str]:
         yield f"  - drain and delete its Kubernetes Node {removal['node']}"
     if removal["is_etcd_member"] and removal["node"]:
         yield "  - remove its etcd member"
+    yield from remaining_masters(removal)
     if removal["stays_in_network"]:
         yield "  - erase Kubernetes and its data on the machine, whose older Kairos then stays in the VPN"
         return

@@ -75,7 +75,15 @@ def node_lines(client: ApiClient, removal: Removal, volumes: str = "leave its lo
         yield f"  - drain and delete its Kubernetes Node {removal['node']}"
         if removal["is_etcd_member"]:
             yield "  - remove its etcd member"
+        yield from remaining_masters(removal)
         yield from volume_lines(client, removal["node"], volumes, is_online=removal["alive"])
+
+
+def remaining_masters(removal: Removal) -> Iterator[str]:
+    """Yield the plan's warning if etcd has two members without the machine. Older agents do not count them."""
+    if removal["is_etcd_member"] and removal.get("other_etcd_members") == 2:
+        yield "  - leave two masters. Until there is a third, the Kubernetes API stops if either one fails"
+        yield "    One master is safer than two. To get to one or to three, run afterwards: kairos doctor"
 
 
 def belongings(removal: Removal) -> Iterator[str]:
@@ -100,7 +108,7 @@ def warn_of_erasure(client: ApiClient, removal: Removal | None) -> None:
     if refusal := master_refusal(removal, "erase"):
         click.echo(printable(f"Warning: --force overrides this check: {refusal}"), err=True)
     volumes = volume_lines(client, removal["node"], "lose its local volumes", is_online=False)
-    if lines := [*belongings(removal), *volumes]:
+    if lines := [*remaining_masters(removal), *belongings(removal), *volumes]:
         click.echo("\n".join(map(printable, ("Without the machine, the cluster will:", *lines))), err=True)
 
 

@@ -101,6 +101,8 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
     if removal and _deletes_node(removal, wish):
         _check_and_plan(client, removal, wish, drain.plan())
         confirm_on_terminal(f"Set the role of {node} to {wish}?", yes=yes or dry_run)
+    if removal and wish == Role.HA and not removal["is_master"] and removal.get("other_etcd_members") == 1:
+        _warn_of_two_masters(client, removal["peer"])
     if dry_run:
         peer = peer if signer else client.get("machines", node, "removal")["peer"]  # reports an unknown name
         print_result({"peer": peer, "role": wish}, f"{printable(node)}: role would be set to {wish}", as_json=as_json)
@@ -115,6 +117,11 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
     if removal and (step := _remaining_step(removal, wish)):
         click.echo(f"{step}. To follow it: kairos status --watch", err=True)
     drain.unblock()
+
+
+def _warn_of_two_masters(client: ApiClient, peer: str) -> None:
+    if not has_other_single_master(client.status()["machines"], peer):  # such a cluster refuses the role
+        click.echo("Warning: with two masters, the Kubernetes API stops if either one fails. Add a third.", err=True)
 
 
 def _drained_node(removal: Removal | None, wish: str) -> str:

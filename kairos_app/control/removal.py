@@ -87,6 +87,11 @@ def _master_refusals(it: Situation, peer: PeerId, *, has_etcd: bool) -> dict[str
     }
 
 
+def _staying_masters(view: View, decision: Decision) -> set[PeerId]:
+    masters = roles.masters(view, decision)
+    return {peer for peer in masters if not master_departure.is_asked_to_leave(view, decision, peer)}
+
+
 def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, *, has_etcd: bool) -> dict[str, Any]:
     """Return the plan and the progress of a machine's removal, as `api.node_removal.RemovalShape` describes them."""
     peer = machine.peer
@@ -112,6 +117,7 @@ def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, 
         "alive": peer in view.alive,
         "is_master": is_master,
         "is_etcd_member": is_master and has_etcd,
+        "other_etcd_members": len(_staying_masters(view, decision) - {peer}) if decision and has_etcd else 0,
         "stays_in_network": is_old and (view.mandate is not None or (is_requested and not pending)),
         "refusal": refusal,
         "master_refusals": _master_refusals(Situation(view, decision), peer, has_etcd=has_etcd),

@@ -278,7 +278,7 @@ def _pause(it: ClusterFacts) -> Finding | None:
 
 def _further_masters(it: ClusterFacts) -> Finding | None:
     decision = it.actions.decision
-    if decision is None or not decision.masters:
+    if decision is None or not decision.masters or roles.is_reduced_to_one(it.view, decision):
         return None
     listed = roles.ha_masters(it.view, decision)
     if silent := sorted(filter(it.situation.is_silent, listed), key=it.name_of):
@@ -305,7 +305,7 @@ def _spares(it: ClusterFacts) -> Finding | None:
     """Check that a spare node can replace a lost master, in a cluster where only approved nodes become masters."""
     mandate = it.view.mandate
     decision = it.actions.decision
-    if mandate is None or decision is None or not decision.masters:
+    if mandate is None or decision is None or not decision.masters or roles.is_reduced_to_one(it.view, decision):
         return None
     others = it.view.members() - roles.masters(it.view, decision)
     if not others or any(map(mandate.may_lead, others)):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import master_departure, roles
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Report, View
 from kairos_core.health.situation import Situation
@@ -44,16 +44,19 @@ def examine_etcd_size(it: Situation) -> Iterator[Finding]:
     if len(masters) != 2 or (decision is None and all(view.reports[peer].role != Role.HA for peer in masters)):
         return
     message = f"etcd has two members, {it.names_of(masters)}: the Kubernetes API stops if either one fails"
-    workers = [peer for peer in view.candidates() if view.reports.get(peer, Report()).role == Role.WORKER]
-    if decision is None:
-        remedy = f"add a third master: a machine with p2p.role: {Role.HA}"
-    elif workers:
-        where = "with the operator key" if view.mandate else "on a master"
-        remedy = Remedy(
-            f"add a third master; {where}: ", Command(f"kairos role set {min(map(it.name_of, workers))} {Role.HA}")
-        )
-    else:
-        remedy = Remedy(
-            "add a machine; if it joins as a worker, promote it: ", Command(f"kairos role set NODE {Role.HA}")
-        )
+    remedy = _one_or_three(it, decision) if decision else f"add a third master: a machine with p2p.role: {Role.HA}"
     yield Finding("etcd", Severity.NOTE, message, remedy, code="two-etcd-members")
+
+
+def _one_or_three(it: Situation, decision: Decision) -> Remedy:
+    view = it.view
+    additional = (peer for peer in it.masters if not master_departure.is_first_master(view, decision, peer))
+    demote = Command(f"kairos role set {min(map(it.unique_name_of, additional))} {Role.WORKER}")
+    where = "With the operator key" if view.mandate else "On a master"
+    down = Remedy(f"one master is safer than two, and three are safest. {where}, go down to one: `", demote, "`. ")
+    workers = [peer for peer in view.candidates() if view.reports.get(peer, Report()).role == Role.WORKER]
+    if not workers:
+        promote = Command(f"kairos role set NODE {Role.HA}")
+        return Remedy(down, "Or add a machine; if it joins as a worker, promote it: ", promote)
+    promote = Command(f"kairos role set {min(map(it.name_of, workers))} {Role.HA}")
+    return Remedy(down, "Or add a third master: ", promote)

@@ -12,6 +12,9 @@ from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Phase, View
 from kairos_core.model import EngineState, PeerId, Role
 
+FEATURE = "one-master"
+"""The `reads` value of a node that joins as a worker, instead of waiting, while `is_reduced_to_one` holds."""
+
 _SETTLED = frozenset((EngineState.READY, EngineState.FAILED, EngineState.STOPPED))
 """Engine states of a master for which the next joining master does not wait."""
 
@@ -170,6 +173,8 @@ def assignment(
         if heir not in kept and len(kept) < wanted:
             kept, wanted = ((*kept, heir), wanted) if has_taken_over and heir in ranked else (kept, wanted - 1)
             ranked = [p for p in ranked if p != heir]
+    if is_reduced_to_one(view, decision):
+        ranked = [p for p in ranked if view.wish_of(p) is not None or _waits_for_promotion(view, p)]
     if view.mandate is not None:
         return _fill_by_orders(kept, view, decision, ranked, wanted)
     full = _fill(kept, view, ranked, wanted, decision.cluster_id)
@@ -177,6 +182,27 @@ def assignment(
     free = [p for p in ranked if view.wish_of(p) is None and _is_worker(view, p)]
     workers = [p for p in free if p not in full][: min(vacant, max(0, wanted - len(full)))]
     return (*full, *workers)
+
+
+def is_reduced_to_one(view: View, decision: Decision) -> bool:
+    """Return True if one master remains, because another has got the role `worker`.
+
+    Two members of etcd are less safe than one, so only a node with the role of a master then fills a vacant position.
+    """
+    last = assigned(view, decision)
+    # Each master repeats the assignment, and the ledger keeps that after its demotion.
+    authors = (peer for cluster_id, peer in view.assignments if cluster_id == decision.cluster_id)
+    ever = {*decision.ha, *last.ha, *last.expelled, *authors}
+    demoted = {peer for peer in ever if view.overrides.get(peer) is Role.WORKER}
+    if decision.init not in last.expelled:  # it ignores that role
+        demoted.discard(decision.init)
+    current = masters(view, decision)
+    return bool(demoted) and len(current - demoted) == 1 and view.database_users.isdisjoint(current)
+
+
+def _waits_for_promotion(view: View, peer: PeerId) -> bool:
+    """Return True for a new node of an older version, which takes no role while a position is open to any node."""
+    return view.mandate is None and FEATURE not in view.nodes[peer].reads and not _is_worker(view, peer)
 
 
 def _heirs(view: View, decision: Decision) -> Iterator[tuple[PeerId, bool]]:
@@ -265,6 +291,7 @@ def role_of(view: View, decision: Decision, peer: PeerId) -> Role | None:
     if peer in last.ha:
         return Role.HA
     is_awaited = len(last.ha) < decision.masters and decision.init in view.alive and is_first_come(view, decision)
+    is_awaited = is_awaited and not is_reduced_to_one(view, decision)
     waits = requested is not Role.WORKER and (is_awaited or requested is not None) and not _is_worker(view, peer)
     return None if waits else Role.WORKER
 

@@ -363,7 +363,7 @@ def _read_node(entry: Entry, election: str) -> Row | None:
     wish = content.get("wish")
     seal_key = content.get("seal_key")
     addresses = tuple(str(text)[:128] for text in (content.get("addresses") or ())[:8])
-    reads = tuple(str(name)[:64] for name in (content.get("reads") or ())[:8])
+    reads = tuple(str(name)[:64] for name in (content.get("reads") or ())[:16])
     if not isinstance(seal_key, bytes) or not is_exchange_key(seal_key):
         return None
     role = Role(wish) if wish else None

@@ -80,8 +80,9 @@ READS = (
     sealed_secrets.FEATURE,
     fencing.FEATURE,
     forgotten_masters.FEATURE,
+    roles.FEATURE,
 )
-"""The newer secrets and ledger values that this version can read. Peers read only the first eight."""
+"""The newer secrets and ledger values that this version can read. Peers read 16; up to 0.7.0, only eight."""
 
 
 def pause_after(took: float) -> float:

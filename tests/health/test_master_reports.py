@@ -118,7 +118,7 @@ def test_two_etcd_members_raise_a_warning_but_one_or_three_do_not() -> None:
     )
     assert one == three == []
     assert two[0].message.startswith("etcd has two members, a and b")
-    assert two[0].remedy.endswith("kairos role set C master/ha")
+    assert two[0].commands == ("kairos role set b worker", "kairos role set C master/ha")
 
 
 def test_a_stale_cordon_reaches_the_status_with_commands_that_end_it() -> None:

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.simulation
 
 KEY = {"KAIROS_OPERATOR_KEY": "/etc/kairos/operator.key"}
 TIMEOUT = 300
+ABOUT_MASTERS = ("two-etcd-members", "too-few-masters", "no-spare")
 
 NOTICED = 30
 """Seconds after which all machines know of a change."""
@@ -114,6 +115,52 @@ async def demote(lab):
 
 def test_a_demoted_master_leaves_etcd_becomes_a_worker_and_can_be_promoted_again(runner):
     runner.run(demote)
+
+
+async def go_down_to_one_master_and_back(lab, has_key):
+    laptop, first, second, third = await form(lab, 3, 3, has_key=has_key)
+
+    async def notes():
+        await asyncio.sleep(4 * NOTICED)
+        found = json.loads(await kairos(laptop, "doctor", "--json"))
+        return {each["code"]: each for each in found if each["code"] in ABOUT_MASTERS}
+
+    async def add(name):
+        agent = Agent(await lab.add(name))
+        agent.configure(first.machine.path(CONFIG).read_text())
+        await agent.start()
+        return agent
+
+    plans = [("node", "remove", third.name), *(("role", "set", third.name, role) for role in ("worker", "none"))]
+    for words in (*plans, ("revoke", third.name, "--force")) if has_key else plans:
+        assert "leave two masters" in await kairos(laptop, *words, "--dry-run")
+    assert "leave two masters" in await kairos(third, "leave")
+    down, _ = (await notes())["two-etcd-members"]["commands"]
+    assert "leave two masters" not in await kairos(laptop, *down.split()[1:])
+    await until_ready_as(second, "worker")
+    assert await notes() == {}
+
+    new = await add("new")
+    await until_ready_as(new, "worker")
+    if has_key:
+        await kairos(laptop, "role", "spare", new.name)
+    await first.stop()
+    await first.start()
+    assert await notes() == {}
+    assert json.loads(await kairos(laptop, "status", "--json"))["verdict"]["verdict"] == "ok"
+    assert await etcd_members(first) == {first.name}
+
+    assert "with two masters" in await kairos(laptop, "role", "set", new.name, "master/ha")
+    _, up = (await notes())["two-etcd-members"]["commands"]
+    await kairos(laptop, *up.split()[1:])
+    assert await notes() == {}
+    assert await etcd_members(first) == {first.name, second.name, new.name}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("has_key", [False, True])
+def test_the_advice_for_two_masters_leads_to_one_that_stays_alone_and_to_three(runner, has_key):
+    runner.run(go_down_to_one_master_and_back, has_key)
 
 
 async def ask_all_at_once(lab):
