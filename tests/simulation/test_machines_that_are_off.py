@@ -108,12 +108,13 @@ async def switch_the_workers_off_at_night(lab, workers, offline):
 
     await home.kairos(f"backup mirror {NAS} --node nuc --config {CONFIG} --yes")
     await home.switch(on=False)
-    for _ in range(2):
+    for seconds in (HOUR, HOUR, 2 * DAY):  # the ledger entries of a machine expire after a day
         before = home.outside()
-        await home.write_and_wait()
+        await home.write_and_wait(seconds)
+        await asyncio.sleep(NOTICED)
         assert home.outside() - before
-    [note] = (await home.findings()).values()
-    assert (note["code"], note["verdict"], offline in note["message"]) == ("volume-one-copy", "note", True)
+        [note] = (await home.findings()).values()
+        assert (note["code"], note["verdict"], offline in note["message"]) == ("volume-one-copy", "note", True)
     assert home.repository() == repository
 
     await home.switch(on=True)

@@ -218,7 +218,7 @@ async def test_an_upgraded_cluster_is_asked_first_and_then_names_each_unprotecte
     await cluster.lose(worker)
     await cluster.add_volume("alone", master)
     await cluster.until_problem("alone", f"only on its own machine, because {worker.name} is offline")
-    await check_named(master, {"alone": f"{worker.name} is offline"})
+    assert (await cluster.backups("alone"))[0]["holders"] == [master.name]
 
 
 @pytest.mark.thorough

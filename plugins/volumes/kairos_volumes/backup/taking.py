@@ -29,6 +29,7 @@ from kairos_volumes.backup.own_copy import WAIT, OwnCopy, choose_own_copy
 from kairos_volumes.backup.progress import BackupProgress, is_too_slow
 from kairos_volumes.backup.resuming import resume
 from kairos_volumes.backup.unfinished import Unfinished
+from kairos_volumes.offline_holders import offline_holders
 from kairos_volumes.pods import touch_mapped_files, writers
 from kairos_volumes.record import PASSWORD_CONTEXT, Record, format_files
 from kairos_volumes.restic.repository import Repository, open_repository
@@ -282,7 +283,7 @@ class _Backup:
             history.contents = Contents.of(record)
             history.complete_time = min(record.date, int(time.time()))  # the clock may have gone back
         history.unheld_since = None
-        if holders == [self._parts.me] and self._others():
+        if holders == [self._parts.me] and (self._others() or offline_holders(self._parts.host)):
             history.only_holder_time = time.time()
         history.error = self._why_copy_is_missing(holders)
         await finish_in_thread(history.save)
