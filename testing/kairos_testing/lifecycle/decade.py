@@ -16,11 +16,10 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from kairos_testing.lifecycle import membership, notifications
+from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.ageing import Sample, examine, play_moves, stay_away, table_of
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.model import Violation
-from kairos_testing.lifecycle.reporting import CA_EXPIRING
 from kairos_testing.lifecycle.runner import Result, play_in
 from kairos_testing.lifecycle.steps import applications
 from kairos_testing.lifecycle.virtual import LOGS, new_world, run_life
@@ -59,13 +58,13 @@ async def _live(world: World, lab: VirtualLab, calendar: Sequence[Period], sampl
         await check(world)
         samples.append(await examine(world, period, seconds))
         await _visit(world, period)
-    await _require_notice_of_authorities(world)
     await membership.install(world, await membership.new_host(world))
     await check(world)
     await play_moves(world, _END)
     for name in await applications.published(world):
         await applications.trusted_certificate(world, name)
     await _require_clean_status(world)
+    await _require_notice_of_authorities(world)  # a rebuild keeps them
 
 
 async def _visit(world: World, period: Period) -> None:
@@ -94,15 +93,15 @@ async def _give_kubeconfig(world: World) -> str | None:
 
 
 async def _require_notice_of_authorities(world: World) -> None:
-    """The CAs of Kubernetes last ten years. In the last one, the operator must have had a message about that."""
-    messages = world.notifications.received(notifications.DESTINATION)
-    if not any(row["code"] == CA_EXPIRING for each in messages for row in each["problems"]):
-        raise Violation("no notification says that the CAs of Kubernetes expire")
+    """The CAs of Kubernetes last ten years. In the last one, the doctor must say so."""
+
+    async def is_noticed() -> bool:
+        return "the cluster's CA certificates" in await world.terminal.read("doctor")
+
+    await world.until("the doctor says that the CAs of Kubernetes expire", is_noticed)
 
 
 async def _require_clean_status(world: World) -> None:
-    """The status has no finding, except that the CAs expire. A rebuild keeps them."""
     await world.terminal.run("status")
-    status = json.loads(await world.terminal.read("status", "--json"))
-    if [each["code"] for each in status["findings"]] != [CA_EXPIRING]:
-        raise Violation(f"the status should only say that the CAs expire, but has: {status['findings']}")
+    if findings := json.loads(await world.terminal.read("status", "--json"))["findings"]:
+        raise Violation(f"the status is not clean: {findings}")
