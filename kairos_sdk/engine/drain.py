@@ -110,6 +110,13 @@ class Kubectl:
         except (ValueError, KeyError, TypeError, AttributeError):
             raise EngineError("cannot list the nodes: the response is not a list of Nodes") from None
 
+    async def node_addresses(self) -> set[str]:
+        """Return the internal addresses of all nodes. Raises EngineError."""
+        try:
+            return {address for node in await self._list("nodes") for address in _parse(node).addresses}
+        except (KeyError, TypeError, AttributeError):
+            raise EngineError("cannot list the nodes: the response is not a list of Nodes") from None
+
     async def pods_on(self, node_name: str) -> list[Object]:
         """Return the pods that a drain of this node stops. Raises EngineError."""
         pods = await self._list("pods", f"--field-selector=spec.nodeName={node_name}")

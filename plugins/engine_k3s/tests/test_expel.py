@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kairos_engine_k3s import K3sEngine
+from kairos_engine_k3s import K3sEngine, removal
 from kairos_engine_k3s.launch import HOME, KUBECONFIG
 
 from kairos_core import Engine, EngineError, EngineState, Role
@@ -83,6 +83,41 @@ async def test_a_stuck_master_node_is_force_deleted_only_after_etcd_removes_its_
     server.answer(master, delete=f"test -e {released}", patch=f": >{released}")
     await K3sEngine(root=server.root).expel("a")
     assert '"op": "test", "path": "/metadata/finalizers", "value": ["wrangler.cattle.io/node"]' in server.verbs[-2]
+
+
+class Members:
+    """An etcd with a member at 10.0.0.N for the Nth name."""
+
+    def __init__(self, *names: str) -> None:
+        self.listed = [removal.Member(at, name, frozenset({f"10.0.0.{at}"})) for at, name in enumerate(names, 1)]
+
+    async def members(self) -> list[removal.Member]:
+        return list(self.listed)
+
+    async def remove(self, member: removal.Member) -> None:
+        self.listed.remove(member)
+
+
+def node_at(name: str, address: str) -> dict[str, Any]:
+    metadata = {"name": name, "labels": {"node-role.kubernetes.io/control-plane": "true"}}
+    return {"metadata": metadata, "status": {"addresses": [{"type": "InternalIP", "address": address}]}}
+
+
+async def test_a_member_that_has_outlived_its_node_is_removed_but_no_namesake(server: Server) -> None:
+    nodes = json.dumps({"items": [node_at("pi-2", "10.0.0.2")]})
+    (server.root / "usr/local/bin/k3s").write_text(f"#!/bin/sh\ntest $4 != nodes || echo '{nodes}'\n")
+    etcd = Members("pi-6c27000d", "pi-0badf00d", "pi-3-6c27000d", "nuc-6c27000d")
+    await removal.remove_node(await K3sEngine(root=server.root).drainer(), etcd, "pi")
+    assert [each.id for each in etcd.listed] == [2, 3, 4]
+
+
+async def test_a_deletion_does_not_wait_for_the_leader_once_the_member_is_gone(server: Server, monkeypatch) -> None:
+    monkeypatch.setattr(removal, "LOOK_AT_DELETION", 0.05)
+    released = server.root / "released"
+    wait = f"until test -e {released}; do sleep 0.05; done"
+    server.answer(node_at("a", "10.0.0.9"), delete=wait, patch=f": >{released}")
+    await removal.remove_node(await K3sEngine(root=server.root).drainer(), Members("b-6c27000d"), "a")
+    assert [verb.split()[0] for verb in server.verbs[:4]] == ["get", "drain", "delete", "patch"]
 
 
 async def test_removing_a_missing_node_does_nothing(server: Server) -> None:

@@ -6,12 +6,12 @@ from importlib.resources import files
 import pytest
 from kairos_fleet.cli.defragment import repair
 from kairos_fleet.errors import FleetError
-from kairos_fleet.etcd import grpc
 from kairos_fleet.etcd.space import Space
 from kairos_fleet.remote.request import Query
 from kairos_fleet.rollout.planning import Machine
 
 from kairos_core import Identity
+from kairos_sdk.datastore import grpc
 
 
 def space(percent, *, has_alarm=False):

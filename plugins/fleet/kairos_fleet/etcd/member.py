@@ -13,8 +13,8 @@ from typing import Any
 
 from kairos_core import Address, JobHost
 from kairos_fleet.errors import FleetError, disk_errors
-from kairos_fleet.etcd import grpc
 from kairos_fleet.etcd.space import Space
+from kairos_sdk.datastore.grpc import RefusedError, call, encode, integers, parts, tls_context
 from kairos_sdk.kubernetes.client import open_request
 
 CLIENT_PORT = 2379
@@ -45,8 +45,8 @@ class EtcdMember:
     async def space(self) -> Space:
         """Return the member's size. This needs no quorum."""
         answer = await self._call("Maintenance/Status")
-        status = grpc.integers(answer)
-        has_alarm = any(b"NOSPACE" in each for each in grpc.parts(answer, 8))
+        status = integers(answer)
+        has_alarm = any(b"NOSPACE" in each for each in parts(answer, 8))
         size = status.get(3, 0)
         if not self._quota or Space(size=size, quota=self._quota, has_alarm=has_alarm).is_low:  # it may be raised
             self._quota = await self._read_quota()
@@ -54,22 +54,22 @@ class EtcdMember:
 
     async def shrink(self) -> None:
         """Drop the history of all members, and defragment this one, which does not answer meanwhile."""
-        [header] = grpc.parts(await self._call("Maintenance/Status"), 1)
-        await self._call("KV/Compact", grpc.encode(grpc.integers(header).get(3, 0), 1), may_refuse=True)  # if done
+        [header] = parts(await self._call("Maintenance/Status"), 1)
+        await self._call("KV/Compact", encode(integers(header).get(3, 0), 1), may_refuse=True)  # if done
         await self._call("Maintenance/Defragment")
 
     async def disarm(self) -> None:
         """End the alarm NOSPACE of all members. Other alarms, such as for corruption, stay."""
-        for alarm in map(grpc.integers, grpc.parts(await self._call("Maintenance/Alarm"), 2)):
+        for alarm in map(integers, parts(await self._call("Maintenance/Alarm"), 2)):
             if alarm.get(2) == _NOSPACE:
-                await self._call("Maintenance/Alarm", grpc.encode(_DEACTIVATE, alarm.get(1, 0), _NOSPACE))
+                await self._call("Maintenance/Alarm", encode(_DEACTIVATE, alarm.get(1, 0), _NOSPACE))
 
     async def _call(self, method: str, request: bytes = b"", *, may_refuse: bool = False) -> bytes:
         try:
             async with asyncio.timeout(LONG_TIMEOUT if method.endswith(("Compact", "Defragment")) else TIMEOUT):
-                return await grpc.call(CLIENT_PORT, self._context("h2"), f"/etcdserverpb.{method}", request)
+                return await call(CLIENT_PORT, self._context("h2"), f"/etcdserverpb.{method}", request)
         except OSError as error:
-            if may_refuse and isinstance(error, grpc.RefusedError):
+            if may_refuse and isinstance(error, RefusedError):
                 return b""
             raise FleetError(
                 f"the request {method} to etcd failed: {str(error) or 'no answer'}. Check that the disk has room, "
@@ -88,13 +88,8 @@ class EtcdMember:
         return self._quota or DEFAULT_QUOTA
 
     def _context(self, protocol: str) -> ssl.SSLContext:
-        authority, certificate, key = self._credentials
         with disk_errors("read etcd's client certificate"):
-            context = ssl.create_default_context(cafile=authority)
-            context.load_cert_chain(certificate, key)
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Kubernetes' authorities lack extensions that it demands
-        context.set_alpn_protocols([protocol])
-        return context
+            return tls_context(self._credentials, protocol)
 
 
 async def repair(host: JobHost, step: str) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """Makes single gRPC calls with small messages. k3s' etcd speaks nothing else on its client port.
 
-A gRPC library would add a large binary dependency for four calls.
+A gRPC library would add a large binary dependency for a few calls.
 Sources: RFC 9113 (HTTP/2), RFC 7541 section 6.2.2 (literal headers), grpc's PROTOCOL-HTTP2, protobuf.dev (encoding).
 """
 
@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+__all__ = ["RefusedError", "call", "encode", "integers", "parts", "tls_context"]
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
@@ -30,6 +33,16 @@ _PREFIX = 5  # of a message: whether it is compressed, and its length
 
 class RefusedError(OSError):
     """The server has answered with an error. Its text is compressed, and is not decoded."""
+
+
+def tls_context(credentials: Sequence[Path], protocol: str = "h2") -> ssl.SSLContext:
+    """Return the TLS settings for the files of `Engine.etcd_credentials`. Blocks. Raises OSError."""
+    authority, certificate, key = credentials
+    context = ssl.create_default_context(cafile=authority)
+    context.load_cert_chain(certificate, key)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Kubernetes' authorities lack extensions that it demands
+    context.set_alpn_protocols([protocol])
+    return context
 
 
 async def call(port: int, context: ssl.SSLContext, method: str, request: bytes) -> bytes:
