@@ -107,6 +107,7 @@ def _print_plan(client: ApiClient, loss: Loss, removal: Removal | None, obstacle
 
 def wait_until_left(client: ApiClient, progress: Progress) -> None:
     """Print the agent's progress in leaving the network, until the agent has exited. Raises ControlError."""
+    peer = ""
     while True:
         try:
             status = client.status()
@@ -115,14 +116,29 @@ def wait_until_left(client: ApiClient, progress: Progress) -> None:
                 raise
             continue
         except ControlError:
-            return
-        message = printable(status["me"]["message"])
+            if not _has_identity(peer):
+                return
+            message = "its agent has stopped, and must run again to finish"
+        else:
+            peer = status["me"]["peer"]
+            message = printable(status["me"]["message"])
         if progress.is_over:
             raise ControlError(
                 f"this machine is not removed yet: {message}. The removal continues; watch it: kairos status --watch"
             )
         progress.report(message)
         progress.pause()
+
+
+def _has_identity(peer: str) -> bool:
+    """Return True if this machine still has that identity. An agent that exits may have been killed."""
+    from kairos_core.agent.state_directory import DEFAULT_STATE, has_left
+    from kairos_core.crypto.identity import Identity
+
+    with suppress(OSError, ValueError):
+        seed = (DEFAULT_STATE / "identity").read_bytes()
+        return not has_left(DEFAULT_STATE) and len(seed) == 32 and str(Identity(seed).peer_id) == peer
+    return False
 
 
 @click.command()

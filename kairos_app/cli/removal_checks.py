@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
-from kairos_app.api.client import ApiClient, HungAgentError
+from kairos_app.api.client import AgentError, ApiClient, NoAnswerError
 from kairos_app.cli.output import printable
 from kairos_app.cli.plugin_commands import plugin_command_names
 from kairos_app.cli.progress import confirm
@@ -26,10 +26,13 @@ Removal = Mapping[str, Any]
 
 
 def find_removal(client: ApiClient, peer: str) -> Removal | None:
-    """Return the plan for a machine, or None if it has not joined or the agent has none. Raises HungAgentError."""
+    """Return the plan for a machine, or None if it has not joined or the agent has none.
+
+    Raises ControlError if the agent does not answer.
+    """
     try:
         return dict(client.get("machines", peer, "removal"))
-    except HungAgentError:
+    except (AgentError, NoAnswerError):
         raise
     except ControlError:
         return None

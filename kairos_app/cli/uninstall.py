@@ -6,18 +6,15 @@ import asyncio
 import contextlib
 import os
 import shutil
-import sys
 from pathlib import Path
 
 import click
 
 from kairos_app.api.agent_address import DEFAULT_ENDPOINTS
-from kairos_app.api.client import ApiClient
 from kairos_app.cli.engine import configuration, configured_engine
 from kairos_app.cli.local_commands import check_selected_cluster
-from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.progress import confirm, yes_option
-from kairos_app.cli.removal_checks import find_removal, master_refusal, warn_of_erasure
+from kairos_app.cli.purge_checks import Purge, check_purge
 from kairos_app.cli.start import DEFAULT_RUN
 from kairos_app.install import trial_service
 from kairos_app.install.definition import AgentService
@@ -29,8 +26,7 @@ from kairos_core.agent.plan_preview import preview_attachment
 from kairos_core.agent.standalone import with_network
 from kairos_core.agent.state_directory import DEFAULT_STATE
 from kairos_core.config import Config
-from kairos_core.errors import ControlError, KairosError
-from kairos_core.model import Role
+from kairos_core.errors import KairosError
 from kairos_core.registry.registry import PluginRegistry
 from kairos_sdk.engine.distributions import K3S
 from kairos_sdk.engine.foreign import ADOPTED
@@ -53,10 +49,6 @@ This machine has a Kubernetes that Kairos did not set up. It stays as it is, wit
 DELETES_ADOPTED = """\
 Warning: this deletes the k3s cluster that was here before Kairos from this machine, with its data and keys.
 To remove only Kairos, and keep that cluster, run instead: kairos deploy --hand-back HOST..."""
-
-KEEPS_DATABASE = """\
-The cluster's objects stay in its external database, which Kubernetes opens only with the keys that the masters and the
-backups have. To use it again without a master, first run: kairos backup download. For a new cluster, empty it."""
 
 HERE = Path("/")
 
@@ -106,9 +98,9 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
     state = (state or agents_state).absolute()
     if purge:
         _announce_purge(agent, state, asks=not yes)
-    if purge and state == agents_state:
-        _check_losses(force=force)
-    if purge:
+        config, plugins = configuration(agent.configs if agent else ())
+        api = DEFAULT_ENDPOINTS[0]  # another endpoint could be the agent of another machine
+        check_purge(Purge(api=api, state=state, agents_state=agents_state, config=config, plugins=plugins, force=force))
         confirm("Remove it?", yes=yes)
     done = trial_service.uninstall(is_agent=False) if running else []
     if purge:
@@ -177,31 +169,6 @@ def _kubernetes_service(config: Config | None, plugins: PluginRegistry) -> str:
     except KairosError:
         return ""  # this must not stop the removal of a package
     return service.name if service else ""
-
-
-def _check_losses(*, force: bool) -> None:
-    """Say what only this machine holds. That is known only while its agent runs.
-
-    Raises ControlError for a master that other machines need, unless `force` is set.
-    """
-    api = DEFAULT_ENDPOINTS[0]  # another endpoint could be the agent of another machine
-    client = ApiClient(api)
-    try:
-        status = client.status()
-        peer = status["me"]["peer"]
-        removal = find_removal(client, peer)
-    except KairosError:
-        return
-    if status.get("has_external_datastore") and (removal or {}).get("is_master"):
-        click.echo(KEEPS_DATABASE, err=True)
-    others = (each for each in status["machines"] if each["kind"] == "node" and each["peer"] != peer)
-    # To purge a cluster's last machine is to give up the cluster.
-    if any(each["alive"] or each["role"] in (Role.CLUSTER_INIT, Role.HA) for each in others):
-        if not force and (refusal := master_refusal(removal, "erase")):
-            raise ControlError(f"{refusal}. Nothing was changed. To erase it anyway, and stop the cluster, add --force")
-        warn_of_erasure(client, removal)
-    with contextlib.suppress(KairosError), contextlib.redirect_stdout(sys.stderr):
-        warn_of_losses(api, peer)
 
 
 def _stop_without_kairos(service: str) -> str:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from kairos_app.install.installer import Installation
 from kairos_core.agent.state_directory import StateDirectory
-from kairos_core.agent.state_files import DEFAULT_STATE, agent_files, remove_shared_directories
+from kairos_core.agent.state_files import DEFAULT_STATE, PURGING, agent_files, remove_shared_directories
 from kairos_core.errors import KairosError, ServiceError
 from kairos_core.interfaces import Engine, Network
 from kairos_core.registry.builtin_names import SAVED_CONFIG_DIRECTORY
@@ -42,7 +42,7 @@ async def remove_all(remains: Leftovers) -> list[str]:
     state directory. Raises KairosError.
     """
     done = remains.installation.stop() if remains.installation else []
-    with without_agent(remains.state):
+    with without_agent(remains.state), _marking_failure(remains.state):
         with contextlib.suppress(KairosError):  # the caller removes the jobs again, and reports the error then
             done += await asyncio.to_thread(remains.remove_jobs)
         if remains.engine is not None:
@@ -57,6 +57,22 @@ async def remove_all(remains: Leftovers) -> list[str]:
                 await network.remove(remains.state)
         done += purge(remains.state, remains.run, remains.logs)
     return done + (remains.installation.uninstall(purge=True) if remains.installation else [])
+
+
+@contextlib.contextmanager
+def _marking_failure(state: Path) -> Iterator[None]:
+    """Let a repeated purge skip its checks. The agent that has answered them is stopped by then."""
+    try:
+        yield
+    except BaseException:
+        with contextlib.suppress(OSError):
+            (state / PURGING).touch(mode=0o600)
+        raise
+
+
+def is_purging(state: Path) -> bool:
+    """Return True if a purge has failed half-way, and the agent has not run since."""
+    return os.path.exists(state / PURGING)
 
 
 @contextlib.contextmanager

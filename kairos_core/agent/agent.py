@@ -109,6 +109,7 @@ class Node:
         """
         assembly.network_block(with_network(config, plugins))  # validate before anything is written to disk
         self._state = StateDirectory(state)
+        self._state.cancel_purge()
         identity = self._state.identity()
         config = with_network(config, plugins, identity.exchange_key("alone").private_bytes_raw())
         self.config = config

@@ -13,6 +13,7 @@ leased-address       this machine's VPN address; see `runtime.leases`
 holders-<network>    the VPN addresses of all machines that this node has seen; see `runtime.leases`
 lan-address          the LAN address that Kubernetes uses; see `runtime.node_ip`
 left                 unix seconds, and `revoked` if it was: this machine has left permanently; no other state remains
+purging              empty: a purge has passed its checks and then failed, and the agent has not run since
 failed-plugins       the plugins and providers without which the agent last started, one on each line
 kairos-plugins/      a directory for each third-party plugin; see `state_files`
 created-files        only with --state: the other files that Kairos 0.4.0 and its plugins have created
@@ -26,9 +27,11 @@ import errno
 import json
 import logging
 import os
+import re
 import secrets
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -55,6 +58,7 @@ DEFAULT_STATE = state_files.DEFAULT_STATE
 _LEFT = "left"  # this file exists after the machine has left the network
 _LOCK = "lock"
 _IDENTITY = ("machine", "identity")
+_ELECTION = re.compile(r"election-.+\.json")
 
 
 class StateDirectory:
@@ -109,7 +113,7 @@ class StateDirectory:
         return [self._election(name) for name in names if (self.path / f"election-{name}.json").is_file()]
 
     def _election(self, name: str) -> ElectionFile:
-        return ElectionFile(self.path / f"election-{name}.json", self.path / f"voter-{name}")
+        return _election_file(self.path, name)
 
     def election(self, network: bytes, network_id: str) -> ElectionFile:
         """Return the file with the election state of one cluster. Each token and network id has its own election."""
@@ -160,6 +164,11 @@ class StateDirectory:
         delete_trees(sorted(files, key=lambda file: file.name in _IDENTITY), own_disks=files)
         state_files.remove_shared_directories(self.path)
 
+    def cancel_purge(self) -> None:
+        """Make the next purge check this machine again, although an earlier one has begun."""
+        with suppress(OSError):  # the agent must start on a read-only disk too
+            (self.path / state_files.PURGING).unlink()
+
     def release(self) -> None:
         """Unlock the state directory for other agents; do not use this object afterwards. Exiting also unlocks it."""
         os.close(self._lock)
@@ -184,6 +193,18 @@ def come_back(path: Path) -> bool:
     except OSError as error:
         raise StoreError(f"cannot remove {path / _LEFT}: {error.strerror}. {_advice(error)}") from error
     return True
+
+
+def saved_elections(path: Path) -> dict[str, ElectionFile]:
+    """Return the elections in which a machine has taken part, by `NETWORK-NETWORK_ID`. Raises OSError."""
+    files = os.listdir(path)
+    names = {file.removeprefix("voter-") for file in files if file.startswith("voter-")}
+    names |= {file.removeprefix("election-").removesuffix(".json") for file in filter(_ELECTION.fullmatch, files)}
+    return {name: _election_file(path, name) for name in sorted(names)}
+
+
+def _election_file(path: Path, name: str) -> ElectionFile:
+    return ElectionFile(path / f"election-{name}.json", path / f"voter-{name}")
 
 
 class ElectionFile:
@@ -217,6 +238,13 @@ class ElectionFile:
             ) from error
         except OSError as error:
             raise StoreError(f"cannot read {self._file}: {error.strerror}. Check its owner and the disk") from error
+
+    def read(self) -> DurableState | None:
+        """Return the saved state, or None if neither the file nor its copy can be read. Changes nothing on the disk."""
+        for read in (Path.read_bytes, read_copy):
+            with suppress(OSError, ValueError, KeyError, TypeError, ProtocolError):
+                return _decode(json.loads(read(self._file) or b""))
+        return None
 
     def _begin(self, *, is_lost: bool) -> DurableState:
         incarnation = secrets.token_hex(16)

@@ -22,6 +22,7 @@ __all__ = ["plugin_directory"]
 
 DEFAULT_STATE = Path("/var/lib/kairos")
 RECORD = "created-files"
+PURGING = "purging"
 
 _PLUGINS = "kairos-plugins"
 _HEX = "[0-9a-f]"
@@ -41,6 +42,7 @@ _FILES = (
     "leased-address",
     "failed-plugins",
     "left",
+    PURGING,
     "lock",
     "network",
     "inherited-guests",

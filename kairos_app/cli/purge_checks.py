@@ -1,0 +1,163 @@
+"""Checks a machine before `kairos uninstall --purge` erases it.
+
+The agent is asked first. If it is stopped, hangs, or does not know its role yet, the same rule is applied to its saved
+state. That state cannot say who is online, so each doubt counts against the purge: a worker may still need this master,
+and another master keeps the quorum only if its agent accepts a connection now.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.api.status import StatusDocument
+from kairos_app.cli.loss_handlers import warn_of_losses
+from kairos_app.cli.output import printable
+from kairos_app.cli.removal_checks import Removal, find_removal, master_refusal, warn_of_erasure
+from kairos_app.control.removal import describe_removal
+from kairos_app.health.summary import MachineState
+from kairos_app.install.purge import is_purging
+from kairos_core.agent.assembly import make_engine
+from kairos_core.agent.saved_cluster import SavedCluster, served_clusters
+from kairos_core.cluster.view import NodeEntry
+from kairos_core.config import Config
+from kairos_core.errors import ControlError, KairosError
+from kairos_core.model import Address, PeerId, Role
+from kairos_core.registry.registry import PluginRegistry
+
+KEEPS_DATABASE = """\
+The cluster's objects stay in its external database, which Kubernetes opens only with the keys that the masters and the
+backups have. To use it again without a master, first run: kairos backup download. For a new cluster, empty it."""
+
+CONNECT_TIME = 5.0
+"""Seconds for another master to accept a connection. A lower value takes one on a slow line for offline."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Purge:
+    """A purge of the directory `state`. It also stops the agent at `api`, which uses `agents_state`."""
+
+    api: str
+    state: Path
+    agents_state: Path
+    config: Config | None
+    plugins: PluginRegistry
+    force: bool
+
+
+def check_purge(purge: Purge) -> None:
+    """Say what is lost with this machine.
+
+    Raises ControlError for a master that other machines need or may need, unless `force` is set.
+    """
+    has_kubernetes = asyncio.run(_has_own_kubernetes(purge))
+    unchecked = dict.fromkeys((purge.agents_state, purge.state))  # Kubernetes goes too, whichever directory is named
+    if (has_kubernetes or purge.state == purge.agents_state) and _ask_agent(purge):
+        del unchecked[purge.agents_state]
+    if has_kubernetes and not is_purging(purge.state):
+        for state in unchecked:
+            _check_saved_state(purge, state)
+
+
+async def _has_own_kubernetes(purge: Purge) -> bool:
+    """Return True if the purge would remove a Kubernetes, or if that is not known."""
+    try:
+        engine = make_engine(purge.config, purge.plugins)
+        if engine is None:
+            return False
+        return await engine.service() is not None and await engine.foreign_kubernetes() is None
+    except KairosError:
+        return True
+
+
+def _ask_agent(purge: Purge) -> bool:
+    """Return False if the agent cannot tell whether the cluster needs this machine. Raises ControlError if it does."""
+    client = ApiClient(purge.api)
+    try:
+        status = client.status()
+        removal = find_removal(client, status["me"]["peer"])
+    except KairosError:
+        return False
+    if status.get("has_external_datastore") and (removal or {}).get("is_master"):
+        click.echo(KEEPS_DATABASE, err=True)
+    if _has_other_machines(status):
+        if not purge.force and (refusal := master_refusal(removal, "erase")):
+            raise ControlError(f"{refusal}. Nothing was changed. To erase it anyway, and stop the cluster, add --force")
+        warn_of_erasure(client, removal)
+    with contextlib.suppress(KairosError), contextlib.redirect_stdout(sys.stderr):
+        warn_of_losses(purge.api, status["me"]["peer"])
+    return _knows_its_role(status, removal)
+
+
+def _has_other_machines(status: StatusDocument) -> bool:
+    """To purge a cluster's last machine is to give up the cluster. An agent that has just started has heard nobody."""
+    others = [each for each in status["machines"] if each["kind"] == "node" and each["peer"] != status["me"]["peer"]]
+    may_be_online = any(each["alive"] or each.get("state") == MachineState.ARRIVING for each in others)
+    return may_be_online or any(each["role"] in (Role.CLUSTER_INIT, Role.HA) for each in others)
+
+
+def _knows_its_role(status: StatusDocument, removal: Removal | None) -> bool:
+    return removal is not None and bool(removal["is_master"] or status["me"]["role"])
+
+
+def _check_saved_state(purge: Purge, state: Path) -> None:
+    try:
+        clusters = served_clusters(state, purge.config, purge.plugins)
+    except KairosError as error:
+        reason = f"the agent cannot say whether other machines need this one, and {str(error).rstrip('.')}"
+        _refuse(reason, force=purge.force)
+        return
+    for cluster in clusters:
+        if cluster.situation.has_external_datastore:
+            click.echo(KEEPS_DATABASE, err=True)
+        if refusal := _saved_refusal(cluster):
+            _refuse(f"the agent cannot be asked, and its saved state says: {refusal}", force=purge.force)
+
+
+def _refuse(reason: str, *, force: bool) -> None:
+    if not force:
+        advice = "For a current answer, start the agent. To erase this machine anyway, add --force"
+        raise ControlError(printable(f"{reason}. Nothing was changed. {advice}"))
+    click.echo(printable(f"Warning: --force overrides this check: {reason}"), err=True)
+
+
+def _saved_refusal(cluster: SavedCluster) -> str:
+    """Return why the cluster needs this master, or ""."""
+    it = cluster.situation
+    me = it.view.me
+    if not (it.nodes | it.masters) - {me}:
+        return ""
+    online = asyncio.run(_answering(cluster, it.masters - {me}))
+    view = replace(it.view, alive=frozenset({me, *online}))
+    machine = view.nodes.get(me, NodeEntry(me))
+    return master_refusal(describe_removal(view, it.decision, machine, has_etcd=not it.has_external_datastore), "erase")
+
+
+async def _answering(cluster: SavedCluster, peers: Iterable[PeerId]) -> list[PeerId]:
+    """Return those machines whose agents accept a connection."""
+    # Two sites may use the same private address, and this machine's own agent may still listen.
+    own = cluster.addresses[cluster.situation.view.me]
+    places = {peer: [each for each in cluster.addresses.get(peer, ()) if each not in own] for peer in peers}
+    answers = await asyncio.gather(*map(_accepts_at_any, places.values()))
+    return [peer for peer, has_answered in zip(places, answers, strict=True) if has_answered]
+
+
+async def _accepts_at_any(addresses: Sequence[Address]) -> bool:
+    return any(await asyncio.gather(*map(_accepts, addresses)))
+
+
+async def _accepts(address: Address) -> bool:
+    try:
+        async with asyncio.timeout(CONNECT_TIME):
+            _, writer = await asyncio.open_connection(address.host, address.port)
+    except OSError:
+        return False
+    writer.close()
+    return True
