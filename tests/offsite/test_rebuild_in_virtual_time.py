@@ -239,6 +239,34 @@ def test_a_repeated_command_completes_the_images_the_masters_and_the_copy_on_a_d
     run(interrupt_a_rebuild_from_a_disk)
 
 
+async def rebuild_without_a_place_for_the_copy(lab, source):
+    old = await Mirrored.form(lab, 1)
+    disk = None
+    if source == "a disk on the laptop":
+        disk = old.nodes[0].machine.path(NAS)
+        disk.mkdir()
+        old.place = (NAS,)
+    await old.mirror(*old.place)
+    await burn(old)
+    old.s3.refuse(PUT="AccessDenied", POST="AccessDenied", DELETE="AccessDenied")
+    new = await successor(old, "new", disk=disk)
+    await restore(new, "--drill")  # it writes no copy
+    for _ in range(2):
+        assert "the outside copy has not started" in await restore(new, code=1)
+
+    new.nodes[0].machine.path("/var/lib/other").mkdir()
+    await new.mirror("/var/lib/other")
+    assert "its objects stay as they are" in await restore(new)
+    assert (await new.outside())["destination"] == "/var/lib/other"
+
+
+@pytest.mark.parametrize(
+    "source", ["a read-only bucket", pytest.param("a disk on the laptop", marks=pytest.mark.thorough)]
+)
+def test_a_rebuild_fails_until_the_new_cluster_has_an_outside_copy(source):
+    run(rebuild_without_a_place_for_the_copy, source)
+
+
 def directories(cluster):
     """Return the directories of the copy that a cluster's nodes have changed."""
     addresses = {str(each.machine.ipv4) for each in cluster.nodes}

@@ -83,6 +83,7 @@ async def test_the_volume_of_a_single_machine_returns_from_the_outside_copy(lab:
     rebuilt = await replace_everything(cluster)
     assert await open_with_restic(rebuilt) == SECRET
     [new] = rebuilt.nodes
+    shutil.copytree(rebuilt.laptop.machine.path(NAS), new.machine.path(NAS))  # for the new cluster's own copy
     assert "default/db is restored on replacement" in await rebuilt.kairos("restore", NAS, "--yes")
     file = directory_of(new, "db") / "file"
     assert file.read_text() == SECRET

@@ -40,6 +40,7 @@ from kairos_fleet.recovery.protection import NewCopy, SetUpCopy, find_own_file, 
 from kairos_fleet.recovery.restore import Choice, restore_cluster
 from kairos_fleet.recovery.session import START, Session, Source
 from kairos_fleet.recovery.steps import FETCH_KUBECONFIG, print_lines
+from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite_settings import SECTION
 
 _KEPT_OPTIONS = ("destination", "keep_all", "volumes", "limit_mbit")
@@ -244,12 +245,13 @@ class Rebuilder:
     def _finish(self) -> None:
         state = self._state
         assert state is not None
-        has_masters = self._grow(state.masters)
+        self._grow(state.masters)
         try:
             recover(self._recovery(state))
         except KairosError as error:  # what has returned needs its copy all the same
             self._errors.append(str(error))
-        has_copy = state.is_drill or self._start_copy(state)
+        if not state.is_drill:
+            self._start_copy(state)
         print_lines([f"Not restored: {each}" for each in self._losses])
         if state.is_drill:  # a merge would replace the context of the live cluster
             click.echo("For kubectl, save the output of `kairos get-kubeconfig` in a file of its own.")
@@ -257,7 +259,7 @@ class Rebuilder:
             click.echo(f"{FETCH_KUBECONFIG} --replace")
         if self._errors:
             raise ControlError("\n".join([*self._errors, "To continue the rebuild, run this command again"]))
-        self._save(replace(state, is_complete=has_masters and has_copy))
+        self._save(replace(state, is_complete=True))
         if state.is_drill:
             click.echo("The drill is complete. To make this the real cluster, run the command again without --drill.")
 
@@ -272,26 +274,24 @@ class Rebuilder:
         copies, found = self._outside
         return replace(recovery, destination=copies.place, copy=found.index.cluster_uid)
 
-    def _grow(self, masters: int) -> bool:
-        """Return False if a repeated command should try again."""
+    def _grow(self, masters: int) -> None:
         advice = f"kairos cluster grow --masters {masters if self._file.snapshot.is_external else masters | 1}"
         try:
             count = grow_again(self._client, masters, self._request.options.timeout or START)
         except KairosError as error:
-            self._losses.append(f"{masters} masters: {str(error).rstrip('.')}. Run: {advice}")
-            return False
+            reason = str(error).rstrip(".")
+            self._errors.append(f"the cluster has not grown to {masters} masters: {reason}. Run: {advice}")
+            return
         if count < masters:
             self._losses.append(f"{masters} masters. The cluster has {count}. With enough machines, run: {advice}")
-        return True
 
-    def _start_copy(self, state: RebuildState) -> bool:
-        """Return False if a repeated command should try again."""
+    def _start_copy(self, state: RebuildState) -> None:
         options = dict(state.former_copy)
         former = options.pop("destination", "")
         if self._outside is None:
             if former:
                 self._losses.append(f"the outside copy. Run: kairos backup mirror {former}")
-            return True
+            return
         copies, found = self._outside
         file = find_own_file(self._client)
         try:
@@ -299,9 +299,15 @@ class Rebuilder:
             copy = NewCopy(place=place, node=node, config=file.path if file else None, options=options)
             self._request.set_up_copy(self._client, copy)
         except KairosError as error:  # such as an access key that may only read
-            self._losses.append(f"the outside copy: {str(error).rstrip('.')}. Run: {mirror_command(copies.place)}")
-            return False
-        return True
+            if self._has_copy_elsewhere(copies.place):
+                return
+            reason = str(error).rstrip(".")
+            self._errors.append(f"the outside copy has not started: {reason}. Run: {mirror_command(copies.place)}")
+
+    def _has_copy_elsewhere(self, place: Destination) -> bool:
+        """Return True if the operator has set up a working copy in another place since an earlier attempt."""
+        present = self._client.get("backups").get("offsite", {})
+        return bool(present.get("backup")) and present["destination"] != place.url
 
     def _save(self, state: RebuildState) -> None:
         self._signer.set_value(PREFIX + self._cluster, asdict(state))

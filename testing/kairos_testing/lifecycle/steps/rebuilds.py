@@ -176,10 +176,7 @@ async def _rebuild(world: World, copy: _Copy, survivors: Sequence[Host] = ()) ->
     await _form_new_network(world, copy, hosts)
     began = time.time()
     words = copy.command(hosts[0])
-    is_disturbed = world.fault is not None
-    output = await perform(world, *words, seconds=_REBUILD_TIME, needs=hosts)
-    if is_disturbed and re.search(r"Not restored: (the outside copy|\d masters)", output):
-        await world.terminal.run(*words)
+    await perform(world, *words, seconds=_REBUILD_TIME, needs=hosts)
     await backups.require_restored(world, copy.backup, *hosts[:masters])
     model.define(replace(model.definition, mirror=await _continued(world, copy.mirror)))
     model.backups.clear()  # the restore of one would be another rebuild
