@@ -13,7 +13,7 @@ from kairos_fleet.backup.policy import RECENT
 from kairos_fleet.cli import lost_backups
 from kairos_fleet.routes import _document
 
-from kairos_core import ClusterInfo, ControlError, Identity
+from kairos_core import ClusterInfo, ControlError, Identity, PeerId
 from kairos_core.interfaces.loss import Loss
 
 
@@ -106,6 +106,14 @@ async def test_a_removal_waits_only_while_a_master_is_fetching_and_names_what_is
     heir["role"] = "worker"  # any member can publish that field
     assert next(lost_backups.describe_backups(client, loss)).endswith(f"no other online machine has them: {ids}")
     lost_backups.wait_for_master(client, loss)
+
+
+def test_a_removal_stops_if_the_backups_cannot_be_checked() -> None:
+    def get(*_):
+        raise ControlError("it is busy.")
+
+    with pytest.raises(ControlError, match=r"could not be checked: it is busy\. .*--force"):
+        lost_backups.wait_for_master(SimpleNamespace(get=get), Loss(api=None, peer=str(PeerId(bytes(32)))))
 
 
 def test_a_full_list_of_masters_forgets_the_one_whose_term_has_ended_first(tmp_path, monkeypatch) -> None:

@@ -6,7 +6,9 @@ import pytest
 from click.testing import CliRunner
 from kairos_images.cli import before_loss, loss_handler
 
+from kairos_app.api.client import NotFoundError
 from kairos_app.cli import progress
+from kairos_core import ControlError
 
 ALONE = {"name": "shop:1", "state": "current", "reference": "shop@1", "digest": f"sha256:{'a' * 64}"}
 ALONE |= {"held_by": ["peer"], "copying": [], "problems": ["two: its disk is full"]}
@@ -49,3 +51,14 @@ def test_the_removal_waits_for_copies_but_not_for_an_announced_loss(run):
 def test_nothing_is_removed_if_a_copy_fails_or_takes_too_long(run):
     assert "nothing was removed, because only it holds shop:1. two: its disk is full" in run([COPYING, ALONE])
     assert "still copying" in run([COPYING, COPYING], "--wait=0")
+
+
+@pytest.mark.parametrize(("error", "code"), [(ControlError("it is busy."), 1), (NotFoundError("no such route"), 0)])
+def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_plugin(monkeypatch, error, code):
+    def get(_):
+        raise error
+
+    monkeypatch.setattr(before_loss, "ApiClient", lambda api: SimpleNamespace(get=get))
+    result = CliRunner().invoke(loss_handler.save_images, ["peer", "--wait=100"])
+    assert result.exit_code == code
+    assert ("could not be checked: it is busy. To remove it without" in str(result.exception)) == bool(code)

@@ -7,8 +7,10 @@ from click.testing import CliRunner
 from kairos_volumes.cli import handing_over, loss_handler
 from kairos_volumes.orders import PlannedMove
 
+from kairos_app.api.client import NotFoundError
 from kairos_app.cli import progress
 from kairos_app.cli.signing import Signer
+from kairos_core import ControlError
 
 WORKING = {"state": "working"}
 DONE = {"state": "done", "claims": []}
@@ -104,3 +106,16 @@ def test_a_move_stops_the_removal_between_its_first_backup_and_its_orders(run, m
     assert "nothing was removed" in run([], activities=[[], [], [activity()]])[1]
     monkeypatch.setattr(handing_over, "LISTING_TIME", 0)
     assert run([DONE], activities=[[]]) == ("", "")  # its command was killed
+
+
+@pytest.mark.parametrize(("error", "code"), [(ControlError("it is busy."), 1), (NotFoundError("no such route"), 0)])
+def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_plugin(monkeypatch, error, code):
+    def post(*_):
+        raise error
+
+    client = SimpleNamespace(post=post, status=lambda: {"network_id": "kairos"})
+    monkeypatch.setattr(handing_over, "ApiClient", lambda api: client)
+    monkeypatch.setattr(Signer, "signed_values", lambda *_: {})
+    result = CliRunner().invoke(loss_handler.hand_over, ["peer", "--wait=100"])
+    assert result.exit_code == code
+    assert ("could not be checked: it is busy. To remove it without" in str(result.exception)) == bool(code)

@@ -43,10 +43,13 @@ def wait_for_master(client: ApiClient, loss: Loss) -> None:
         try:
             is_fetching = _is_master_fetching(client, loss.peer)
             backups = BackupClient(client).listing() if is_fetching or has_waited else []
-        except KairosError:
-            if has_waited:
-                raise
-            return  # the plan has said so
+        except NotFoundError:  # the agent lacks the plugin
+            return
+        except KairosError as error:
+            raise ControlError(
+                "nothing was removed, because the backups of the cluster that it holds could not be checked: "
+                f"{str(error).rstrip('.')}. To remove it without them: kairos node remove {loss.peer[-8:]} --force"
+            ) from None
         if not (lost := [each for each in backups if each.copies == (peer,)]):
             return
         if not is_fetching:

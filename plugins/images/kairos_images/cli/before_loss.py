@@ -48,8 +48,10 @@ def wait_for_copies(loss: Loss) -> None:
     peer = loss.peer
     try:
         references = {row["reference"] for row in _held_only_by(client, peer) if row["copying"]}
-    except ControlError:  # the plan has said so
+    except NotFoundError:  # the agent lacks the plugin
         return
+    except ControlError as error:
+        raise _refusal(peer, f"the images that it holds could not be checked: {str(error).rstrip('.')}") from None
     progress = Progress(loss.timeout)
     while references and (rows := [row for row in _held_only_by(client, peer) if row["reference"] in references]):
         if failed := [row for row in rows if not row["copying"]]:

@@ -45,6 +45,8 @@ def copy_backups(loss: Loss) -> None:
     _require_no_transfer(client, loss.peer)
     if (plan := _plan(client, loss)) is None:
         return
+    if plan.get("is_unchecked"):
+        raise _refusal(loss.peer, f"the backups that it holds could not be checked: {plan['reason'].rstrip('.')}")
     if plan["state"] == "working":
         raise _refusal(loss.peer, "the backups that it holds could not be counted in time")
     if plan["state"] == "unreachable" and plan["only"]:
@@ -61,7 +63,7 @@ def _plan(client: ApiClient, loss: Loss) -> Document | None:
     except NotFoundError:  # the agent lacks the plugin, or is older
         return None
     except ControlError as error:
-        return {"state": "unreachable", "reason": str(error), "only": []}
+        return {"state": "unreachable", "reason": str(error), "only": [], "is_unchecked": True}
 
 
 def _require_no_transfer(client: ApiClient, peer: str) -> None:
