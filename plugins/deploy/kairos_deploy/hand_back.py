@@ -51,6 +51,7 @@ class HandBack:
         errors |= await on_each([machine for machine in self._machines if machine not in errors], _check)
         raise_for(errors, _REFUSED)
         self._check_all_are_named()
+        await self._check_without_agents()
         if busy := [title for machine in self._machines for title in machine.status.activities]:
             raise DeployError(
                 f"nothing was changed, because this work would stop halfway: {printable(busy[0][:MAX_LINE])}. Wait for "
@@ -79,6 +80,23 @@ class HandBack:
                 f"nothing was changed, because the cluster also has {printable(', '.join(others))[:MAX_LINE]}. Name "
                 "all its machines. If one no longer exists, first remove it: kairos node remove NAME"
             )
+
+    async def _check_without_agents(self) -> None:
+        """Ask Kubernetes for the machines if no agent can name them, unless an earlier run has stopped the agents."""
+        installed = [machine for machine in self._machines if _has_kairos(machine)]
+        if not installed or any(machine.status.peer or not machine.facts.has("service") for machine in installed):
+            return
+        for machine in installed:
+            count = Facts(await machine.ssh.step("count_nodes")).get("nodes")
+            if not count.isdecimal():
+                continue
+            if int(count) > len(self._machines):
+                raise DeployError(f"nothing was changed, because the cluster has {int(count)} Nodes. Name all of them.")
+            return
+        raise DeployError(
+            "nothing was changed, because neither an agent nor a k3s server says whether the cluster has more "
+            "machines. Name a server too, or start an agent. If these are all, run on each as root: kairos uninstall"
+        )
 
 
 async def undo_adoption(machines: Sequence[Machine], config: ConfigFile, cause: KairosError) -> NoReturn:

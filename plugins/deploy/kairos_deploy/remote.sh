@@ -205,6 +205,13 @@ check_hand_back() {
     installed_kairos k3s adoption check-hand-back
 }
 
+# count_nodes: says nothing on a worker, or while the API server is down.
+count_nodes() {
+    if nodes=$(k3s kubectl get nodes -o name --request-timeout=20s 2>/dev/null); then
+        say nodes "$(printf '%s\n' "$nodes" | grep -c .)"
+    fi
+}
+
 examine_installed() { findings "$(installed_program)"; }
 
 # -- Steps that leave nothing behind ---------------------------------------------------------------------------

@@ -53,6 +53,10 @@ async def test_a_cluster_is_adopted_with_one_restart_and_handed_back_with_its_ow
 
     partial = await site.sh("kairos deploy --hand-back server --yes", check=False)
     assert f"the cluster also has {nodes[0]}" in partial.stderr
+    for each in machines:
+        await sh(each, "systemctl stop kairos")
+    for host, reason in (("server", "the cluster has 2 Nodes"), ("agent", "neither an agent nor a k3s server")):
+        assert reason in (await site.sh(f"kairos deploy --hand-back {host} --yes", check=False)).stderr
 
     print((await site.sh("kairos deploy --hand-back server agent --yes")).stdout)
     assert [await files_of(each) for each in machines] == files
